@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{Client, reports::Status};
 use crate::{
-    config::NodeConfig,
     core::{membership::Member, router::Nature, updater::Backlog},
     key::NodeName,
     net::Link,
@@ -45,21 +44,6 @@ pub(crate) struct Actor {
 }
 
 impl Client {
-    /// The settings of this node, without names of machines, keys and origins.
-    pub(crate) fn nameless_settings(&self) -> NodeConfig {
-        let usual = NodeConfig::default();
-        NodeConfig {
-            listen: usual.listen,
-            advertise: None,
-            seeds: Vec::new(),
-            cluster: None,
-            prefix_replicas: usual.prefix_replicas,
-            refresh: usual.refresh,
-            upstreams: usual.upstreams,
-            ..self.shared.context.config.clone()
-        }
-    }
-
     /// The state of this node for its metrics.
     pub(crate) async fn measured(&self) -> Measured {
         let (shared, ports) = (&self.shared, &self.shared.ports);

@@ -7,6 +7,8 @@ mod listed;
 #[cfg(feature = "metrics")]
 mod measured;
 mod messages;
+#[cfg(feature = "gateway")]
+mod nameless;
 mod ownership;
 mod reports;
 mod status;
