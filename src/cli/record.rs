@@ -18,7 +18,7 @@ use datad_gossip::{
     key::{Key, NodeName},
 };
 use tokio::{
-    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    sync::mpsc::{Sender, UnboundedReceiver, channel, unbounded_channel},
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
@@ -36,6 +36,8 @@ use super::{
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest page of keys that a node gives.
 const PAGE: usize = 10_000;
+/// Reports of requests that wait for the disk. Beyond that nodes are not read, and report what is missed.
+const WAITING_MAX: usize = 4_096;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -68,6 +70,7 @@ pub(super) async fn record(record: &Record) -> Result<(), Failure> {
     let mut signals = Signals::new().map_err(anyhow::Error::from)?;
     let mut recording = Recording::begin(endpoint, file).await?;
     output::complain(&format!("recording into {}; Ctrl-C ends it", file.display()));
+    // Events are read in the task that writes, so none arrive while it waits for the disk.
     let (tell, heard) = unbounded_channel();
     let events = follow(endpoint, "", Duration::ZERO, |said| {
         let heard = match said {
@@ -79,7 +82,7 @@ pub(super) async fn record(record: &Record) -> Result<(), Failure> {
     });
     tokio::select! {
         done = events => done,
-        done = recording.go_on(endpoint, tell.clone(), heard) => done,
+        done = recording.go_on(endpoint, heard) => done,
         () = sleep(lasts.unwrap_or(Duration::MAX)) => Ok(()),
         () = signals.next() => Ok(()),
     }?;
@@ -115,18 +118,15 @@ impl Recording {
     }
 
     /// Writes what nodes tell, and listens to each new member.
-    async fn go_on(
-        &mut self,
-        endpoint: &Endpoint,
-        tell: UnboundedSender<Heard>,
-        mut heard: UnboundedReceiver<Heard>,
-    ) -> Result<(), Failure> {
+    async fn go_on(&mut self, endpoint: &Endpoint, mut events: UnboundedReceiver<Heard>) -> Result<(), Failure> {
         let (mut listening, mut listeners) = (BTreeSet::new(), JoinSet::new());
+        let (tell, mut requests) = channel(WAITING_MAX);
         let mut looks = interval(LOOK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some(heard) = heard.recv() => self.note(heard)?,
+                Some(heard) = events.recv() => self.note(heard)?,
+                Some(heard) = requests.recv() => self.note(heard)?,
                 _ = looks.tick() => {
                     self.file.flush().map_err(anyhow::Error::from)?;
                     // The node may be away for a while.
@@ -210,7 +210,7 @@ async fn known_keys(endpoint: &Endpoint) -> anyhow::Result<HashMap<Key, usize>> 
 }
 
 /// Tells of the requests at a node, whenever it can be reached, and, if it keeps keys, of its absences.
-async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, tell: UnboundedSender<Heard>) {
+async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, tell: Sender<Heard>) {
     let mut has_complained = false;
     loop {
         match endpoint.stream("requests", &[]).await {
@@ -218,7 +218,7 @@ async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, tell: Unbounded
                 // From now on it may only be away for a while.
                 has_complained = true;
                 if keeps {
-                    let _ = tell.send(Heard::Reached(node.clone()));
+                    let _ = tell.send(Heard::Reached(node.clone())).await;
                 }
                 let mut messages = Messages::of(response);
                 let _settings = messages.next().await;
@@ -227,14 +227,14 @@ async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, tell: Unbounded
                         Ok(answered) => Heard::Answered(node.clone(), answered),
                         Err(_) => Heard::Trouble(format!("{node}: {}", message.data)),
                     };
-                    let _ = tell.send(heard);
+                    let _ = tell.send(heard).await;
                 }
                 if keeps {
-                    let _ = tell.send(Heard::Lost(node.clone()));
+                    let _ = tell.send(Heard::Lost(node.clone())).await;
                 }
             }
             Err(error) if !std::mem::replace(&mut has_complained, true) => {
-                let _ = tell.send(Heard::Trouble(format!("{node} does not tell of its requests: {error:#}")));
+                let _ = tell.send(Heard::Trouble(format!("{node} does not tell of its requests: {error:#}"))).await;
             }
             Err(_) => {}
         }
