@@ -246,7 +246,7 @@ async fn gossip_of_three_hundred_members() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "takes an hour"]
+#[ignore = "takes a quarter of an hour, and 13 GB"]
 async fn gossip_of_a_thousand_members() {
     gossip_of(1_000, SHORT_NAME, BRIEFLY).await;
 }

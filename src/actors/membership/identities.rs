@@ -14,12 +14,7 @@
 //! So the size of a message follows the number of live members, and those that died in the last
 //! seconds. Dead members are remembered elsewhere ([`Roster`](crate::core::membership::Roster)).
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, btree_map::Entry},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
@@ -119,11 +114,13 @@ impl Identities {
     }
 
     fn lets_in(&mut self, now: Duration, from: SocketAddr, id: &ChitchatId, heartbeat: u64) -> bool {
-        let is_superseded = self.is_superseded(id);
+        // Identities are sorted by name, then by incarnation: one search finds this one and all later ones.
+        let mut of_name = self.seen.range_mut(id..).take_while(|(other, _)| other.node_id == id.node_id).peekable();
+        let known = of_name.next_if(|(other, _)| *other == id);
+        let is_superseded = of_name.any(|(other, seen)| other.generation_id > id.generation_id && seen.admitted);
         let room = DIGEST_BYTES_MAX.saturating_sub(self.bytes);
-        match self.seen.entry(id.clone()) {
-            Entry::Occupied(mut entry) => {
-                let seen = entry.get_mut();
+        match known {
+            Some((_, seen)) => {
                 let grew = heartbeat > seen.heartbeat;
                 if grew {
                     (seen.heartbeat, seen.grew) = (heartbeat, now);
@@ -136,7 +133,7 @@ impl Identities {
                 }
                 seen.admitted && !is_superseded
             }
-            Entry::Vacant(entry) => {
+            None => {
                 let admitted = id.gossip_advertise_addr == from && !is_superseded && size(id) <= room;
                 if admitted {
                     self.bytes += size(id);
@@ -145,21 +142,12 @@ impl Identities {
                 } else {
                     return false;
                 }
-                entry.insert(Seen { heartbeat, grew: now, admitted });
+                self.seen.insert(id.clone(), Seen { heartbeat, grew: now, admitted });
                 admitted
             }
         }
     }
-
-    fn is_superseded(&self, id: &ChitchatId) -> bool {
-        let from = ChitchatId { generation_id: id.generation_id.saturating_add(1), ..id.clone() };
-        let later = self.seen.range(ChitchatId { gossip_advertise_addr: FIRST, ..from }..);
-        later.take_while(|(other, _)| other.node_id == id.node_id).any(|(_, seen)| seen.admitted)
-    }
 }
-
-/// Sorts before every other address.
-const FIRST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 0);
 
 fn size(id: &ChitchatId) -> usize {
     id.serialized_len() + STANDING_BYTES
