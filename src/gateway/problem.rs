@@ -86,11 +86,11 @@ impl Problem {
         let keys: Vec<&str> = drained.keys.iter().map(Key::as_str).collect();
         let more = drained.remaining.saturating_sub(keys.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let detail = format!(
-            "{} goes on draining; no other live node has {}{more}. Try again, or force it to leave",
-            drained.node,
-            keys.join(", ")
-        );
+        let reason = match drained.remaining {
+            0 => "it has not read all keys on its disk yet".to_owned(),
+            _ => format!("no other live node has {}{more}", keys.join(", ")),
+        };
+        let detail = format!("{} goes on draining; {reason}. Try again, or force it to leave", drained.node);
         Self::new(StatusCode::CONFLICT, "last-holder", "The node is the last holder of some keys", detail)
     }
 

@@ -57,7 +57,7 @@ pub struct Drained {
     pub node: NodeName,
     /// Whether it has left. If not, it goes on draining, and the call may be repeated.
     pub left: bool,
-    /// Keys that no other live node has.
+    /// Keys that no other live node has. A node that still scans its disk does not know them, and stays even if this is 0.
     pub remaining: u64,
     /// Some of them, in order.
     pub keys: Vec<Key>,
@@ -99,7 +99,7 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration)
     let _ = shared.ports.membership.announce(AdvertisedState::Draining);
     settled(shared, deadline).await;
     let copied_before = shared.traffic.copied.load(Ordering::Relaxed);
-    let mut sole = keys_at_risk(shared, deadline).await;
+    let (mut sole, mut knows_all) = keys_at_risk(shared, deadline).await;
     let mut handover = Handover { began: shared.context.uptime(), keys: 0, remaining: 0, copied_before };
     let mut note = |remaining: usize| {
         handover.remaining = remaining as u64;
@@ -107,16 +107,16 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration)
         shared.lifecycle.handover.publish(Some(handover).into());
     };
     note(sole.len());
-    while !sole.is_empty() && Instant::now() < deadline && a_node_may_take_them(shared) {
+    while Instant::now() < deadline && if sole.is_empty() { !knows_all } else { a_node_may_take_them(shared) } {
         tokio::time::sleep(LOOK_INTERVAL).await;
         sole.retain(|key| is_only_here(shared, key));
         if sole.is_empty() {
             // Keys that were being fetched meanwhile are not among them.
-            sole = keys_at_risk(shared, deadline).await;
+            (sole, knows_all) = keys_at_risk(shared, deadline).await;
         }
         note(sole.len());
     }
-    let left = sole.is_empty() || force;
+    let left = (sole.is_empty() && knows_all) || force;
     if left {
         leave(shared).await;
     }
@@ -207,11 +207,20 @@ fn a_node_may_take_them(shared: &Shared) -> bool {
 }
 
 /// The keys that this node has, or is about to, and that no other owner vouches for. After the deadline, no owner is asked.
-async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> Vec<Key> {
+///
+/// Also returns whether these are all of them. The registry lacks keys until it has scanned the disk, which it does anew
+/// after each failure.
+async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> (Vec<Key>, bool) {
+    let is_scanned = || shared.disk.scanned.load(Ordering::Acquire);
     let mut at_risk = Vec::new();
     let size = shared.context.limits.page_keys.min(shared.context.limits.vouch_keys);
     let mut pages = pin!(pages(&shared.ports.registry, None, size));
-    while let Some(Ok(page)) = pages.next().await {
+    while is_scanned() {
+        let page = match pages.next().await {
+            Some(Ok(page)) if is_scanned() => page,
+            Some(_) => break,
+            None => return (at_risk, true),
+        };
         let mut owned: BTreeMap<NodeName, Vec<Key>> = BTreeMap::new();
         for key in page.keys.into_iter().filter(|key| is_here(shared, key)) {
             match other_owner_with(shared, &key) {
@@ -228,7 +237,7 @@ async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> Vec<Key> {
             at_risk.extend(keys.into_iter().zip(vouched).filter(|(_, vouched)| !vouched).map(|(key, _)| key));
         }
     }
-    at_risk
+    (at_risk, false)
 }
 
 async fn keys_only_here(shared: &Arc<Shared>) -> Vec<Key> {

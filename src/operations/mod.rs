@@ -20,6 +20,7 @@
 //! | `scrub`, `served` | damage to the local data is found |
 //! | `publish` | a new view of the members becomes the current one |
 //! | `vouch` | another node will keep what this one gives up |
+//! | `last_copy` | the origin still has what only this node has |
 //! | `watch`, `followed` | what this node sees of the members is sent to observers, which merge it |
 //! | `sole_copies` | which keys exist only on members that are gone |
 
@@ -31,6 +32,7 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod followed;
 mod guarded;
+pub(crate) mod last_copy;
 pub(crate) mod pages;
 pub(crate) mod peer_client;
 pub(crate) mod publish;

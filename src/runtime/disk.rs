@@ -27,6 +27,8 @@ pub(crate) struct DiskState {
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
     leftovers: Mutex<Timers>,
+    /// Those of them that are only copies, and until when their origin's confirmation holds.
+    confirmed: Mutex<Timers>,
     /// Which data is damaged, and what is checked for that.
     pub(crate) integrity: Integrity,
     /// Whether the first scan of the local data ended.
@@ -41,6 +43,7 @@ impl DiskState {
             watermarks: Mutex::new(DiskWatermarks::new(&context.config)),
             doubts: Mutex::default(),
             leftovers: Mutex::default(),
+            confirmed: Mutex::default(),
             integrity: Integrity::default(),
             scanned: AtomicBool::new(false),
             scan_found: AtomicUsize::new(0),
@@ -52,6 +55,11 @@ impl DiskState {
     /// Keys whose data is about to be removed.
     pub(crate) fn leftovers(&self) -> MutexGuard<'_, Timers> {
         self.leftovers.lock().expect("no panic under this lock")
+    }
+
+    /// Only copies that are about to be removed, and until when their origin's confirmation holds.
+    pub(crate) fn confirmed(&self) -> MutexGuard<'_, Timers> {
+        self.confirmed.lock().expect("no panic under this lock")
     }
 
     /// Stores a measurement of the free space. Returns whether it changes that this node takes new keys.

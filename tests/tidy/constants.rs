@@ -72,7 +72,8 @@ const FIXED: [(&str, &[&str]); 7] = [
     (
         "a patience: how long another machine or the origin may take. Runs are longer, so faults exceed it",
         &[
-            "actors/balancer/eviction ANSWER_PATIENCE ROUND_PATIENCE",
+            "actors/balancer/eviction ROUND_PATIENCE",
+            "operations/last_copy ANSWER_PATIENCE",
             "actors/catalog/actor PULL_TIMEOUT",
             "actors/membership/departed ANSWER_TIMEOUT",
             "actors/membership/observer SILENCE_MAX",

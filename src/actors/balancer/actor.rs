@@ -412,6 +412,7 @@ impl State {
             self.put_off(&key, PutOff::All, RENEW_PAUSE);
         }
         self.parts.disk.leftovers().remove(&key);
+        self.parts.disk.confirmed().remove(&key);
         self.mark_dirty([key]);
         self.launch();
     }
@@ -640,6 +641,7 @@ impl State {
             if now < until && !held_for_others && self.stands(&key, grounds) {
                 if grounds == EvictionReason::LastCopy {
                     self.relief.evicted = Some(now);
+                    self.parts.disk.confirmed().set(&key, until);
                 }
                 self.trim_at.remove(&key);
                 self.drop_replica(key, grounds);

@@ -16,19 +16,22 @@
 //! alone for a while, and keeps its keys. If the origin does not confirm a key, other keys are
 //! tried instead of it for an hour (see [`Doubts`](crate::core::balancer::Doubts)).
 
-use std::{collections::BTreeMap, panic::AssertUnwindSafe, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use tracing::{debug, info};
 
 use super::Parts;
-use crate::{config::LastCopies, core::balancer::DiskPressure, key::Key, provider::UpdateError};
+use crate::{
+    config::LastCopies,
+    core::balancer::DiskPressure,
+    key::Key,
+    operations::last_copy::{ask_origin, origin_of},
+};
 
 /// How long after it gave up an only copy a node whose free space is low makes no replicas of keys
 /// that are not pinned: they would take the space.
 pub(super) const AFTERMATH: Duration = Duration::from_secs(600);
-/// How long an origin may take to answer whether it has a key.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
 /// How long all questions of a round may take.
 const ROUND_PATIENCE: Duration = Duration::from_secs(30);
 /// Origins that are asked at once.
@@ -47,19 +50,13 @@ pub(super) fn is_in_use(parts: &Parts, key: &Key) -> bool {
     last.is_some_and(|last| parts.context.uptime() < last + parts.context.config.request_patience)
 }
 
-/// The origin of the key. `None` if the provider panics instead of naming it.
-fn origin_of(parts: &Parts, key: &Key) -> Option<String> {
-    let provider = parts.context.provider.as_ref()?;
-    std::panic::catch_unwind(AssertUnwindSafe(|| provider.origin_of(key))).ok()
-}
-
 /// Whether the origin may be asked about the only copy of this key now.
 pub(super) fn may_ask(parts: &Parts, key: &Key) -> bool {
     let now = parts.context.uptime();
     if parts.disk.doubts().covers(now, key) {
         return false;
     }
-    origin_of(parts, key).is_some_and(|origin| !parts.disk.doubts().is_silent(now, &origin))
+    origin_of(&parts.context, key).is_some_and(|origin| !parts.disk.doubts().is_silent(now, &origin))
 }
 
 /// Asks the origins of `keys`, and calls `is_there` with each key as soon as its origin confirms
@@ -68,7 +65,7 @@ pub(super) fn may_ask(parts: &Parts, key: &Key) -> bool {
 pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key)) {
     let mut by_origin: BTreeMap<String, Vec<Key>> = BTreeMap::new();
     for key in keys {
-        if let Some(origin) = origin_of(parts, &key) {
+        if let Some(origin) = origin_of(&parts.context, &key) {
             by_origin.entry(origin).or_default().push(key);
         }
     }
@@ -80,8 +77,7 @@ pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key
             {
                 return;
             }
-            let answer = ask(parts, &key).await;
-            parts.disk.doubts().answered(parts.context.uptime(), &origin, &key, &answer);
+            let answer = ask_origin(&parts.context, &parts.disk, &origin, &key).await;
             match answer {
                 Ok(Some(true)) => is_there(key),
                 Ok(said) => debug!(%key, ?said, "the only copy stays: the origin does not confirm that it has it"),
@@ -93,14 +89,4 @@ pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key
     });
     let asked = futures::stream::iter(asked).buffer_unordered(ORIGINS_AT_ONCE);
     asked.take_until(Box::pin(tokio::time::sleep(ROUND_PATIENCE))).collect().await
-}
-
-async fn ask(parts: &Parts, key: &Key) -> Result<Option<bool>, UpdateError> {
-    let Some(provider) = &parts.context.provider else { return Ok(None) };
-    let asked = AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind();
-    match tokio::time::timeout(ANSWER_PATIENCE, asked).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(UpdateError::Failed("the provider panicked when it was asked".into())),
-        Err(_) => Err(UpdateError::Unavailable(format!("no answer within {ANSWER_PATIENCE:?}"))),
-    }
 }

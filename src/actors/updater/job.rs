@@ -282,7 +282,7 @@ async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outco
     if parts.lookup.own_claim(key).is_some_and(HolderState::has_it) {
         return Outcome::Held(None);
     }
-    if is_missed(parts, key) && provider.has(key).await.unwrap_or(false) {
+    if is_missed(parts, key).await && provider.has(key).await.unwrap_or(false) {
         return publish(parts, provider, key, None, Why::Found).await;
     }
     match provider.remove(key).await {

@@ -11,7 +11,7 @@ use crate::{
         updater::fetch_plan::{Others, WaitedForElder, is_fetched},
     },
     key::{Key, NodeName},
-    operations::{pull::pull_through, send::progress_at_peer},
+    operations::{last_copy, pull::pull_through, send::progress_at_peer},
 };
 
 /// Two nodes may each consider themselves the one that asks the origin: while members come and go,
@@ -61,11 +61,17 @@ async fn progress_elsewhere(parts: &Parts, key: &Key) -> Option<u64> {
 }
 
 /// Whether the copy that is about to be removed is needed after all: an owner has lost its own since the removal was
-/// planned, or has found it damaged.
-pub(super) fn is_missed(parts: &Parts, key: &Key) -> bool {
-    let (view, ready) = (parts.lookup.view.snapshot(), parts.lookup.ready_holders(key));
-    let is_sound = !parts.disk.integrity.is_damaged(key) && !parts.lookup.policy.standing(key).forgotten;
-    is_sound && parts.disk.accepts() && ready.len() < parts.lookup.live_owners(&view, key).len()
+/// planned, or has found it damaged. A full node keeps only the last copy, unless that may go.
+pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
+    if parts.disk.integrity.is_damaged(key) || parts.lookup.policy.standing(key).forgotten {
+        return false;
+    }
+    if parts.disk.accepts() {
+        let view = parts.lookup.view.snapshot();
+        return parts.lookup.ready_holders(key).len() < parts.lookup.live_owners(&view, key).len();
+    }
+    let is_last = !parts.lookup.live_holders(key).iter().any(|(_, state)| state.has_it());
+    is_last && !last_copy::may_go(&parts.context, &parts.lookup, &parts.disk, key).await
 }
 
 /// Whether the copy here is newer than those of all `peers`: another update may have brought it since a copy from them was
