@@ -14,11 +14,11 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
+use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use crate::durable::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
-use crate::{durable::Durable, limits::Limits};
+use crate::{durable::Durable, key::NodeName, limits::Limits};
 
 /// Bytes of socket buffer that a node asks of the kernel. Large enough for a burst of a full send
 /// window; the kernel may grant less (`net.core.rmem_max`).
@@ -26,6 +26,9 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// A bound UDP socket and the runtime that drives it, as quinn wants them.
 pub type Socket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>);
+
+/// What starts the sessions of connections that a node accepts, and of those that it dials.
+pub type Sessions = (Arc<dyn crypto::ServerConfig>, Arc<dyn crypto::ClientConfig>);
 
 /// The machine as a node sees it.
 pub trait World: Send + Sync + fmt::Debug + 'static {
@@ -59,6 +62,18 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
     /// upgraded yet. For tests of rolling upgrades.
     fn is_behind(&self) -> bool {
         false
+    }
+
+    /// Sessions that the node `name` uses in place of mutual TLS; `None` keeps TLS. Only for simulated networks: the
+    /// node ignores its credentials, and trusts the [`NodeName`] that a session returns as the identity of its peer.
+    fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {
+        let _ = name;
+        None
+    }
+
+    /// Changes the settings of QUIC that the node has chosen. For tests; the usual world changes nothing.
+    fn adjust_transport(&self, transport: &mut TransportConfig) {
+        let _ = transport;
     }
 
     /// Sizes and times inside the node. The usual ones, unless a test wants to see what happens at

@@ -7,6 +7,7 @@ use datad_sim::{
     machine::entropy,
     model::first_difference,
     run,
+    run::{blame::blame, scale::measure},
     script::{
         ETCD_MEMBERS, Fault, FaultKind,
         draw::{Shape, draw},
@@ -83,4 +84,48 @@ fn a_cluster_whose_machines_are_cut_off_for_good_is_judged_by_its_core() {
         let outcome = run(&Options::new(seed, script.clone()));
         assert!(outcome.violation.is_none(), "{}", outcome.line());
     }
+}
+
+#[test]
+fn a_run_with_branches_is_repeated_by_its_script() {
+    let (plain, coverage) = (Options::new(3, draw(3, &shape(20))), Some(Arc::default()));
+    let first = run(&Options { coverage, ..plain.clone() });
+    let script = Script::parse(&first.branched.unwrap().to_toml()).unwrap();
+    assert!(script.faults.len() > plain.script.faults.len());
+    assert!(!entropy::is_supported() || run(&Options::new(3, script)).hash == first.hash);
+}
+
+#[test]
+fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
+    let text = "lasts = \"8s\"\n[cluster]\nnodes = 2\n[data]\nkeys = 1\n[expect]\nfailed_max = 0\n\
+        [[fault]]\nat = \"5s\"\nfor = \"2s\"\nkind = \"upstream-down\"\n\
+        [[request]]\nat = \"5s\"\nnode = \"n1\"\nkey = \"key/0\"\n\
+        [[fault]]\nat = \"7s\"\nkind = \"drain\"\nnodes = [\"n2\"]\n[node]\nreplicas = 1";
+    let options = Options::new(1, Script::parse(text).unwrap());
+    let whole = run(&options);
+    let (before, after) = blame(&options, &whole, whole.violation.as_ref().unwrap(), 1, &mut drop).between;
+    assert!((before..=after).contains(&Duration::from_secs(5)), "{before:?} to {after:?}: {}", whole.line());
+}
+
+#[test]
+fn without_cryptography_a_cluster_survives_damaged_packets_and_a_crash() {
+    let text = "lasts = \"10s\"\n[cluster]\nnodes = 3\n[traffic]\n\
+        [[fault]]\nat = \"0s\"\nfor = \"8s\"\nkind = \"weather\"\nlink = { corruption = 0.05, loss = 0.05 }\n\
+        [[fault]]\nat = \"5s\"\nfor = \"2s\"\nkind = \"crash\"\nnodes = [\"n1\"]";
+    let mut script = Script::parse(text).unwrap();
+    let with_tls = run(&Options::new(1, script.clone()));
+    script.cluster.plaintext = true;
+    let outcome = run(&Options::new(1, script));
+    assert!(outcome.violation.is_none(), "{}", outcome.line());
+    assert!(outcome.datagrams.corrupted > 0 && outcome.requests.good > 0);
+    assert_ne!(outcome.hash, with_tls.hash);
+}
+
+#[test]
+fn a_claim_reaches_all_nodes_within_a_hop_and_a_death_within_seconds() {
+    let script = Script::parse("[cluster]\nnodes = 12\nplaintext = true\n[network]\nlatency = \"10ms\"").unwrap();
+    let measured = measure(1, script, |_, _| ()).unwrap();
+    assert!((10..=30).contains(&measured.claim.all.as_millis()), "{measured:?}");
+    assert!((1..4).contains(&measured.death.all.as_secs()), "{measured:?}");
+    assert!(measured.bytes_per_second > 20 * measured.datagrams_per_second, "{measured:?}");
 }

@@ -26,7 +26,12 @@ use super::{
     transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, transport},
     wire::{HelloRefusal, REVISION},
 };
-use crate::{config::Profile, key::NodeName, util::accounts::Accounts, world::World};
+use crate::{
+    config::Profile,
+    key::NodeName,
+    util::accounts::Accounts,
+    world::{Sessions, World},
+};
 
 /// The shortest time without a turn that counts as a pause of this process, whatever the profile:
 /// below it, the process may just be busy.
@@ -68,6 +73,8 @@ pub(crate) struct Net {
     /// How this node proves its membership, now: to those that dial it, and in its own dials.
     proof: ArcSwap<Proof>,
     transport: Arc<TransportConfig>,
+    /// What a simulated world puts in the place of TLS.
+    insecure: Option<Sessions>,
     /// The revision of the messages that this node uses.
     pub(super) revision: u16,
     /// How long a peer that is dialled may send nothing at all.
@@ -111,10 +118,11 @@ struct Proof {
 }
 
 /// The configurations of both sides of a connection.
-fn proof(identity: Identity, transport: &Arc<TransportConfig>) -> (ServerConfig, Proof) {
-    let mut server = ServerConfig::with_crypto(identity.server);
+fn proof(identity: Identity, insecure: Option<Sessions>, transport: &Arc<TransportConfig>) -> (ServerConfig, Proof) {
+    let (server, client) = insecure.unwrap_or((identity.server, identity.client));
+    let mut server = ServerConfig::with_crypto(server);
     server.transport_config(transport.clone()).migration(false).max_incoming(HANDSHAKES_MAX);
-    let mut client = ClientConfig::new(identity.client);
+    let mut client = ClientConfig::new(client);
     client.transport_config(transport.clone());
     (server, Proof { client, shown: identity.shown })
 }
@@ -132,7 +140,9 @@ impl Net {
     ) -> std::io::Result<Arc<Self>> {
         let (socket, runtime) = world.bind(listen)?;
         let bound = socket.local_addr()?;
-        let transport = Arc::new(transport(profile, &world.limits()));
+        let mut transport = transport(profile, &world.limits());
+        world.adjust_transport(&mut transport);
+        let transport = Arc::new(transport);
         let mut config =
             EndpointConfig::new(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &identity.reset_key)));
         let mut seed = [0; 32];
@@ -140,7 +150,8 @@ impl Net {
         config.rng_seed(Some(seed)).min_reset_interval(RESET_INTERVAL);
         // quinn's other identifiers carry a mark of the running endpoint: it would not reset connections from before a restart.
         config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
-        let (server, proof) = proof(identity, &transport);
+        let insecure = world.insecure_sessions(&name);
+        let (server, proof) = proof(identity, insecure.clone(), &transport);
         let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
         Ok(Arc::new(Self {
             name,
@@ -164,6 +175,7 @@ impl Net {
             refused: watch::Sender::new(None),
             proof: ArcSwap::from_pointee(proof),
             transport,
+            insecure,
             revision: REVISION - u16::from(world.is_behind()),
             silence_max: (profile.initial_rtt * SILENT_ROUND_TRIPS).clamp(SILENT_MIN, DIAL_TIMEOUT),
             pause_max: profile.idle_timeout.saturating_sub(profile.keep_alive).max(PAUSE_MIN),
@@ -183,7 +195,7 @@ impl Net {
 
     /// Proves the membership with this identity from now on. Connections that are up go on.
     pub(crate) fn replace_identity(&self, identity: Identity) {
-        let (server, proof) = proof(identity, &self.transport);
+        let (server, proof) = proof(identity, self.insecure.clone(), &self.transport);
         self.endpoint.set_server_config(Some(server));
         self.proof.store(Arc::new(proof));
     }

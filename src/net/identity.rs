@@ -251,11 +251,12 @@ impl ClientCertVerifier for MemberVerifier {
 
 /// The DNS names in the certificate that the peer of `connection` has proved to own.
 pub(crate) fn names_of(connection: &quinn::Connection) -> Vec<String> {
-    connection
-        .peer_identity()
-        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .and_then(|chain| chain.first().map(names_in))
-        .unwrap_or_default()
+    match connection.peer_identity().map(|identity| identity.downcast::<Vec<CertificateDer<'static>>>()) {
+        Some(Ok(chain)) => chain.first().map(names_in).unwrap_or_default(),
+        // TLS always has a chain: this is a session of a simulated world.
+        Some(Err(other)) => other.downcast_ref().map(NodeName::to_string).into_iter().collect(),
+        None => Vec::new(),
+    }
 }
 
 #[cfg(test)]

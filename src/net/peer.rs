@@ -124,6 +124,7 @@ impl Peer {
     /// Sends a call, and waits at most `patience` for the answer. Dropping the future cancels the
     /// call.
     pub(crate) async fn call<R: NodeRequest>(&self, request: R, patience: Duration) -> Result<R::Answer, CallError> {
+        tracing::trace!(peer = %self.name, call = std::any::type_name::<R>().rsplit("::").next(), "calls");
         let call: Call = request.into();
         let call = call.for_revision(self.revision).ok_or(CallError::Unknown)?;
         match self.ask(call, patience).await? {

@@ -15,12 +15,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{What, status};
 
-/// The most events that are shown.
-const EVENTS_MAX: usize = 40;
+/// The most lines of one list.
+const LINES_MAX: usize = 40;
 
-pub(crate) fn tell(what: &What, seed: u64) -> anyhow::Result<u8> {
+pub(crate) fn tell(what: &What, seed: u64, tries: u32) -> anyhow::Result<u8> {
     let options = what.options(seed)?;
-    let whole = run::run(&Options { keep: Keep::All, ..options.clone() });
+    let whole = run::run(&Options { keep: Keep::All, decisions: true, ..options.clone() });
     println!("{}", whole.line());
     let Some(violation) = &whole.violation else {
         println!("nothing to blame: this seed does not fail");
@@ -28,15 +28,17 @@ pub(crate) fn tell(what: &What, seed: u64) -> anyhow::Result<u8> {
     };
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
-    let found = blame(&options, &whole, violation, &mut |_: Share| bar.inc(1));
+    let found = blame(&options, &whole, violation, tries, &mut |_: Share| bar.inc(1));
     bar.finish_and_clear();
-    println!("How many runs fail like this if chance decides anew from a moment on, and nothing more is planned:");
+    println!(
+        "How many runs fail like this if chance decides anew from a moment on, and nothing more is planned\n(in every second run, the present faults end then):"
+    );
     for Share { at, failed, of } in &found.shares {
         let bar = "#".repeat((20 * failed / of) as usize);
         println!("  {:>8.3} s  {bar:<20}  {failed} of {of}", at.as_secs_f64());
     }
     let (before, after) = found.between;
-    if after.is_zero() {
+    if before.is_zero() {
         println!("It was inevitable from the beginning: what every run does leads to it.");
     } else {
         println!(
@@ -71,18 +73,21 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
             _ => story.push(event),
         }
     }
-    let left_out = story.len().saturating_sub(EVENTS_MAX);
-    list("What happened in between", story.iter().take(EVENTS_MAX).map(ToString::to_string));
-    if left_out > 0 {
-        println!("  and {left_out} more: see run --trace");
-    }
+    list("What happened in between", story.iter().map(ToString::to_string));
+    let between = whole.decisions.iter().filter(|decision| decision.at > before && decision.at <= after);
+    let is_about = |key: &String| claims.is_empty() || names(detail, key);
+    let decided = between.filter(|decision| decision.key.as_ref().is_none_or(is_about));
+    list("What nodes decided and sent in between", decided.map(ToString::to_string));
     list("Datagrams in between", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
 }
 
 fn list(title: &str, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.collect();
     println!("{title}:{}", if lines.is_empty() { " none" } else { "" });
-    lines.iter().for_each(|line| println!("  {line}"));
+    lines.iter().take(LINES_MAX).for_each(|line| println!("  {line}"));
+    if lines.len() > LINES_MAX {
+        println!("  and {} more", lines.len() - LINES_MAX);
+    }
 }
 
 /// Whether a text is about this key.

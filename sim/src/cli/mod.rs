@@ -5,6 +5,7 @@ mod list;
 mod one;
 mod report;
 mod results;
+mod scale;
 mod shrink;
 mod sweep;
 
@@ -105,13 +106,29 @@ enum Command {
         #[arg(long, value_name = "F.toml")]
         output: Option<PathBuf>,
     },
-    /// Finds out from when on the failure of a seed was inevitable, and shows what happened then. Makes about a hundred runs.
+    /// Finds out from when on the failure of a seed was inevitable, and shows what happened then.
     Blame {
         #[command(flatten)]
         what: What,
         /// The seed that fails.
         #[arg(long)]
         seed: u64,
+        /// Runs from each of about eight moments. With fewer, bad luck looks more like a cause.
+        #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        tries: u32,
+    },
+    /// Measures a cluster of many nodes: how soon it forms, how soon all nodes know of a claim and of a death, and what
+    /// an idle node sends. Time and memory grow with the square of the number of nodes.
+    Scale {
+        /// The number of nodes.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(2..=1_000))]
+        nodes: u16,
+        /// The seed, from which everything follows.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// QUIC runs without TLS, which saves time and memory.
+        #[arg(long)]
+        plaintext: bool,
     },
     /// Lists the scenarios, the properties that are checked, and the probes that have to fire.
     List,
@@ -130,7 +147,7 @@ struct What {
     #[arg(long)]
     replicas: Option<usize>,
     /// Machines with a provider [default: 5, or the scenario's number].
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: Option<u16>,
     /// Virtual minutes with faults [default: 1, or the scenario's length].
     #[arg(long, value_parser = minutes)]
@@ -141,6 +158,9 @@ struct What {
     /// The nodes mirror git repositories, with a simulated git.
     #[arg(long)]
     git: bool,
+    /// QUIC runs without TLS, which saves time and memory with many nodes.
+    #[arg(long)]
+    plaintext: bool,
 }
 
 impl What {
@@ -168,6 +188,7 @@ impl What {
         script.node.replicas = self.replicas.unwrap_or(script.node.replicas);
         script.lasts = lasts.unwrap_or(script.lasts);
         script.cluster.etcd |= self.etcd;
+        script.cluster.plaintext |= self.plaintext;
         script.data.git |= self.git;
         script.check()?;
         Ok(script.into())
@@ -216,6 +237,9 @@ impl What {
         }
         if self.git {
             command += " --git";
+        }
+        if self.plaintext {
+            command += " --plaintext";
         }
         command
     }
@@ -277,7 +301,8 @@ pub(crate) fn main() -> ExitCode {
         }
         Command::Sweep { what, seeds, how } => sweep::sweep(&what, seeds, &how),
         Command::Shrink { what, seed, output } => shrink::shrink(&what, seed, output),
-        Command::Blame { what, seed } => blame::tell(&what, seed),
+        Command::Blame { what, seed, tries } => blame::tell(&what, seed, tries),
+        Command::Scale { nodes, seed, plaintext } => scale::tell(nodes.into(), seed, plaintext),
         Command::List => Ok(list::list()),
     };
     match done {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     num::NonZero,
     ops::Range,
     path::PathBuf,
@@ -13,8 +14,14 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use clap::Args;
-use datad_sim::{oracle::probes, run, script::guide::Guide};
+use datad_sim::{
+    Options, Script,
+    oracle::probes,
+    run,
+    script::{branch::Coverage, guide::Guide},
+};
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -29,6 +36,8 @@ use super::{
 
 /// This number of seeds is enough for every probe to fire.
 const PROBES_AFTER: u64 = 1_000;
+/// Guided runs before the first one that branches. Faults excuse much, so common defects show sooner without branches.
+const UNBRANCHED: usize = 8;
 /// The interval of lines of progress without a terminal.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
@@ -45,7 +54,8 @@ pub(crate) struct How {
     #[arg(long)]
     fail_fast: bool,
     /// Runs as many seeds as `--seeds` has, but other ones: of all from A on, those whose scripts bring together what was
-    /// seldom together before. Defects that need a rare combination tend to show sooner.
+    /// seldom together before. Every second run after the first eight also branches: a fault hits a node the moment that
+    /// it is in a rare situation. If such a run fails, its script is written to `branched-SEED.toml`.
     #[arg(long, conflicts_with_all = ["scenario", "results"])]
     guided: bool,
     /// Adds the result of each seed to this file, one JSON document a line. Seeds that it already
@@ -64,7 +74,7 @@ struct Sum {
     told: Duration,
     ran: Vec<Ran>,
     file: Option<Results>,
-    /// Why the file with the results could not be written.
+    /// Why a file could not be written.
     trouble: Option<anyhow::Error>,
 }
 
@@ -104,7 +114,8 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     let script = |seed| what.script(seed).map(Arc::unwrap_or_clone).unwrap_or_default();
     let guide = how.guided.then(|| Guide::new(seeds.start, script).take((seeds.end - seeds.start) as usize));
     let plain = seeds.clone().filter(|seed| !how.guided && !known.contains(seed));
-    let next = Mutex::new(guide.into_iter().flatten().chain(plain));
+    let next = Mutex::new(guide.into_iter().flatten().chain(plain).enumerate());
+    let coverage = Arc::<Mutex<Coverage>>::default();
     let (sum, enough) = (Mutex::new(sum), Arc::new(AtomicBool::new(false)));
     // The first Ctrl-C ends the sweep with its summary; a second one ends it at once.
     flag::register_conditional_shutdown(SIGINT, 128 + SIGINT, enough.clone())?;
@@ -114,10 +125,11 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                while let Some(seed) = next().filter(|_| !enough.load(Ordering::Relaxed)) {
-                    let twice =
-                        how.check_determinism_every.is_some_and(|every| (seed - seeds.start).is_multiple_of(every));
-                    if one(what, seed, twice, &bar, &sum) != 0 && how.fail_fast {
+                while let Some((number, seed)) = next().filter(|_| !enough.load(Ordering::Relaxed)) {
+                    let twice = how.check_determinism_every.is_some_and(|every| (number as u64).is_multiple_of(every));
+                    let coverage =
+                        (how.guided && number >= UNBRANCHED && number.is_multiple_of(2)).then(|| coverage.clone());
+                    if one(what, seed, coverage, twice, &bar, &sum) != 0 && how.fail_fast {
                         enough.store(true, Ordering::Relaxed);
                     }
                 }
@@ -127,6 +139,9 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     bar.finish_and_clear();
     let mut sum = sum.into_inner().expect("nothing panics while it holds this lock");
     sum.ran.sort_by_key(|ran| ran.seed);
+    if how.guided {
+        println!("situations: {}", coverage.lock().expect("nothing panics while it holds this lock").situations());
+    }
     let status = tell(&sum, what, bar.elapsed());
     if let Some(path) = &how.junit {
         write_junit(path, &sum.ran)?;
@@ -141,7 +156,14 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     Ok(if status == 0 && left > 0 { CRASH } else { status })
 }
 
-fn one(what: &What, seed: u64, twice: bool, bar: &ProgressBar, sum: &Mutex<Sum>) -> u8 {
+fn one(
+    what: &What,
+    seed: u64,
+    coverage: Option<Arc<Mutex<Coverage>>>,
+    twice: bool,
+    bar: &ProgressBar,
+    sum: &Mutex<Sum>,
+) -> u8 {
     let options = match what.options(seed) {
         Ok(options) => options,
         Err(error) => {
@@ -149,16 +171,23 @@ fn one(what: &What, seed: u64, twice: bool, bar: &ProgressBar, sum: &Mutex<Sum>)
             return CRASH;
         }
     };
-    let outcome = run::run(&options);
+    let outcome = run::run(&Options { coverage, ..options.clone() });
+    let options = Options { script: outcome.branched.clone().unwrap_or(options.script), ..options };
     let repeats = !twice || run::run(&options).hash == outcome.hash;
     let status = if repeats { status(&outcome) } else { NONDETERMINISM };
-    let ran = Ran::new(&outcome, what.replay(seed), status, twice);
+    let mut sum = sum.lock().expect("nothing panics while it holds this lock");
+    let mut ran = Ran::new(&outcome, what.replay(seed), status, twice);
+    if let Some(script) = outcome.branched.as_ref().filter(|_| status != 0) {
+        match keep(seed, script) {
+            Ok(replay) => ran.replay = replay,
+            Err(error) => _ = sum.trouble.get_or_insert(error),
+        }
+    }
     if status != 0 {
         let more = if repeats { "" } else { " --check-determinism" };
         let drawn = drawn(&options.script);
         bar.suspend(|| println!("{}\n  drawn: {drawn}\n  replay: {}{more}", outcome.line(), ran.replay));
     }
-    let mut sum = sum.lock().expect("nothing panics while it holds this lock");
     if let Some(Err(error)) = sum.file.as_mut().map(|file| file.add(&ran)) {
         sum.trouble.get_or_insert(error);
     }
@@ -174,6 +203,13 @@ fn one(what: &What, seed: u64, twice: bool, bar: &ProgressBar, sum: &Mutex<Sum>)
         eprintln!("{done} of {all} seeds in {took}, {left} to go, {} failed", sum.failures());
     }
     status
+}
+
+/// Writes the script of a run with branches to a file. Returns the command that repeats the run.
+fn keep(seed: u64, script: &Script) -> anyhow::Result<String> {
+    let path = format!("branched-{seed}.toml");
+    fs::write(&path, script.to_toml()).with_context(|| format!("cannot write {path}"))?;
+    Ok(format!("datad-sim run --seed {seed} --scenario {path}"))
 }
 
 fn tell(sum: &Sum, what: &What, took: Duration) -> u8 {

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -79,6 +79,8 @@ pub(super) struct Running {
     pub(super) status: Slot<(Duration, Status, Vec<Pin>)>,
     /// For a node that is leaving: since when, and whether it has finished.
     pub(super) leaving: Option<(Duration, Slot<()>)>,
+    /// The node while it hands its keys over.
+    pub(super) handing_over: Weak<Node>,
     /// The result of its drain, until the run has checked it.
     pub(super) drained: Slot<Drained>,
     pub(super) started: Duration,
@@ -105,11 +107,18 @@ impl Running {
             front,
             status: Slot::default(),
             leaving: None,
+            handing_over: Weak::new(),
             drained: Slot::default(),
             started,
             served: false,
             held_at_start,
         }
+    }
+
+    /// Calls `what` with the node, from its start until it has handed its keys over.
+    pub(super) fn with_node<T>(&self, what: impl FnOnce(&Node) -> T) -> Option<T> {
+        let started = self.node.lock().expect("nothing panics while it holds this lock");
+        started.iter().flatten().next().or(self.handing_over.upgrade().as_deref()).map(what)
     }
 }
 

@@ -9,9 +9,7 @@ mod told;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    pin::pin,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -23,6 +21,7 @@ use datad_gossip::{
     limits::Limits,
     provider::Provider,
 };
+use futures::FutureExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::{mpsc, watch};
 
@@ -86,6 +85,8 @@ pub struct Cluster {
     client_new_keys: usize,
     /// Whether some nodes have the version before this one.
     pub upgrade: bool,
+    plaintext: bool,
+    streams: u32,
     /// How many others each node knows when it starts; 0: all.
     seeds: usize,
     program: Program,
@@ -164,6 +165,8 @@ impl Cluster {
             limits: script.limits.clone(),
             client_new_keys: script.cluster.client_new_keys,
             upgrade: script.cluster.upgrade,
+            plaintext: script.cluster.plaintext,
+            streams: script.cluster.streams,
             seeds: script.cluster.seeds,
             program,
             is_over: watch::Sender::new(false),
@@ -204,6 +207,19 @@ impl Cluster {
     /// # Errors
     /// A node panicked by itself, ended by itself, or cannot start.
     pub fn run(&mut self, at: Duration, step: Duration) -> Result<(), Violation> {
+        self.run_unless(at, step, |_| false)
+    }
+
+    /// The same, but ends early after a step for which `ends` holds.
+    ///
+    /// # Errors
+    /// As [`Cluster::run`].
+    pub fn run_unless(
+        &mut self,
+        at: Duration,
+        step: Duration,
+        mut ends: impl FnMut(&Self) -> bool,
+    ) -> Result<(), Violation> {
         let mut now = self.clock.now();
         while now < at {
             now = at.min(now + step);
@@ -215,6 +231,9 @@ impl Cluster {
             self.clock.set(now);
             if let Some(etcd) = &self.etcd {
                 etcd.run(now);
+            }
+            if now < at && ends(self) {
+                break;
             }
         }
         match panics::unasked() {
@@ -278,7 +297,8 @@ impl Cluster {
         machine.gone.get_or_insert(now);
         let node = running.node.lock().expect("nothing panics while it holds this lock").take();
         let Some(Ok(node)) = node else { return self.stop(number) };
-        running.client = None;
+        let node = Arc::new(node);
+        (running.client, running.handing_over) = (None, Arc::downgrade(&node));
         let done = Slot::<()>::default();
         running.leaving = Some((now, done.clone()));
         machine.drains_since = drains.then_some(now);
@@ -289,7 +309,7 @@ impl Cluster {
             } else if let Ok(outcome) = client.drain(&name, false, Some(HANDOFF)).await {
                 *drained.lock().expect("nothing panics while it holds this lock") = Some(outcome);
             }
-            node.shutdown().await;
+            Arc::into_inner(node).expect("no other handle outlives a step").shutdown().await;
             *done.lock().expect("nothing panics while it holds this lock") = Some(());
         });
         let machine = machine.name.to_string();
@@ -322,8 +342,7 @@ impl Cluster {
         }
         let Some(running) = &mut self.machines[number].process else { return };
         running.served = false;
-        if let Some(Ok(node)) = &*running.node.lock().expect("nothing panics while it holds this lock") {
-            running.process.within(|| node.inject_panic(kind, at_request_within));
+        if running.with_node(|node| running.process.within(|| node.inject_panic(kind, at_request_within))).is_some() {
             self.oracle.truth().probes.hit("actor recovered");
         }
     }
@@ -413,7 +432,7 @@ impl Cluster {
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
         let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config);
-        builder = builder.world(Arc::new(world));
+        builder = builder.world(Arc::new(world.with_quic(self.plaintext, self.streams)));
         if let Some(etcd) = &self.etcd {
             builder = builder.etcd(etcd.config(machine.address.ip()));
         }
@@ -583,6 +602,7 @@ impl Cluster {
     /// Updates the states of the nodes: begun, serving, gone, failed.
     fn tend(&mut self) -> Result<(), Violation> {
         for number in 0..self.machines.len() {
+            self.none_ended(number)?;
             let now = self.clock.now();
             let machine = &mut self.machines[number];
             let Some(running) = &mut machine.process else {
@@ -613,7 +633,6 @@ impl Cluster {
                 continue;
             }
             self.note_serving(number);
-            self.none_ended(number)?;
         }
         Ok(())
     }
@@ -731,12 +750,9 @@ impl Cluster {
     fn none_ended(&self, number: usize) -> Result<(), Violation> {
         let machine = &self.machines[number];
         let Some(running) = &machine.process else { return Ok(()) };
-        let slot = running.node.lock().expect("nothing panics while it holds this lock");
-        let Some(Ok(node)) = &*slot else { return Ok(()) };
-        let failed = pin!(node.failed());
-        match failed.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(reason) => Err(Violation::safety(11, format!("{} ended: {reason}", machine.name))),
-            Poll::Pending => Ok(()),
+        match running.with_node(|node| node.failed().now_or_never()).flatten() {
+            Some(reason) => Err(Violation::safety(11, format!("{} ended: {reason}", machine.name))),
+            None => Ok(()),
         }
     }
 }

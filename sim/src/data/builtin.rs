@@ -156,6 +156,10 @@ impl Builtin {
                     shelf.lose(key);
                     return;
                 };
+                // A copy from another node may have brought the same data back.
+                if before.0 == bytes {
+                    return;
+                }
                 back.insert(key.clone());
                 before.clone()
             }

@@ -89,6 +89,8 @@ struct State {
 pub struct Counts {
     /// Sent.
     pub sent: u64,
+    /// The bytes of those that were sent.
+    pub bytes: u64,
     /// Lost on a bad link, cut off, or too many or too large.
     pub lost: u64,
     /// Changed on the way.
@@ -227,6 +229,7 @@ impl Fabric {
         let now = self.shared.clock.now();
         let mut state = self.state();
         state.counts.sent += 1;
+        state.counts.bytes += bytes.len() as u64;
         let Some(flights) = state.flights(now, from.ip(), to.ip(), bytes) else {
             state.counts.lost += 1;
             return;

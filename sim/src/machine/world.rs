@@ -11,14 +11,16 @@ use std::{
 };
 
 use datad_gossip::{
+    key::NodeName,
     limits::Limits,
-    world::{self, Disk, Socket, World},
+    world::{self, Disk, Sessions, Socket, World},
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
     disk::SimDisk,
     fabric::Fabric,
+    plaintext,
     socket::{FabricSocket, VirtualRuntime},
 };
 use crate::model::{BEGAN_UNIX_MS, Clock};
@@ -39,6 +41,8 @@ pub struct SimWorld {
     skew: Skew,
     limits: Limits,
     is_behind: bool,
+    is_plaintext: bool,
+    streams: u32,
 }
 
 impl SimWorld {
@@ -46,13 +50,29 @@ impl SimWorld {
     #[must_use]
     pub fn new(fabric: Fabric, disk: &SimDisk, seed: u64, clock: Clock, skew: Skew, limits: Limits) -> Self {
         let disk = world::records(disk.files(), RECORDS);
-        Self { fabric, disk, rng: Mutex::new(StdRng::seed_from_u64(seed)), clock, skew, limits, is_behind: false }
+        Self {
+            fabric,
+            disk,
+            rng: Mutex::new(StdRng::seed_from_u64(seed)),
+            clock,
+            skew,
+            limits,
+            is_behind: false,
+            is_plaintext: false,
+            streams: 0,
+        }
     }
 
     /// The same; the node may have the version before this one.
     #[must_use]
     pub fn behind(self, is_behind: bool) -> Self {
         Self { is_behind, ..self }
+    }
+
+    /// The same; the node may use no cryptography, and allow a peer only this number of streams (0: as usual).
+    #[must_use]
+    pub fn with_quic(self, is_plaintext: bool, streams: u32) -> Self {
+        Self { is_plaintext, streams, ..self }
     }
 }
 
@@ -72,6 +92,16 @@ impl World for SimWorld {
 
     fn is_behind(&self) -> bool {
         self.is_behind
+    }
+
+    fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {
+        self.is_plaintext.then(|| plaintext::sessions(name))
+    }
+
+    fn adjust_transport(&self, transport: &mut quinn::TransportConfig) {
+        if self.streams > 0 {
+            transport.max_concurrent_bidi_streams(self.streams.into()).max_concurrent_uni_streams(self.streams.into());
+        }
     }
 
     fn limits(&self) -> Limits {

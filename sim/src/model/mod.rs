@@ -3,6 +3,7 @@
 
 mod answer;
 mod clock;
+mod decision;
 mod event;
 mod left;
 mod link;
@@ -13,6 +14,7 @@ mod violation;
 
 pub use answer::Answer;
 pub use clock::{BEGAN_UNIX_MS, Clock};
+pub use decision::Decision;
 pub use event::{Event, What, first_difference};
 pub use left::Left;
 pub use link::Link;
@@ -26,4 +28,4 @@ pub use violation::{Class, Violation};
 pub type Name = String;
 
 /// The most machines of one run: addresses and handshakes of every pair have to fit.
-pub const MACHINES_MAX: usize = 256;
+pub const MACHINES_MAX: usize = 1_024;

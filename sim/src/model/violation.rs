@@ -1,6 +1,6 @@
 //! A property that did not hold in a run.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 /// The kind of a violated property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +40,12 @@ impl Violation {
     /// A violation of a property that a user's program adds.
     pub fn own(detail: impl Into<String>) -> Self {
         Self { class: Class::Own, property: 0, detail: detail.into() }
+    }
+
+    /// A task has not yielded since this moment, so that time stands still.
+    #[must_use]
+    pub fn stuck(since: Duration) -> Self {
+        Self::safety(11, format!("a task of a node has not yielded since {since:?}"))
     }
 
     /// Whether the other one violates the same property.

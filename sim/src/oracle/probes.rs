@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::machine::decisions;
+
 /// All probes with their meaning. A sweep of a thousand seeds in which one never fires has failed.
 pub const ALL: [(&str, &str); 39] = [
     ("answered", "a request was answered with data"),
@@ -58,6 +60,7 @@ impl Probes {
     pub fn hit(&mut self, probe: &str) {
         let (name, _) = ALL.iter().find(|(name, _)| *name == probe).expect("a probe that is in the list");
         *self.0.entry(name).or_default() += 1;
+        decisions::note_probe(name);
     }
 
     /// How often a probe fired.

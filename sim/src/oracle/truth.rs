@@ -149,6 +149,12 @@ impl Truth {
         self.updates.entry(key.clone()).or_default().push_back(now);
     }
 
+    /// How often clients have asked for an update of the key.
+    #[must_use]
+    pub fn updates_asked(&self, key: &Key) -> usize {
+        self.updates.get(key).map_or(0, |times| times.len())
+    }
+
     pub(super) fn count_failure(&mut self, machine: usize, key: &Key) {
         let now = self.clock.now();
         let failures = self.failures.entry((machine, key.clone())).or_default();

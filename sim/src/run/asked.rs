@@ -24,6 +24,8 @@ pub(super) struct Asked {
     pub(super) cut_off: bool,
     /// Whether a holder that the asked node would have used cannot answer.
     pub(super) holder_gone: bool,
+    /// Whether the asked node knew no holder.
+    pub(super) is_cold: bool,
     /// A machine that could answer, over which way, and since when it could.
     pub(super) answerable: Option<(usize, Way, Duration)>,
     /// The version that the upstream had.

@@ -1,19 +1,16 @@
 //! From when on a failure was inevitable: what has happened by a moment is kept, and the rest is left to chance, without the
 //! faults and requests that the script had planned. If such runs fail in the same way, the cause lies before that moment.
+//! In every second run the present faults end as well: a failure that needs them to go on is not inevitable yet.
 
 use std::{num::NonZero, sync::Arc, thread, time::Duration};
 
 use super::{Anew, Options, Outcome, run};
-use crate::model::Violation;
+use crate::model::{Class, Violation};
 
-/// Moments at which the whole run is looked at first.
-const MOMENTS: u32 = 12;
-/// Runs from each of these.
-const FEW: u32 = 4;
-/// Runs from each later moment.
-const MANY: u32 = 8;
+/// A violation of safety that comes this much later than the one to explain is another one.
+const HORIZON: Duration = Duration::from_secs(5);
 /// How exactly the moment is found.
-const EXACT: Duration = Duration::from_millis(250);
+const EXACT: Duration = Duration::from_millis(500);
 
 /// How many runs fail that are left to chance from a moment on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +25,7 @@ pub struct Share {
 
 impl Share {
     fn is_inevitable(self) -> bool {
-        8 * self.failed >= 7 * self.of
+        4 * self.failed >= 3 * self.of
     }
 }
 
@@ -41,24 +38,33 @@ pub struct Blame {
     pub between: (Duration, Duration),
 }
 
-/// Finds out when the failure of `whole`, a run with these options, became inevitable. Makes about a hundred runs, and tells
-/// `tried` of each moment.
+/// Finds out when the failure of `whole`, a run with these options, became inevitable. Makes `tries` runs from each of
+/// about eight moments, and tells `tried` of each moment.
 #[must_use]
-pub fn blame(options: &Options, whole: &Outcome, violation: &Violation, tried: &mut dyn FnMut(Share)) -> Blame {
-    search(whole.virtual_time, &mut |at, of| {
-        let share = Share { at, failed: failures(options, violation, at, of), of };
+pub fn blame(
+    options: &Options,
+    whole: &Outcome,
+    violation: &Violation,
+    tries: u32,
+    tried: &mut dyn FnMut(Share),
+) -> Blame {
+    let horizon = if violation.class == Class::Liveness { Duration::MAX } else { whole.virtual_time + HORIZON };
+    let mut options = options.clone();
+    options.own.always.push(("the run is before its horizon".into(), Arc::new(move |seen| seen.now < horizon)));
+    let fails = |at, seed: u64| {
+        let outcome =
+            run(&Options { anew: Some(Anew { at, seed, heals: !seed.is_multiple_of(2) }), ..options.clone() });
+        outcome.virtual_time < horizon && outcome.violation.is_some_and(|found| found.is_like(violation))
+    };
+    search(whole.virtual_time, &mut |at| {
+        let share = Share { at, failed: failures(tries, &|seed| fails(at, seed.into())), of: tries };
         tried(share);
         share
     })
 }
 
-/// How many of this number of runs fail in the same way.
-fn failures(options: &Options, violation: &Violation, at: Duration, of: u32) -> u32 {
-    let fails = |seed: u32| {
-        let anew = Some(Anew { at, seed: u64::from(seed) });
-        let outcome = run(&Options { anew, script: Arc::clone(&options.script), ..options.clone() });
-        outcome.violation.is_some_and(|found| found.is_like(violation))
-    };
+/// For how many of this number of seeds a run fails.
+fn failures(of: u32, fails: &(impl Fn(u32) -> bool + Sync)) -> u32 {
     let jobs = thread::available_parallelism().map_or(1, NonZero::get) as u32;
     thread::scope(|scope| {
         let runs = (0..jobs)
@@ -68,15 +74,11 @@ fn failures(options: &Options, violation: &Violation, at: Duration, of: u32) -> 
     })
 }
 
-/// The search among the moments up to `end`, when it has failed. `share` makes runs from a moment on.
-fn search(end: Duration, share: &mut dyn FnMut(Duration, u32) -> Share) -> Blame {
-    let mut shares: Vec<Share> = (0..MOMENTS).map(|part| share(end * part / MOMENTS, FEW)).collect();
-    let last = shares.iter().rposition(|share| !share.is_inevitable());
-    let moment = |part: usize| shares.get(part).map_or(end, |share| share.at);
-    let (mut before, mut after) =
-        last.map_or((Duration::ZERO, Duration::ZERO), |part| (moment(part), moment(part + 1)));
+/// Bisects the moments up to `end`, when the run has failed. `share` makes runs from a moment on.
+fn search(end: Duration, share: &mut dyn FnMut(Duration) -> Share) -> Blame {
+    let (mut shares, mut before, mut after) = (Vec::new(), Duration::ZERO, end);
     while after > before + EXACT {
-        let middle = share((before + after) / 2, MANY);
+        let middle = share((before + after) / 2);
         *if middle.is_inevitable() { &mut after } else { &mut before } = middle.at;
         shares.push(middle);
     }
@@ -92,14 +94,15 @@ mod tests {
     fn the_moment_is_found_at_which_a_failure_becomes_inevitable() {
         for (cause_ms, end_ms) in [(0, 10_000), (7_300, 60_000), (59_900, 60_000), (31_000, 200_000)] {
             let (cause, mut runs) = (Duration::from_millis(cause_ms), 0);
-            let found = search(Duration::from_millis(end_ms), &mut |at, of| {
+            let found = search(Duration::from_millis(end_ms), &mut |at| {
+                let of = 8;
                 runs += of;
                 // It also fails by another chance, now and then.
                 Share { at, failed: if at >= cause { of } else { of / 4 }, of }
             });
             let (before, after) = found.between;
             assert!(before <= cause && cause <= after && after - before <= EXACT, "{cause:?}: {before:?} to {after:?}");
-            assert!(runs <= 120, "{runs} runs");
+            assert!(runs <= 72, "{runs} runs");
             assert!(found.shares.is_sorted_by_key(|share| share.at));
         }
     }

@@ -107,6 +107,13 @@ impl Faults {
         !std::mem::take(&mut self.disturbed) && self.kinds().all(returns)
     }
 
+    /// The kind of the present fault that hit this machine last.
+    pub(super) fn latest_of(&self, machine: &Name) -> Option<&'static str> {
+        let faults = self.active.values().map(|active| &active.fault);
+        let latest = faults.filter(|fault| fault.kind.victims().contains(&machine)).max_by_key(|fault| fault.at);
+        latest.map(|fault| fault.kind.name())
+    }
+
     fn kinds(&self) -> impl Iterator<Item = &FaultKind> {
         self.active.values().map(|active| &active.fault.kind)
     }

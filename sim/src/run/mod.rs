@@ -11,6 +11,7 @@
 
 mod asked;
 pub mod blame;
+mod branching;
 mod caller;
 mod claims;
 mod counters;
@@ -22,6 +23,7 @@ mod promises;
 pub mod pushes;
 pub mod report;
 pub mod requests;
+pub mod scale;
 pub mod smallest;
 pub mod states;
 mod thread;
@@ -31,7 +33,7 @@ mod wishes;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io::Read,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant as RealInstant},
 };
 
@@ -40,8 +42,10 @@ use datad_gossip::{
     placement::{Ring, RingOptions},
 };
 use rand::{Rng, rngs::StdRng};
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use self::{
+    branching::Branching,
     claims::Claims,
     faults::Faults,
     history::Operation,
@@ -68,10 +72,10 @@ use crate::{
         s17_gossip, s19_nothing_copied::InPlace, s19_remembered::Remembered, s21_answered_soon::BYTES_PER_SECOND,
         s22_honest::Lacking, s26_departures::Departures,
     },
-    machine::{disk::SimDisk, entropy, etcd::Etcd, fabric, panics},
-    model::{Clock, CoreSeen, Event, RequestKind, Violation, What},
+    machine::{decisions, disk::SimDisk, entropy, etcd::Etcd, fabric, panics},
+    model::{Clock, CoreSeen, Decision, Event, RequestKind, Violation, What},
     oracle::{self, Oracle, probes::Probes},
-    script::{self, ETCD_MEMBERS, FaultKind, Script, recorded::Costs},
+    script::{self, ETCD_MEMBERS, FaultKind, Script, branch::Coverage, recorded::Costs},
     trace::{Keep, Trace},
 };
 
@@ -109,6 +113,10 @@ pub struct Options {
     pub leak: bool,
     /// The moment from which on chance decides anew.
     pub anew: Option<Anew>,
+    /// Whether to keep the decisions of the nodes, in place of logging them.
+    pub decisions: bool,
+    /// The situations of earlier runs, if this one is to branch at rare ones. The script must not be scaled.
+    pub coverage: Option<Arc<Mutex<Coverage>>>,
 }
 
 /// From this moment on, the script plans nothing more, and chance follows from another seed.
@@ -118,6 +126,8 @@ pub struct Anew {
     pub at: Duration,
     /// The seed.
     pub seed: u64,
+    /// Whether the faults that have begun end at this moment, instead of when they were to.
+    pub heals: bool,
 }
 
 impl Options {
@@ -132,6 +142,8 @@ impl Options {
             report: false,
             leak: false,
             anew: None,
+            decisions: false,
+            coverage: None,
         }
     }
 
@@ -179,6 +191,10 @@ pub struct Outcome {
     pub history: Vec<Operation>,
     /// What happened until the end of the script, before everything is healed.
     pub costs: Costs,
+    /// The decisions of the nodes, if they were kept.
+    pub decisions: Vec<Decision>,
+    /// The script that repeats a run with branches.
+    pub branched: Option<Arc<Script>>,
 }
 
 impl Outcome {
@@ -219,26 +235,38 @@ fn warm_up() {
     for (git, etcd) in [(false, false), (true, false), (false, true)] {
         let lasts = Duration::from_millis(500);
         let shape = script::draw::Shape { nodes: 2, lasts, git, etcd };
-        let _ = on_own_thread(&Options::new(0, script::draw::draw(0, &shape)));
+        // Its log would look like a part of the run that was asked for.
+        let quietly = |run| with_default(NoSubscriber::new(), || judge(run));
+        let _ = on_seeded_thread(&Options::new(0, script::draw::draw(0, &shape)), quietly);
     }
 }
 
 fn on_own_thread(options: &Options) -> Outcome {
-    let owned = options.clone();
-    let ended = on_fresh_thread(format!("seed-{}", options.seed), move |now_ns| on_thread(&owned, now_ns));
-    ended.unwrap_or_else(|now| {
-        let violation = Violation::safety(11, format!("a task of a node has not yielded since {now:?}"));
-        let (seed, scenario) = (options.seed, options.script.name.clone());
-        Outcome { seed, scenario, violation: Some(violation), virtual_time: now, ..Outcome::default() }
+    let (seed, scenario) = (options.seed, options.script.name.clone());
+    let stuck = |now| Outcome { violation: Some(Violation::stuck(now)), virtual_time: now, ..Outcome::default() };
+    Outcome { seed, scenario, ..on_seeded_thread(options, judge).unwrap_or_else(stuck) }
+}
+
+/// Calls `work` with a run that has not begun, on a thread whose clock and randomness follow from the seed.
+///
+/// # Errors
+/// Time stands still since then.
+fn on_seeded_thread<T: Send + 'static>(
+    options: &Options,
+    work: impl FnOnce(Run) -> T + Send + 'static,
+) -> Result<T, Duration> {
+    let options = options.clone();
+    on_fresh_thread(format!("seed-{}", options.seed), move |now_ns| {
+        entropy::enter(options.seed);
+        panics::collect();
+        let _listening = (options.decisions || options.coverage.is_some()).then(decisions::listen);
+        let clock = Clock::new(now_ns);
+        work(Run::new(&options, &clock, &Trace::new(clock.clone(), options.keep)))
     })
 }
 
-fn on_thread(options: &Options, now_ns: Arc<AtomicU64>) -> Outcome {
-    entropy::enter(options.seed);
-    panics::collect();
-    let clock = Clock::new(now_ns);
-    let trace = Trace::new(clock.clone(), options.keep);
-    let mut run = Run::new(options, &clock, &trace);
+fn judge(mut run: Run) -> Outcome {
+    let (clock, trace) = (run.cluster.clock.clone(), run.cluster.trace.clone());
     let violation = run.whole().err();
     match &violation {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
@@ -251,12 +279,9 @@ fn on_thread(options: &Options, now_ns: Arc<AtomicU64>) -> Outcome {
     let (updates, probes) = (truth.counts, truth.probes.clone());
     drop(truth);
     Outcome {
-        seed: options.seed,
-        scenario: options.script.name.clone(),
         violation,
         hash: trace.hash(),
         virtual_time: clock.now(),
-        wall_time: Duration::ZERO,
         events: trace.take_events(),
         faults: std::mem::take(&mut run.faults.counts),
         probes,
@@ -268,6 +293,9 @@ fn on_thread(options: &Options, now_ns: Arc<AtomicU64>) -> Outcome {
         states: run.states.take().map(|states| states.changes).unwrap_or_default(),
         history,
         costs: run.costs,
+        decisions: decisions::take(),
+        branched: run.branching.map(|_| run.script),
+        ..Outcome::default()
     }
 }
 
@@ -298,6 +326,7 @@ struct Run {
     rng: StdRng,
     leak: bool,
     anew: Option<Anew>,
+    branching: Option<Branching>,
     /// When links, disks or processes were last degraded without being gone.
     rough_until: Duration,
     /// Since when there have been no faults but absent machines.
@@ -329,7 +358,7 @@ impl Run {
         script::draw::expand(&mut rng(options.seed, 1), &mut script);
         script.scale_down();
         let names = script.machines();
-        trace.note(format!("{}: {} machines, {} faults", script.name, names.len(), script.faults.len()));
+        trace.note(format!("{}: {} machines", script.name, names.len()));
         let fabric =
             fabric::Fabric::new(rng(options.seed, 2).next_u64(), script.network.clone(), clock.clone(), trace.clone());
         let mut seeds = rng(options.seed, 6);
@@ -344,6 +373,7 @@ impl Run {
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
         let program = if has_program { requests.counters.program() } else { options.own.program.clone() };
+        options.anew.iter().for_each(|anew| script.plan_until(anew.at, anew.heals));
         let keys = data.keys();
         // The address after the machines' is a stranger's.
         let members = (1..=ETCD_MEMBERS.len()).map(|number| cluster::ip(names.len() + number));
@@ -371,6 +401,7 @@ impl Run {
             rng: rng(options.seed, 4),
             leak: options.leak,
             anew: options.anew,
+            branching: options.coverage.clone().map(Branching::new),
             rough_until: Duration::ZERO,
             absences_since: None,
             healed: Duration::ZERO,
@@ -413,8 +444,9 @@ impl Run {
 
     /// Runs requests and faults, and checks everything now and then.
     fn turmoil(&mut self) -> Result<(), Violation> {
-        while let Some((at, due)) = self.due.pop_front() {
-            self.advance(at)?;
+        loop {
+            self.advance(self.due.front().map_or(self.script.lasts, |(at, _)| *at))?;
+            let Some((_, due)) = self.due.pop_front() else { return Ok(()) };
             match due {
                 Due::Begin(number) => {
                     let fault = self.script.faults[number].clone();
@@ -425,7 +457,6 @@ impl Run {
                 Due::Ask(number) => self.ask(number),
             }
         }
-        self.advance(self.script.lasts)
     }
 
     fn ask(&mut self, number: usize) {
@@ -439,12 +470,20 @@ impl Run {
         self.requests.ask(&mut self.cluster, machine, &key, request.what);
     }
 
-    /// Lets time pass up to `at`, and checks everything meanwhile.
+    /// Lets time pass up to `at`, and checks everything meanwhile. Returns early at a branch, whose strike is due then.
     fn advance(&mut self, at: Duration) -> Result<(), Violation> {
         let step = self.script.network.latency;
         while self.cluster.clock.now() < at {
             let until = at.min(self.next_check);
-            self.cluster.run(until, step)?;
+            let mut branching = self.branching.as_mut().filter(|_| until <= self.script.lasts);
+            self.cluster.run_unless(until, step, |cluster| {
+                branching.as_mut().is_some_and(|branching| branching.strikes(&mut self.script, cluster, &self.faults))
+            })?;
+            let now = self.cluster.clock.now();
+            if now < until {
+                self.due = schedule(&self.script).into_iter().filter(|(at, _)| *at >= now).collect();
+                break;
+            }
             if until == self.next_check {
                 self.next_check += CHECK_INTERVAL;
                 self.look()?;
@@ -453,11 +492,8 @@ impl Run {
         Ok(())
     }
 
-    /// From now on, nothing more is planned, and chance follows from another seed. What has begun still ends.
+    /// From now on, chance follows from another seed.
     fn begin_anew(&mut self, seed: u64) {
-        let now = self.cluster.clock.now();
-        let script = self.script.clone();
-        self.due.retain(|(_, due)| matches!(due, Due::End(number) if script.faults[*number].at <= now));
         self.rng = rng(seed, 8);
         self.cluster.begin_anew(&mut rng(seed, 9));
         entropy::enter(seed);
@@ -698,6 +734,7 @@ impl Run {
             while self.cluster.data.may_hang(&key, HEEDING) {
                 self.advance(self.cluster.clock.now() + HEEDING)?;
             }
+            self.free_only_updaters()?;
             let before = self.requests.counts;
             for &machine in &machines {
                 let kind = if machine % 2 == 0 && !is_limited { RequestKind::Http1 } else { RequestKind::Get };
@@ -713,6 +750,24 @@ impl Run {
             }
             self.requests.expect_all(l14_new_requests::check);
             self.finish_requests()?;
+        }
+        Ok(())
+    }
+
+    /// Waits for copies with a limited rate where nodes have one updater: these cannot leave one to requests.
+    fn free_only_updaters(&mut self) -> Result<(), Violation> {
+        let (node, core) = (&self.script.node, self.script.core());
+        let may_block = node.updaters == 1 && node.repair_bytes_per_second > 0;
+        let is_busy = |cluster: &Cluster| {
+            let truth = cluster.oracle.truth();
+            truth
+                .running()
+                .iter()
+                .any(|update| !update.upstream && core.contains(cluster.machines[update.machine].name.as_str()))
+        };
+        let deadline = self.cluster.clock.now() + HEALING;
+        while may_block && is_busy(&self.cluster) && self.cluster.clock.now() < deadline {
+            self.advance(self.cluster.clock.now() + CHECK_INTERVAL)?;
         }
         Ok(())
     }

@@ -116,6 +116,7 @@ impl Requests {
             started: target.started().unwrap_or_default(),
             cut_off: others().any(|other| !cluster.fabric.is_linked(target.address.ip(), other.address.ip())),
             holder_gone: !holders.contains(&target.name) && holders.iter().any(|name| gone(name.as_str())),
+            is_cold: holders.is_empty(),
             answerable: None,
             version: cluster.data.version(key),
             newest: self.newest(cluster, machine, key),

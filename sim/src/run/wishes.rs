@@ -56,8 +56,9 @@ pub(super) fn may_wait(cluster: &Cluster, key: &Key, took: Duration) -> bool {
 /// Whether "not found" is a right answer to a request that ended after `took`.
 pub(super) fn may_lack(cluster: &Cluster, asked: &Asked, took: Duration) -> bool {
     let (config, Asked { key, kind, began, .. }) = (&cluster.config, asked);
-    // An update asks the upstream whatever a node remembers. While no client knows a version, none is demanded.
-    let asks_anew = matches!(kind, K::Update | K::HttpPush) || (*kind == K::HttpAtLeast && asked.demanded.is_some());
+    // An update asks the upstream whatever a node remembers, and so does a holder that lacks a demanded version.
+    let reaches_holder = asked.demanded.is_some() && !asked.is_cold && !asked.holder_gone;
+    let asks_anew = matches!(kind, K::Update | K::HttpPush) || (*kind == K::HttpAtLeast && reaches_holder);
     let memory = if asks_anew { took + RECONNECT } else { config.not_found_ttl + patience(cluster, K::Update) };
     let is_to_come = || cluster.data.changed_since(key).is_none_or(|at| *began < at + config.not_found_ttl + ABSENCE);
     cluster.data.may_lack(key, memory) || *kind == K::HttpAwaited && is_to_come()

@@ -12,6 +12,7 @@
 //! takes and the like. So a script that fails can be written to a file, read, made smaller, and
 //! kept.
 
+pub mod branch;
 pub mod draw;
 mod fault;
 pub mod guide;
@@ -118,11 +119,27 @@ pub struct Cluster {
     /// Whether each node has this version or the one before, another one perhaps after each start.
     /// Machines that only consume need this version everywhere.
     pub upgrade: bool,
+    /// Whether QUIC runs without TLS, which saves time and memory with many nodes. Such a run shows nothing about
+    /// certificates.
+    pub plaintext: bool,
+    /// How many streams a peer may open on one connection; 0: as in a real node. quinn reserves memory for each, so
+    /// hundreds of nodes need fewer. Further requests and calls between two nodes wait.
+    pub streams: u32,
 }
 
 impl Default for Cluster {
     fn default() -> Self {
-        Self { nodes: 5, clients: 0, later: 0, seeds: 0, etcd: false, client_new_keys: 0, upgrade: false }
+        Self {
+            nodes: 5,
+            clients: 0,
+            later: 0,
+            seeds: 0,
+            etcd: false,
+            client_new_keys: 0,
+            upgrade: false,
+            plaintext: false,
+            streams: 0,
+        }
     }
 }
 
@@ -307,6 +324,15 @@ impl Script {
             if let FaultKind::DegradedLinks { link, .. } = &mut fault.kind {
                 link.bytes_per_second = less(link.bytes_per_second);
             }
+        }
+    }
+
+    /// Drops the faults and requests that begin after this moment. Faults that have an end reach it then if `heals`.
+    pub(crate) fn plan_until(&mut self, moment: Duration, heals: bool) {
+        self.faults.retain(|fault| fault.at <= moment);
+        self.requests.retain(|request| request.at <= moment);
+        for fault in self.faults.iter_mut().filter(|_| heals) {
+            fault.lasts = fault.lasts.map(|lasts| lasts.min(moment - fault.at));
         }
     }
 
