@@ -24,6 +24,7 @@ const OF_OTHERS: &[&str] = &[
     "--nocapture",
     "--no-block",
     "--no-fail-fast",
+    "--plaintext",
     "--profile",
     "--release",
     "--report",
