@@ -32,7 +32,7 @@ use crate::{
         membership::{AdvertisedState, LedgerDigest, View},
         registry::{
             ClaimState, Copied, Delta, Freshness, HolderState, Incarnation, IndexChange, IndexWriter, LedgerOptions,
-            LedgerWriter, Position, Replica, Replicas, Versions,
+            LedgerWriter, Position, Replica, Replicas, Sender, Versions,
             follow::{Arrival, Company, Following, Steps, relays, to_follow},
         },
     },
@@ -164,15 +164,15 @@ impl State {
     async fn asked_of_ledgers(&mut self, request: ledgers::Request, myself: &ActorRef<Message>) {
         match request {
             ledgers::Request::MarksSeen(marks) => self.marks_seen(marks, myself).await,
-            ledgers::Request::Received { node, delta, reply } => {
-                let _ = reply.send(self.received(&node, *delta));
+            ledgers::Request::Received { node, delta, sender, reply } => {
+                let _ = reply.send(self.received(&node, *delta, sender));
                 yield_now().await;
             }
             ledgers::Request::DeltaSince { node, position, reply } => {
                 self.delta_since(node, &position, reply);
                 yield_now().await;
             }
-            ledgers::Request::PositionOf { node, reply } => drop(reply.send(self.position_of(&node))),
+            ledgers::Request::PositionOf { node, sender, reply } => drop(reply.send(self.position_of(&node, sender))),
         }
     }
 
@@ -359,7 +359,7 @@ impl State {
     }
 
     /// Applies a part of the ledger of `node`. Returns whether it fits.
-    fn received(&mut self, node: &NodeName, mut delta: Delta) -> bool {
+    fn received(&mut self, node: &NodeName, mut delta: Delta, sender: Sender) -> bool {
         let view = self.parts.lookup.view.load();
         if view.member(node).is_none() && !view.reported_dead().contains(node) {
             // The member was forgotten while this delta was in flight.
@@ -368,7 +368,7 @@ impl State {
         for change in &mut delta.changes {
             change.key = self.index.interned(change.key.clone());
         }
-        let applied = self.replicas.apply(&view, node, delta);
+        let applied = self.replicas.apply(&view, node, delta, sender);
         let fits = applied.is_ok();
         match applied {
             Ok(changes) if !changes.is_empty() => self.index_changes(node, changes),
@@ -397,8 +397,8 @@ impl State {
             reply.send(ledger.and_then(|ledger| ledger.delta_since(position, self.parts.context.limits.delta_changes)));
     }
 
-    fn position_of(&self, node: &NodeName) -> Position {
-        self.replicas.get(node).map(|replica| replica.ledger().position()).unwrap_or_default()
+    fn position_of(&self, node: &NodeName, sender: Sender) -> Position {
+        self.replicas.get(node).map(|replica| replica.position_for(sender)).unwrap_or_default()
     }
 
     fn is_caught_up(&self) -> bool {
@@ -476,10 +476,10 @@ async fn follow(peers: Arc<Peers>, name: NodeName, registry: Mailbox<ledgers::Re
 async fn follow_once(peers: &Peers, name: &NodeName, registry: &Mailbox<ledgers::Request>) -> Result<(), CallError> {
     let gone = |_| CallError::Broken("the registry has stopped".into());
     let peer = peers.peer(name).await?;
-    let position = registry.position_of(name.clone()).await.map_err(gone)?;
+    let position = registry.position_of(name.clone(), Sender::Writer).await.map_err(gone)?;
     let mut deltas = std::pin::pin!(peer.follow(position).await?);
     while let Some(delta) = deltas.next().await {
-        if !registry.received(name.clone(), Box::new(delta?)).await.map_err(gone)? {
+        if !registry.received(name.clone(), Box::new(delta?), Sender::Writer).await.map_err(gone)? {
             return Err(CallError::Broken("it does not continue what is known".into()));
         }
     }

@@ -8,7 +8,7 @@ use tracing::debug;
 use crate::{
     core::{
         membership::View,
-        registry::{Delta, Position, Version},
+        registry::{Delta, Position, Sender, Version},
     },
     key::NodeName,
     net::{CallError, wire::calls::Pull},
@@ -31,12 +31,13 @@ pub(crate) async fn pull_through(
 ) -> Result<(), CallError> {
     let gone = |_| CallError::Broken("the registry is gone".into());
     let peer = peers.peer(relay).await?;
+    let sender = if relay == name { Sender::Writer } else { Sender::Relay };
     loop {
-        let position = ledgers.position_of(name.clone()).await.map_err(gone)?;
+        let position = ledgers.position_of(name.clone(), sender).await.map_err(gone)?;
         let request = Pull { node: name.clone(), position };
         let Some(delta) = peer.call(request, PULL_TIMEOUT).await? else { return Ok(()) };
         debug!(member = %name, %relay, changes = delta.changes.len(), "a part of its ledger was pulled");
-        if !ledgers.received(name.clone(), delta).await.map_err(gone)? {
+        if !ledgers.received(name.clone(), delta, sender).await.map_err(gone)? {
             return Err(CallError::Broken("it does not continue what is known".into()));
         }
     }

@@ -348,6 +348,16 @@ impl Ledger {
         Ok(Applied { outcome, discarded, changed })
     }
 
+    /// Takes from `delta` the versions of data that claims arrived without. Returns the keys of these claims.
+    pub(crate) fn fill_in(&mut self, delta: &Delta) -> Vec<Key> {
+        let is_known = |change: &&Change| delta.incarnation == self.incarnation && change.version <= self.version;
+        let fills = |change: &&Change| {
+            let data = change.state.as_ref().and_then(ClaimState::version);
+            data.is_some_and(|data| data.is_known() && self.log.fill_in(change.version, data))
+        };
+        delta.changes.iter().take_while(is_known).filter(fills).map(|change| change.key.clone()).collect()
+    }
+
     fn outcome_of(&self, delta: &Delta) -> Result<Outcome, ApplyError> {
         let gap = ApplyError::Gap { incarnation: delta.incarnation, from: delta.from };
         let reach = self.position().reach();

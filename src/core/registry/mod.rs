@@ -35,5 +35,6 @@ pub use self::{
 };
 pub(crate) use self::{
     freshness::{Copied, Freshness, Versions},
+    replica::Sender,
     replicas::Replicas,
 };

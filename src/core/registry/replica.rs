@@ -7,15 +7,18 @@
 //! ended): a key that it does not claim by then is gone. The same applies to a copy that has to
 //! start over in the middle of an incarnation, because its tombstones were dropped meanwhile.
 //!
+//! A relay of an earlier revision drops the versions of data from claims. So the writer's feed repeats the claims that
+//! were relayed without one.
+//!
 //! Invariants: a presumed key was claimed `Ready` by that node; it is never also claimed; a settled
 //! copy presumes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    claim::{ClaimState, HolderState},
+    claim::{ClaimState, HolderState, Version},
     freshness::Copied,
-    ledger::{ApplyError, Changed, Delta, Ledger, LedgerOptions, Outcome},
+    ledger::{ApplyError, Changed, Delta, Ledger, LedgerOptions, Outcome, Position},
 };
 use crate::{key::Key, provider::DataVersion};
 
@@ -28,24 +31,65 @@ pub struct IndexChange {
     pub after: Option<HolderState>,
 }
 
+/// The node that sent a delta.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// The node whose ledger it is.
+    Writer,
+    /// Another node, from its copy.
+    Relay,
+}
+
 /// The followed ledger of one node, and its presumed keys.
 #[derive(Debug, Clone, Default)]
 pub struct Replica {
     ledger: Ledger,
     presumed: BTreeMap<Key, DataVersion>,
+    /// Claims above this version may have lost the versions of their data at a relay.
+    repeat_from: Option<Version>,
 }
 
 impl Replica {
     /// A replica that knows nothing yet.
     #[must_use]
     pub fn new(options: LedgerOptions) -> Self {
-        Self { ledger: Ledger::new(options), presumed: BTreeMap::new() }
+        Self { ledger: Ledger::new(options), presumed: BTreeMap::new(), repeat_from: None }
     }
 
     /// The copy of the ledger, to read and to relay.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
+    }
+
+    /// The position from which to ask `sender` for more.
+    pub(crate) fn position_for(&self, sender: Sender) -> Position {
+        let position = self.ledger.position();
+        match (sender, self.repeat_from) {
+            (Sender::Writer, Some(version)) => Position { version, base: position.reach(), ..position },
+            _ => position,
+        }
+    }
+
+    /// Like [`apply`](Self::apply), and takes from the writer what relays have dropped.
+    pub(crate) fn receive(&mut self, delta: Delta, sender: Sender) -> Result<Vec<IndexChange>, ApplyError> {
+        let before = self.ledger.incarnation();
+        let Delta { incarnation, from, to, .. } = delta;
+        let lacks_versions = delta.changes.iter().any(|change| change.state == Some(ClaimState::READY));
+        let repeated = self.repeat_from.map(|_| delta.clone());
+        let mut changes = self.apply(delta)?;
+        if incarnation < before {
+            return Ok(changes);
+        }
+        let filled = repeated.iter().flat_map(|delta| self.ledger.fill_in(delta));
+        changes.extend(filled.map(|key| IndexChange { key, after: Some(HolderState::Ready) }));
+        let repeat_from = match (sender, self.repeat_from.filter(|_| incarnation == before)) {
+            (Sender::Relay, known) if lacks_versions => Some(known.map_or(from, |known| known.min(from))),
+            (Sender::Writer, Some(known)) if from <= known => Some(known.max(to)),
+            (_, known) => known,
+        };
+        self.repeat_from = repeat_from.filter(|version| *version < self.ledger.version());
+        Ok(changes)
     }
 
     /// Applies a delta and returns the node's state for every key that it concerned, each key once.
@@ -116,5 +160,43 @@ impl Replica {
     #[must_use]
     pub fn count(&self, state: HolderState) -> usize {
         if state == HolderState::Presumed { self.presumed.len() } else { self.ledger.count(state) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::core::registry::{Incarnation, LedgerWriter};
+
+    /// Takes the next `limit` changes, which a relay sends without versions. Returns whether there were any.
+    fn read(replica: &mut Replica, writer: &LedgerWriter, sender: Sender, limit: usize) -> bool {
+        let Some(delta) = writer.ledger().delta_since(&replica.position_for(sender), limit) else { return false };
+        replica.receive(if sender == Sender::Relay { delta.without_versions() } else { delta }, sender).unwrap();
+        true
+    }
+
+    proptest! {
+        #[test]
+        fn the_writer_repeats_the_versions_that_a_relay_dropped(
+            steps in proptest::collection::vec((0..12u8, 0..6u8, 1..4usize), 0..80),
+        ) {
+            let options = || LedgerOptions { tombstones_kept_min: 1, ..LedgerOptions::default() };
+            let (mut writer, mut replica) = (LedgerWriter::new(Incarnation(1), options()), Replica::new(options()));
+            for (step, (kind, key, limit)) in (2..).zip(steps) {
+                let key = Key::new(format!("key/{key}")).unwrap();
+                match kind {
+                    0 => writer = LedgerWriter::new(Incarnation(step), options()),
+                    1 => _ = writer.set(&key, ClaimState::READY),
+                    2..6 => _ = writer.set(&key, ClaimState::Ready(DataVersion::of_unknown_age(step.to_le_bytes()))),
+                    6..8 => _ = writer.remove(&key),
+                    8 => _ = read(&mut replica, &writer, Sender::Writer, limit),
+                    _ => _ = read(&mut replica, &writer, Sender::Relay, limit),
+                }
+            }
+            prop_assert!((0..20).any(|_| !read(&mut replica, &writer, Sender::Writer, 1)), "the repetition ends");
+            prop_assert!(replica.ledger().claims().eq(writer.ledger().claims()));
+        }
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use crate::{
     core::{
         membership::LedgerDigest,
-        registry::{Delta, Position},
+        registry::{Delta, Position, Sender},
     },
     key::NodeName,
     runtime::mailbox::{Gone, Mailbox},
@@ -16,12 +16,12 @@ pub(crate) enum Request {
     /// Marks of the others' ledgers arrived by gossip.
     MarksSeen(Vec<(NodeName, u64, LedgerDigest)>),
     /// A part of a ledger arrived. The reply tells whether it fits.
-    Received { node: NodeName, delta: Box<Delta>, reply: oneshot::Sender<bool> },
+    Received { node: NodeName, delta: Box<Delta>, sender: Sender, reply: oneshot::Sender<bool> },
     /// Asks for the claims of a ledger beyond a position; without a name, of this node's own
     /// ledger.
     DeltaSince { node: Option<NodeName>, position: Position, reply: oneshot::Sender<Option<Delta>> },
-    /// Asks how far a ledger is known.
-    PositionOf { node: NodeName, reply: oneshot::Sender<Position> },
+    /// Asks from where `sender` is to send a ledger.
+    PositionOf { node: NodeName, sender: Sender, reply: oneshot::Sender<Position> },
 }
 
 impl Mailbox<Request> {
@@ -31,8 +31,8 @@ impl Mailbox<Request> {
     }
 
     /// Passes on a part of the ledger of `node`. Returns whether it continues the known part.
-    pub(crate) async fn received(&self, node: NodeName, delta: Box<Delta>) -> Result<bool, Gone> {
-        self.ask(|reply| Request::Received { node, delta, reply }).await
+    pub(crate) async fn received(&self, node: NodeName, delta: Box<Delta>, sender: Sender) -> Result<bool, Gone> {
+        self.ask(|reply| Request::Received { node, delta, sender, reply }).await
     }
 
     /// The known part of the ledger of `node` beyond `position`, or of this node's own; `None` if
@@ -41,8 +41,8 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::DeltaSince { node, position, reply }).await
     }
 
-    /// How far the ledger of `node` is known.
-    pub(crate) async fn position_of(&self, node: NodeName) -> Result<Position, Gone> {
-        self.ask(|reply| Request::PositionOf { node, reply }).await
+    /// The position from which `sender` is to send the ledger of `node`.
+    pub(crate) async fn position_of(&self, node: NodeName, sender: Sender) -> Result<Position, Gone> {
+        self.ask(|reply| Request::PositionOf { node, sender, reply }).await
     }
 }
