@@ -131,7 +131,8 @@ impl Client {
         self.shared.lookup.ready_holders(key)
     }
 
-    /// The keys that `node` holds ready, in order. Walks over all known keys.
+    /// The keys that `node` holds ready, in order. Walks over all known keys. Keys are missing while `node` scans its
+    /// disk, and while the registry here restarts: see [`Status::converged`].
     pub async fn keys_for_node(&self, node: &NodeName) -> Vec<Key> {
         let is_ready = |key: &Key| self.shared.lookup.index.state(key, node).is_some_and(HolderState::is_there);
         let mut found = Vec::new();
@@ -329,7 +330,7 @@ impl Client {
     /// parts, and asks holders for the sizes of some that would move, to estimate the bytes.
     ///
     /// # Errors
-    /// The change removes a member that owns no keys.
+    /// The change removes a member that owns no keys, or the registry stops meanwhile.
     pub async fn forecast(&self, change: &Change) -> Result<Forecast, ForecastError> {
         let view = self.shared.lookup.view.snapshot();
         let on_ring = |name: &NodeName| view.ring().nodes().binary_search(name).is_ok();
@@ -340,7 +341,8 @@ impl Client {
         let members = view.ring().nodes().iter().map(|name| (name.clone(), weight(name)));
         let mut forecaster = Forecaster::new(view.ring().clone(), members, change);
         let mut pages = pin!(pages(&self.shared.ports.registry, None, self.shared.context.limits.page_keys));
-        while let Some(Ok(page)) = pages.next().await {
+        while let Some(page) = pages.next().await {
+            let page = page.map_err(|_| ForecastError::Interrupted)?;
             page.keys.iter().for_each(|key| forecaster.add(key, self.shared.lookup.policy.replicas(key)));
         }
         let sizes = self.sizes(forecaster.sample().cloned().collect()).await;

@@ -214,4 +214,7 @@ pub enum ForecastError {
     /// The node owns no keys, or is not a member, so nothing would move without it.
     #[error("{0} is no member that owns keys")]
     NoOwner(NodeName),
+    /// The registry stopped before it had listed all keys. The call may be repeated.
+    #[error("the node is restarting its registry, or stops; try again")]
+    Interrupted,
 }

@@ -20,7 +20,7 @@
 //! serving; only a restart makes it take keys again.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -107,7 +107,11 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration)
         shared.lifecycle.handover.publish(Some(handover).into());
     };
     note(sole.len());
-    while Instant::now() < deadline && if sole.is_empty() { !knows_all } else { a_node_may_take_them(shared) } {
+    while Instant::now() < deadline {
+        let is_over = if sole.is_empty() { knows_all } else { !a_node_may_take_them(shared) };
+        if is_over {
+            break;
+        }
         tokio::time::sleep(LOOK_INTERVAL).await;
         sole.retain(|key| is_only_here(shared, key));
         if sole.is_empty() {
@@ -157,12 +161,22 @@ pub(crate) async fn retire(shared: &Arc<Shared>, patience: Duration) {
     if patience.is_zero() {
         return;
     }
-    let sole = keys_only_here(shared).await;
-    let ready = sole.into_iter().filter(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there));
-    let at_once = shared.context.limits.hand_overs;
-    let handed = futures::stream::iter(ready).for_each_concurrent(at_once, |key| hand_over(shared, key, deadline));
-    if tokio::time::timeout_at(deadline, handed).await.is_err() {
+    if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
         warn!(node = %shared.context.name, "some keys that only this node has were not handed over in time");
+    }
+}
+
+/// Hands over each key that only this node has, once. During a scan, keys follow as the node finds them.
+async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
+    let (mut tried, at_once) = (BTreeSet::new(), shared.context.limits.hand_overs);
+    while a_node_may_take_them(shared) {
+        let (mut sole, knows_all) = keys_only_here(shared).await;
+        sole.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && tried.insert(key.clone()));
+        futures::stream::iter(sole).for_each_concurrent(at_once, |key| hand_over(shared, key, deadline)).await;
+        if knows_all {
+            break;
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 
@@ -240,13 +254,15 @@ async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> (Vec<Key>, boo
     (at_risk, false)
 }
 
-async fn keys_only_here(shared: &Arc<Shared>) -> Vec<Key> {
-    let mut sole = Vec::new();
+/// The keys that no node has that stays, and whether these are all of them.
+async fn keys_only_here(shared: &Arc<Shared>) -> (Vec<Key>, bool) {
+    let (mut sole, mut knows_all) = (Vec::new(), shared.disk.scanned.load(Ordering::Acquire));
     let mut pages = pin!(pages(&shared.ports.registry, None, shared.context.limits.page_keys));
-    while let Some(Ok(page)) = pages.next().await {
-        sole.extend(page.keys.into_iter().filter(|key| is_only_here(shared, key)));
+    while let Some(page) = pages.next().await {
+        knows_all &= page.is_ok() && shared.disk.scanned.load(Ordering::Acquire);
+        sole.extend(page.unwrap_or_default().keys.into_iter().filter(|key| is_only_here(shared, key)));
     }
-    sole
+    (sole, knows_all)
 }
 
 /// Whether this node has `key`, or is about to, and no node that stays has it.

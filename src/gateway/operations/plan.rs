@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use super::extract::{Monitor, Parameters, document};
 use crate::{
     api,
+    client::ForecastError,
     core::placement::Change,
     gateway::{problem::Problem, state::State},
     key::NodeName,
@@ -50,6 +51,7 @@ pub(super) async fn plan(
     });
     match planned.await {
         Ok(Ok(Ok(forecast))) => Ok(document(api::Plan::from(forecast))),
+        Ok(Ok(Err(error @ ForecastError::Interrupted))) => Err(Problem::overloaded(error.to_string())),
         Ok(Ok(Err(error))) => Err(Problem::bad_request(error.to_string())),
         Ok(Err(_)) => Err(Problem::overloaded(format!("the plan was not made within {PLAN_PATIENCE:?}"))),
         Err(error) => {
