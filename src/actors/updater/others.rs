@@ -63,7 +63,7 @@ async fn progress_elsewhere(parts: &Parts, key: &Key) -> Option<u64> {
 /// Whether the copy that is about to be removed is needed after all: an owner has lost its own since the removal was
 /// planned, or has found it damaged. A full node keeps only the last copy, unless that may go.
 pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
-    if parts.disk.integrity.is_damaged(key) || parts.lookup.policy.standing(key).forgotten {
+    if parts.disk.integrity.is_damaged(key) {
         return false;
     }
     if parts.disk.accepts() {
