@@ -17,6 +17,7 @@ use std::{
 use http::Response;
 use tokio::time::Instant;
 
+use super::ensure::RETRY;
 use crate::{
     core::registry::HolderState,
     key::{Key, NodeName},
@@ -146,8 +147,15 @@ pub(crate) async fn renew_here(
         // A node that has just started claims what it has one by one.
         let is_held =
             is_claimed || !shared.disk.scanned.load(Ordering::Acquire) && provider.has(key).await.unwrap_or(false);
-        if !is_held || shared.lookup.policy.standing(key).pending {
+        if !is_held {
             return Err(Rejection::NotHeld);
+        }
+        // A forgotten copy may wait for its removal. Until then, the caller would be sent to it again.
+        if shared.lookup.policy.standing(key).pending {
+            match tokio::time::timeout_at(until, tokio::time::sleep(RETRY)).await {
+                Ok(()) => continue,
+                Err(_) => return Ok(Ensured::Pending),
+            }
         }
         // Read first: a search that ends meanwhile may bring it.
         let searched = sought.searched(key);

@@ -126,6 +126,16 @@ impl Attempts {
         nodes.into_iter().filter(|name| !self.tried.contains(name)).collect()
     }
 
+    /// Allows to ask the nodes again that lacked the key, a few times: they may get it while other holders hang.
+    pub(crate) fn forgive_lacking(&mut self) {
+        if self.vanished > VANISHED_MAX {
+            return;
+        }
+        for lacked in self.failed.extract_if(.., |attempt| matches!(attempt.error, AttemptError::NotHeld)) {
+            self.tried.retain(|name| *name != lacked.node);
+        }
+    }
+
     /// Starts a new round with the nodes that gave no answer in this one. If there are none,
     /// waiting does not help: those that refused are not asked again, and those that gave no answer
     /// earlier do not hold the key any more.
@@ -263,6 +273,19 @@ mod tests {
 
     fn unreachable() -> AttemptError {
         AttemptError::Unreachable("gone".into())
+    }
+
+    #[test]
+    fn a_node_that_lacked_the_key_is_asked_again_a_few_times_and_never_twice_at_once() {
+        let mut attempts = Attempts::new(3, None);
+        for time in 0..=VANISHED_MAX {
+            attempts.started(name(1));
+            attempts.forgive_lacking();
+            assert_eq!(attempts.untried(vec![name(1)]), []);
+            attempts.failed(name(1), AttemptError::NotHeld);
+            attempts.forgive_lacking();
+            assert_eq!(attempts.untried(vec![name(1)]).is_empty(), time == VANISHED_MAX);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Pause before looking again whether a holder can be reached.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a request waits for a node with the newest version before it takes an old one.
 const NEWEST_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -37,18 +37,24 @@ pub(super) fn ranked(shared: &Shared, mut names: Vec<NodeName>) -> Vec<NodeName>
     here.into_iter().chain(others).collect()
 }
 
+/// The holders of `key` in `unanswered` to which this node has a connection.
+pub(super) fn reachable(shared: &Shared, key: &Key, unanswered: &[NodeName]) -> Vec<NodeName> {
+    let view = shared.lookup.view.load();
+    let is_connected = |name: &NodeName| {
+        view.member(name).is_some_and(|member| shared.peers.net.is_connected(member.address))
+            || *name == shared.context.name
+    };
+    let mut found = holders(shared, key);
+    found.retain(|name| unanswered.contains(name) && is_connected(name));
+    found
+}
+
 /// Waits until this node has a connection to a holder of `key` that is in `unanswered`: a fetch may
 /// take much longer than a link stays cut.
 pub(super) async fn until_reachable(shared: &Shared, key: &Key, unanswered: &[NodeName]) -> Vec<NodeName> {
     loop {
         tokio::time::sleep(PAUSE).await;
-        let view = shared.lookup.view.load();
-        let is_connected = |name: &NodeName| {
-            view.member(name).is_some_and(|member| shared.peers.net.is_connected(member.address))
-                || *name == shared.context.name
-        };
-        let mut found = holders(shared, key);
-        found.retain(|name| unanswered.contains(name) && is_connected(name));
+        let found = reachable(shared, key, unanswered);
         if !found.is_empty() {
             return found;
         }

@@ -25,7 +25,7 @@ use super::{
     attempt::{AttemptResult, attempt_at},
     better::{Whole, is_surpassed},
     failure::Failure,
-    holders::{ranked, to_ask, until_reachable},
+    holders::{PAUSE, ranked, reachable, to_ask, until_reachable},
     lookout::Lookout,
     prebuffer::prebuffer,
     preview::preview,
@@ -303,6 +303,9 @@ impl RequestAttempts {
 
     /// The request has no response. `timed_out`: its deadline has passed.
     fn ended(&mut self, timed_out: bool) -> RouteError {
+        // A node that has not answered may have what the client demands.
+        let is_open = timed_out && self.parts.headers.contains_key(AT_LEAST);
+        self.second_best.take_if(|(_, response)| is_open && AtLeast::lacking(response.headers()).is_some());
         let attempts = self.failures(timed_out);
         let retry_after = retry_after(&attempts);
         RouteError::Failed { key: self.key.clone(), attempts, retry_after }
@@ -326,6 +329,8 @@ impl RequestAttempts {
                 return Ok(None);
             }
             let may_hedge = self.body.can_repeat() && self.repeatable;
+            let awaits_link = waiting.is_empty() && !self.attempts.unanswered().is_empty();
+            let pause = if awaits_link { hedge_after.min(PAUSE) } else { hedge_after };
             tokio::select! {
                 Some(ended) = running.next() => {
                     let node = ended.node.clone();
@@ -334,19 +339,14 @@ impl RequestAttempts {
                     }
                     start = self.start_next(&mut waiting, &running);
                 }
-                () = tokio::time::sleep(hedge_after), if may_hedge && !running.is_empty() => {
+                () = tokio::time::sleep(pause), if may_hedge && !running.is_empty() => {
                     if waiting.is_empty() {
-                        // Another node may have received the key meanwhile.
+                        // Another node may have received the key meanwhile, or be reachable again.
+                        self.attempts.reachable_again(&reachable(&self.shared, &self.key, self.attempts.unanswered()));
+                        self.attempts.forgive_lacking();
                         let others = to_ask(&self.shared, &self.key, &self.attempts, began.elapsed());
                         waiting.extend(ranked(&self.shared, self.attempts.untried(others)));
                     }
-                    start = self.start_next(&mut waiting, &running);
-                }
-                back = until_reachable(&self.shared, &self.key, self.attempts.unanswered()),
-                    if may_hedge && !running.is_empty() && waiting.is_empty() && !self.attempts.unanswered().is_empty() =>
-                {
-                    self.attempts.reachable_again(&back);
-                    waiting.extend(back);
                     start = self.start_next(&mut waiting, &running);
                 }
                 () = tokio::time::sleep(COIN_PAUSE), if running.is_empty() => {
