@@ -225,8 +225,10 @@ impl State {
             }
             News::Watching(connection) => {
                 debug!("watching the registry in etcd");
-                self.connection = Some(connection);
-                self.connections += 1;
+                // The session may report one connection twice. The answers to its writes still count then.
+                if self.connection.replace(connection).is_none() {
+                    self.connections += 1;
+                }
                 self.consider_serving();
             }
             News::Changed(entries, revision) => {
