@@ -158,6 +158,9 @@ struct What {
     /// The nodes mirror git repositories, with a simulated git.
     #[arg(long)]
     git: bool,
+    /// A drawn script has several kinds of unusual clients and disks at once, instead of one.
+    #[arg(long, conflicts_with = "scenario")]
+    dense: bool,
     /// QUIC runs without TLS, which saves time and memory with many nodes.
     #[arg(long)]
     plaintext: bool,
@@ -182,7 +185,9 @@ impl What {
             (None, None) => {
                 let usual = draw::Shape::default();
                 let (nodes, lasts) = (nodes.unwrap_or(usual.nodes), lasts.unwrap_or(usual.lasts));
-                draw::draw(seed, &draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git })
+                let shape = draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git, dense: self.dense };
+                let is_usual = shape == usual && self.minutes.is_none() && self.replicas.is_none();
+                scenarios::revisited(seed).filter(|_| is_usual).unwrap_or_else(|| draw::draw(seed, &shape))
             }
         };
         script.node.replicas = self.replicas.unwrap_or(script.node.replicas);
@@ -237,6 +242,9 @@ impl What {
         }
         if self.git {
             command += " --git";
+        }
+        if self.dense {
+            command += " --dense";
         }
         if self.plaintext {
             command += " --plaintext";

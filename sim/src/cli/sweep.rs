@@ -53,7 +53,7 @@ pub(crate) struct How {
     /// Ends at the first seed that fails.
     #[arg(long)]
     fail_fast: bool,
-    /// Runs as many seeds as `--seeds` has, but other ones: of all from A on, those whose scripts bring together what was
+    /// Runs as many seeds as `--seeds` has, but other ones: of all from A on, those whose dense scripts bring together what was
     /// seldom together before. Every second run after the first eight also branches: a fault hits a node the moment that
     /// it is in a rare situation. If such a run fails, its script is written to `branched-SEED.toml`.
     #[arg(long, conflicts_with_all = ["scenario", "results"])]
@@ -97,6 +97,7 @@ impl Sum {
 }
 
 pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result<u8> {
+    let what = &What { dense: what.dense || how.guided, ..what.clone() };
     what.script(seeds.start)?;
     let jobs = how.jobs.map_or_else(|| thread::available_parallelism().map_or(1, NonZero::get), usize::from);
     let mut sum = Sum::default();

@@ -38,6 +38,10 @@ pub struct Machine {
     pub(super) weight: Option<u32>,
     /// Whether its wall clock was ever wrong.
     pub was_skewed: bool,
+    /// Whether all live nodes reached each other, and nothing had changed for a while, when it last began to stop for a while.
+    pub stops_in_calm: bool,
+    /// The copies that machines claimed and did not have when it last began to leave.
+    pub lost_elsewhere: Vec<(usize, Key)>,
     /// When it was last stopped, slow, or without power.
     pub unwell: Duration,
     /// Since when it has been away, if it has not served since.

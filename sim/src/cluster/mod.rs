@@ -37,7 +37,7 @@ use self::{
 };
 use crate::{
     data::Data,
-    invariants::{s07_enough_left, s08_nothing_lost},
+    invariants::{CALM, s07_enough_left, s08_nothing_lost},
     machine::{
         disk::SimDisk,
         etcd::Etcd,
@@ -83,6 +83,8 @@ pub struct Cluster {
     /// Sizes and times inside all nodes.
     pub limits: Limits,
     client_new_keys: usize,
+    /// The number of replicas that clients name in pins.
+    pub pin_replicas: Option<usize>,
     /// Whether some nodes have the version before this one.
     pub upgrade: bool,
     plaintext: bool,
@@ -139,6 +141,8 @@ impl Cluster {
             skew: Skew::default(),
             weight: None,
             was_skewed: false,
+            stops_in_calm: false,
+            lost_elsewhere: Vec::new(),
             unwell: Duration::ZERO,
             gone: None,
             met: false,
@@ -164,6 +168,7 @@ impl Cluster {
             config: script.node.clone(),
             limits: script.limits.clone(),
             client_new_keys: script.cluster.client_new_keys,
+            pin_replicas: Some(script.cluster.pin_replicas).filter(|count| *count > 0),
             upgrade: script.cluster.upgrade,
             plaintext: script.cluster.plaintext,
             streams: script.cluster.streams,
@@ -290,6 +295,8 @@ impl Cluster {
     /// after SIGTERM. Either way it first hands over keys that only it holds.
     pub fn leave(&mut self, number: usize, drains: bool) {
         let now = self.clock.now();
+        let mut lost = self.oracle.truth().all_vanished();
+        lost.retain(|(other, key)| !self.data.finds(*other, key));
         let machine = &mut self.machines[number];
         machine.offs += 1;
         machine.unwell = now;
@@ -301,7 +308,9 @@ impl Cluster {
         (running.client, running.handing_over) = (None, Arc::downgrade(&node));
         let done = Slot::<()>::default();
         running.leaving = Some((now, done.clone()));
-        machine.drains_since = drains.then_some(now);
+        (machine.drains_since, machine.lost_elsewhere) = (drains.then_some(now), lost);
+        machine.stops_in_calm =
+            self.oracle.truth().linked_since.take().is_some_and(|since| !drains && now >= since + CALM);
         let (client, name, drained) = (node.client(), machine.name.clone(), running.drained.clone());
         running.process.spawn(async move {
             if !drains {
@@ -624,6 +633,8 @@ impl Cluster {
                     return Err(Violation::liveness(15, detail));
                 }
                 if done {
+                    let since = *since;
+                    self.judge_stop(number, since)?;
                     self.stop(number);
                     self.start_if_due(number);
                 }
@@ -644,6 +655,23 @@ impl Cluster {
         s08_nothing_lost::check(&self.machines[number].name, drained, self.only_there(&truth, number))
     }
 
+    /// Checks a node that began to stop at `since`, and has now.
+    fn judge_stop(&self, number: usize, since: Duration) -> Result<(), Violation> {
+        let (truth, this) = (self.oracle.truth(), &self.machines[number]);
+        let mut others = self.machines.iter().filter(|other| other.is_node && other.name != this.name);
+        let is_alone_in_that = others.clone().all(|other| other.is_well() || other.gone.is_none_or(|at| at < since));
+        let accepts = |other: &Machine| {
+            other.is_well()
+                && other.client().is_some_and(|client| client.view().member(&other.name).is_some_and(|it| it.accepting))
+        };
+        let is_undisturbed = this.stops_in_calm && truth.disturbed <= since && self.clock.now() < since + HANDOFF;
+        if !(is_undisturbed && is_alone_in_that && others.any(accepts)) {
+            return Ok(());
+        }
+        let had = |key: &Key| truth.arrived(number, key) < since && truth.can_serve(number, key);
+        s08_nothing_lost::check_stop(&this.name, self.only_there(&truth, number).filter(had))
+    }
+
     /// The keys that this node has, and no other one that is alive, or was until recently.
     fn only_there<'t>(&'t self, truth: &'t Truth, number: usize) -> impl Iterator<Item = Key> + 't {
         let (now, this) = (self.clock.now(), &self.machines[number]);
@@ -658,7 +686,12 @@ impl Cluster {
             let has_it =
                 truth.holds(number, key) && truth.is_believed(number, key) && !truth.forgotten.contains_key(key);
             let mut others = (0..self.machines.len()).filter(|other| *other != number).filter(lives);
-            has_it && !others.any(|other| truth.had_lately(other, key))
+            // A node looks at its disk before it vouches for a key.
+            let was_lost = |other| {
+                this.lost_elsewhere.contains(&(other, key.clone()))
+                    && Some(truth.arrived(other, key)) < this.drains_since
+            };
+            has_it && !others.any(|other| truth.had_lately(other, key) && !was_lost(other))
         };
         self.data.keys().into_iter().filter(is_alone)
     }

@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    ops::Range,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -15,21 +14,18 @@ use datad_gossip::{
     key::Key,
     provider::{
         Body, BoxError, Capacity, DataVersion, Provider, ProviderError, Reading, ServeError, UpdateContext,
-        UpdateError, VERSION, body, empty,
+        UpdateError, VERSION, empty, full,
     },
     providers::Memory,
 };
-use futures::{
-    FutureExt, StreamExt,
-    stream::{self, BoxStream},
-};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use futures::{FutureExt, StreamExt, stream::BoxStream};
+use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use http_body_util::BodyExt;
 
 use super::{
     Data, changed,
     upstream::{Upstream, id_of, named},
+    web::respond,
 };
 use crate::{
     machine::disk::SimDisk,
@@ -97,7 +93,10 @@ pub struct Habits {
 /// The field of a request that must not be done twice, with its number.
 pub const NUMBER: HeaderName = HeaderName::from_static("x-number");
 
-/// How often providers have acted on each of these requests.
+/// The field of a request for a path that the provider refuses, with the status of that answer.
+pub const WRONG_PATH: HeaderName = HeaderName::from_static("x-wrong-path");
+
+/// How often providers have acted on each request with a number.
 type Acted = Arc<Mutex<BTreeMap<u64, usize>>>;
 
 /// The default space on a disk: a terabyte, which no run fills.
@@ -105,9 +104,6 @@ const DISK_BYTES: u64 = 1 << 40;
 
 /// The host from which fetches may take long.
 const LONG: &str = "even";
-
-/// Largest piece of a value that a node sends at once.
-const PIECE_BYTES: usize = 10_000;
 
 /// An empty shelf with space for this number of bytes.
 fn shelf(disk_bytes: u64) -> Memory {
@@ -392,6 +388,9 @@ impl Provider for Shelf {
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        while self.disk.hangs() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         let is_slow = key.as_str().ends_with(['3', '7']);
         let pause = if is_slow { self.habits.read_pause } else { Duration::ZERO };
         let answer = self.answer(key, request.headers(), pause).await;
@@ -415,6 +414,10 @@ impl Provider for Shelf {
 impl Shelf {
     async fn answer(&self, key: &Key, wanted: &HeaderMap, pause: Duration) -> Result<Response<Body>, ServeError> {
         let value = self.sound(key).await?;
+        if let Some(status) = wanted.get(WRONG_PATH) {
+            let refusal = Response::builder().status(status.as_bytes()).body(full(WRONG_PATH.to_string()));
+            return Ok(refusal.expect("clients name a valid status"));
+        }
         if let Some(number) = wanted.get(NUMBER).and_then(|number| number.to_str().ok()?.parse().ok()) {
             *acted(&self.acted).entry(number).or_default() += 1;
         }
@@ -434,43 +437,6 @@ impl Shelf {
         }
         Err(ServeError::Failed("a value differs from its checksum".into()))
     }
-}
-
-/// The value as a web server sends it: with a strong `tag`, whole or in part, in pieces. `breaks`: the disk fails
-/// after half of them. The last one comes after `pause`.
-fn respond(value: &Bytes, tag: &str, wanted: &HeaderMap, breaks: bool, pause: Duration) -> Response<Body> {
-    let same_version = wanted.get(header::IF_RANGE).is_none_or(|expected| expected == tag);
-    let part = wanted.get(header::RANGE).and_then(|range| part(range, value.len())).filter(|_| same_version);
-    let sent = value.slice(part.clone().unwrap_or(0..value.len()));
-    let mut response = Response::builder().header(header::ETAG, tag).header(header::CONTENT_LENGTH, sent.len());
-    if let Some(part) = part {
-        let range = format!("bytes {}-{}/{}", part.start, part.end - 1, value.len());
-        response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, range);
-    }
-    // With a pause, there are two at least.
-    let each = if pause.is_zero() { PIECE_BYTES } else { PIECE_BYTES.min(sent.len().div_ceil(2)) };
-    let mut pieces: Vec<_> =
-        (0..sent.len()).step_by(each).map(|at| Ok(Frame::data(sent.slice(at..sent.len().min(at + each))))).collect();
-    if breaks {
-        pieces.truncate(pieces.len() / 2);
-        pieces.push(Err(io::Error::other("the disk cannot be read")));
-    }
-    let last = pieces.len().saturating_sub(1);
-    let pieces = stream::iter(pieces).enumerate().then(move |(number, piece)| async move {
-        if number == last && !pause.is_zero() {
-            tokio::time::sleep(pause).await;
-        }
-        piece
-    });
-    response.body(body(StreamBody::new(pieces.boxed()))).expect("these are valid header fields")
-}
-
-/// The bytes that a range names, of a value with this length.
-fn part(range: &HeaderValue, length: usize) -> Option<Range<usize>> {
-    let (first, last) = range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
-    let first: usize = first.parse().ok().filter(|first| *first < length)?;
-    let end = last.parse().map_or(length, |last: usize| length.min(last + 1));
-    (first < end).then_some(first..end)
 }
 
 async fn copy(key: &Key, context: &UpdateContext) -> Result<Bytes, UpdateError> {

@@ -5,6 +5,7 @@ pub mod builtin;
 pub mod custom;
 pub mod git;
 pub mod upstream;
+mod web;
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -9,7 +9,7 @@ use datad_gossip::{
     key::{Key, NodeName},
 };
 
-use crate::model::{CoreSeen, Violation};
+use crate::model::{CoreSeen, NodeSeen, Violation};
 
 /// Compares data, claims and owners of every key.
 ///
@@ -36,6 +36,26 @@ pub fn check(core: &CoreSeen, disk_low: f64) -> Result<(), Violation> {
             if (!have.is_empty() || pinned.contains(key)) && !in_its_place {
                 return missing(format!("{key}: owned by {owners:?}, but on {have:?}"));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks the number of owners of each key: `in_pins` if it is pinned by its name, one more if only by a pattern, or
+/// else `replicas`.
+///
+/// # Errors
+/// It is another one, though no node is full.
+pub fn check_number(core: &CoreSeen, replicas: usize, in_pins: Option<usize>) -> Result<(), Violation> {
+    let has_room = |node: &&NodeSeen| node.view.alive().all(|member| member.accepting || member.observer);
+    let named: BTreeSet<&Key> = core.words()?.flat_map(|(.., pins)| pins).map(|pin| &pin.key).collect();
+    for located in core.seen.iter().filter(has_room).flat_map(|node| &node.located) {
+        let in_pins = in_pins.map(|count| count + usize::from(!named.contains(&located.key)));
+        // A pin without a number keeps the one that the setting had then.
+        let Some(wanted) = (if located.pinned { in_pins } else { Some(replicas) }) else { continue };
+        if located.owners.len() != wanted.min(core.nodes.len()) {
+            let detail = format!("{} needs {wanted} replicas, and has the owners {:?}", located.key, located.owners);
+            return Err(Violation::liveness(13, detail));
         }
     }
     Ok(())

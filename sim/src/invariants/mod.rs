@@ -19,6 +19,7 @@ pub mod s01_no_going_back;
 pub mod s02_ready_is_there;
 pub mod s03_same_owners;
 pub mod s04_few_move;
+pub mod s05_gentle_copies;
 pub mod s05_one_update;
 pub mod s06_copies;
 pub mod s06_limits;
@@ -47,6 +48,8 @@ pub mod s25_events_kept;
 pub mod s26_departures;
 pub mod s27_once;
 pub mod s30_one_actor;
+pub mod s31_claims_spread;
+pub mod s32_hot_keys;
 
 use std::time::Duration;
 
@@ -55,12 +58,16 @@ use std::time::Duration;
 pub const CALM: Duration = Duration::from_secs(12);
 
 /// The properties with their statements.
-pub const ALL: [(u8, &str); 29] = [
+pub const ALL: [(u8, &str); 31] = [
     (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
     (2, "a key is claimed as ready only while it is durably there"),
     (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
     (4, "when one node joins or leaves, no key moves between two that stayed"),
-    (5, "updates stay within their number, and at most one runs for a key"),
+    (
+        5,
+        "updates stay within their number, and at most one runs for a key; copies leave an updater to requests, \
+         and keep to their rate",
+    ),
     (
         6,
         "at most one fetch of a key from the upstream is in flight among nodes that can talk, none begins before the \
@@ -69,7 +76,8 @@ pub const ALL: [(u8, &str); 29] = [
     (7, "dropping a replica leaves enough others, and on a full disk at least one"),
     (
         8,
-        "a full node gets no new keys, and a drain does not end as the last live holder of a key, unless it reports that",
+        "a full node gets no new keys, and a node that drains does not leave as the last live holder of a key; \
+         a node that stops hands over such keys",
     ),
     (9, "a request ends in time, with what was published or with a typed error"),
     (10, "only a node that can prove it is a member"),
@@ -79,7 +87,7 @@ pub const ALL: [(u8, &str); 29] = [
     (14, "a new request for any key succeeds at any node"),
     (15, "backlogs drain, and traffic and tasks return to their idle level"),
     (17, "gossip carries the live members, and those that ended a moment ago; no message exceeds its limit"),
-    (18, "the answer to an intent names every member, with or without the intent"),
+    (18, "the answer to an intent names every member, and that to an update every holder"),
     (
         19,
         "a short absence causes no copies, and neither does a mass failure until its pause is over; after a restart, the \
@@ -104,4 +112,6 @@ pub const ALL: [(u8, &str); 29] = [
         "an actor of a key has a number of its own, above that of the one before; while nodes only come and go as they \
          should, it is alone, and knows what that one handed over",
     ),
+    (31, "also while faults last, a node soon knows what the nodes have that it reaches, directly or through others"),
+    (32, "a key that is requested very often gets more replicas, within their limit"),
 ];

@@ -20,3 +20,14 @@ pub fn check(node: &str, key: &Key, now: Duration, until: Option<Duration>) -> R
         None => Ok(()),
     }
 }
+
+/// Checks when `node` has `told` a client to ask for `key` again, while the upstream's time has `left` to run.
+///
+/// # Errors
+/// The client would come too early.
+pub fn check_told(node: &str, key: &Key, told: Duration, left: Duration) -> Result<(), Violation> {
+    if told + Duration::from_secs(2) >= left {
+        return Ok(());
+    }
+    Err(Violation::safety(6, format!("{node} tells a client to wait {told:?} for {key}, and the upstream {left:?}")))
+}

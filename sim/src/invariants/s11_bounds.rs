@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use datad_gossip::key::Key;
 
-use crate::model::{MACHINES_MAX, MachineSeen, Snapshot, Violation};
+use crate::model::{Answer, MACHINES_MAX, MachineSeen, Snapshot, Violation};
 
 /// The most tasks of a node alone, plus tasks for each other machine, request and update.
 const TASKS: usize = 120;
@@ -49,6 +49,18 @@ pub fn check(seen: &Snapshot, requests: usize) -> Result<(), Violation> {
             let detail = format!("{} has {} connections to {machines} machines", machine.name, status.connections);
             return Err(Violation::safety(11, detail));
         }
+    }
+    Ok(())
+}
+
+/// Checks what a client got that read nothing for longer than a node puts up with.
+///
+/// # Errors
+/// It got more than the buffers on the way hold.
+pub fn check_stalled(node: &str, key: &Key, answer: &Answer) -> Result<(), Violation> {
+    const BUFFERED_BYTES: usize = 600 << 10;
+    if matches!(answer, Answer::Body(_, bytes) if bytes.len() > BUFFERED_BYTES) {
+        return Err(Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")));
     }
     Ok(())
 }

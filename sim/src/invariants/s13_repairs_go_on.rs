@@ -1,5 +1,5 @@
-//! 13: while the only fault is that some machines are away, nodes go on replacing the copies that
-//! were there, unless that is a mass failure.
+//! 13: while live nodes reach each other, they go on making the copies that lack, also around full disks. A mass
+//! failure delays that.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,7 +19,7 @@ pub struct Repairs {
 }
 
 impl Repairs {
-    /// Something else changes than that machines are away, or too many of them are.
+    /// Faults excuse that copies lack.
     pub fn reset(&mut self) {
         self.lacking.clear();
     }

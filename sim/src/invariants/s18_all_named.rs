@@ -18,3 +18,14 @@ pub fn check(asked: &str, key: &Key, unnamed: &[NodeName]) -> Result<(), Violati
         None => Ok(()),
     }
 }
+
+/// Checks the answer to an update of `key` at `asked`, which leaves out the holders `unnamed`.
+///
+/// # Errors
+/// There are some.
+pub fn check_update(asked: &str, key: &Key, unnamed: &[NodeName]) -> Result<(), Violation> {
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    Err(Violation::safety(18, format!("{asked} does not say whether {unnamed:?} have the update of {key}")))
+}

@@ -27,6 +27,8 @@ pub enum Way {
     Direct,
     /// Through another member.
     Relayed,
+    /// Over their own link, after it has waited for the holders with newer data.
+    Stale,
 }
 
 /// Checks a request for `key` at `asked` that has not ended at `now`, and that `holder` could have

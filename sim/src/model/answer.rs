@@ -11,8 +11,9 @@ pub enum Answer {
     Body(StatusCode, Bytes),
     /// With a response to its end, which has the data from this byte on.
     Rest(usize, Bytes),
-    /// With an update of every replica: the nodes that are up to date, and how many are not.
-    Updated(Vec<NodeName>, usize),
+    /// With an update of every replica: the nodes that are up to date, how many are not, and the holders that the
+    /// answer leaves out.
+    Updated(Vec<NodeName>, usize, Vec<NodeName>),
     /// The node will do it later.
     Accepted,
     /// By the program of a node.
@@ -76,7 +77,7 @@ impl std::fmt::Display for Answer {
         match self {
             Self::Body(status, bytes) => write!(f, "{} with {} bytes", status.as_u16(), bytes.len()),
             Self::Rest(first, bytes) => write!(f, "{} bytes from byte {first} on", bytes.len()),
-            Self::Updated(good, bad) => write!(f, "{} replicas updated, {bad} not", good.len()),
+            Self::Updated(good, bad, _) => write!(f, "{} replicas updated, {bad} not", good.len()),
             Self::Accepted => f.write_str("accepted"),
             Self::Replied => f.write_str("replied"),
             Self::Ready(Ok(())) => f.write_str("ready"),

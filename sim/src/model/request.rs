@@ -16,6 +16,8 @@ pub enum RequestKind {
     GetSlowly,
     /// Get the data without its first bytes, and read it slowly.
     GetRest,
+    /// Get a path inside the key, for which the provider answers 404 or 500.
+    GetWrongPath,
     /// Get the data over HTTP/1.1.
     Http1,
     /// Get the data over HTTP/2.
@@ -48,7 +50,7 @@ pub enum RequestKind {
     Actor,
     /// Bring every replica up to date.
     Update,
-    /// Keep the key always, on the usual number of nodes.
+    /// Keep the key always, on `pin_replicas` nodes or on the usual number.
     Pin,
     /// Keep the key like any other again.
     Unpin,

@@ -26,6 +26,8 @@ pub struct Running {
     pub upstream: bool,
     /// Whether the node did not have the key when it began, as far as it knew.
     pub is_new: bool,
+    /// Whether the node decided it by itself, to restore or to move a replica.
+    pub by_itself: bool,
     /// When it began.
     pub began: Duration,
     /// Its number among all updates of the run.

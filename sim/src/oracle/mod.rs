@@ -5,6 +5,7 @@
 //! the data itself.
 
 pub mod probes;
+mod removal;
 mod truth;
 mod wait;
 mod watched;
@@ -25,16 +26,14 @@ use self::{probes::Probes, wait::Wait};
 use crate::{
     data::Data,
     invariants::{
-        s02_ready_is_there, s05_one_update, s06_copies, s06_one_fetch, s06_waits, s07_enough_left,
+        s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s06_waits,
         s08_full_takes_nothing, s11_bounds, s12_stays_forgotten::Forgotten,
     },
     model::{Begun, Clock, Name, Running, Violation, What, covers},
-    script::Script,
+    script::{FaultKind, Script},
     trace::Trace,
 };
 
-/// Within this time, a node has removed what it was to forget, unless it is kept from that.
-const FORGETTING: Duration = Duration::from_secs(10);
 /// Longer than any request waits.
 const REQUESTED: Duration = Duration::from_secs(30);
 
@@ -79,6 +78,11 @@ pub struct Truth {
     exported: BTreeMap<Key, u64>,
     /// The times of recently failed updates, by machine and key.
     failures: BTreeMap<(usize, Key), VecDeque<Duration>>,
+    /// When the upstream last told a machine that it lacks a key, and how long nodes remember that.
+    lacked: BTreeMap<(usize, Key), Duration>,
+    not_found_ttl: Duration,
+    /// When a copy of each key last failed.
+    pub copy_failed: BTreeMap<Key, Duration>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
     updates: BTreeMap<Key, VecDeque<Duration>>,
     /// The keys on the disks.
@@ -125,6 +129,12 @@ pub struct Truth {
     pub calm_since: Option<Duration>,
     /// Since when nothing has changed, and there have been no faults but absent machines.
     pub steady_since: Option<Duration>,
+    /// Since when nothing has changed, all live nodes reach each other, and they have to work around the present faults.
+    pub linked_since: Option<Duration>,
+    /// When each machine began to answer with a key without a long pause, and when it last did.
+    uses: BTreeMap<(usize, Key), (Duration, Duration)>,
+    /// Bytes a second for the copies that a node makes by itself; 0 without a limit, or if values change their sizes.
+    copy_rate: u64,
     /// When a fault last began or ended.
     pub disturbed: Duration,
     violation: Option<Violation>,
@@ -149,6 +159,7 @@ impl Oracle {
     #[must_use]
     pub fn new(script: &Script, clock: Clock, trace: Trace) -> Self {
         let node = &script.node;
+        let changes = script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Change { .. }));
         Self(Arc::new(Mutex::new(Truth {
             clock,
             trace,
@@ -156,7 +167,10 @@ impl Oracle {
             nodes: script.cluster.nodes,
             updaters: node.updaters,
             replicas: node.replicas,
-            fewest_replicas: node.replicas,
+            fewest_replicas: match script.cluster.pin_replicas {
+                0 => node.replicas,
+                count => count.min(node.replicas),
+            },
             high: node.disk_high,
             low: node.disk_low,
             full: BTreeMap::new(),
@@ -165,6 +179,9 @@ impl Oracle {
             next_id: 0,
             exported: BTreeMap::new(),
             failures: BTreeMap::new(),
+            lacked: BTreeMap::new(),
+            not_found_ttl: node.not_found_ttl,
+            copy_failed: BTreeMap::new(),
             updates: BTreeMap::new(),
             held: BTreeSet::new(),
             ever: BTreeSet::new(),
@@ -187,6 +204,9 @@ impl Oracle {
             together_since: None,
             calm_since: None,
             steady_since: None,
+            linked_since: None,
+            uses: BTreeMap::new(),
+            copy_rate: if changes || script.data.git { 0 } else { node.repair_bytes_per_second },
             disturbed: Duration::ZERO,
             violation: None,
             limit: node.upstreams.get("").copied().unwrap_or_default(),
@@ -212,7 +232,7 @@ impl Oracle {
                 if !truth.holds(machine, &place.1) {
                     truth.has(machine, &place.1);
                     // The age of data that a fault put there is unknown.
-                    truth.born.insert(place.clone(), Duration::MAX);
+                    truth.born.insert(place.clone(), if now.is_zero() { now } else { Duration::MAX });
                     truth.stays_forgotten.want(&place.1);
                     if !unnoticed {
                         truth.appeared.insert(place);
@@ -317,6 +337,10 @@ impl Oracle {
             let until = truth.told_to_wait(machine, key).filter(|_| !demanded);
             let judged = s06_waits::check(&name, key, now, until);
             truth.blame(judged);
+            let remembers =
+                |at: &&Duration| fetched && **at > truth.disturbed && truth.calm_for(key, **at) > Some(Duration::ZERO);
+            let until = truth.lacked.get(&(machine, key.clone())).filter(remembers).map(|at| *at + truth.not_found_ttl);
+            truth.blame(s06_waits::check(&name, key, now, until));
             let judged = truth.fetches_now(machine, now);
             truth.blame(judged);
             truth.counts.fetches += 1;
@@ -334,7 +358,16 @@ impl Oracle {
         truth.next_id += 1;
         // The node may have found a key that appeared on its disk.
         let is_new = !truth.is_believed(machine, key) && !truth.holds(machine, key);
-        truth.running.push(Running { key: key.clone(), machine, upstream, is_new, began: now, id });
+        truth.running.push(Running { key: key.clone(), machine, upstream, is_new, by_itself, began: now, id });
+        if let Some(since) = truth.linked_since {
+            let judged = s05_gentle_copies::check(
+                &truth.names[machine],
+                truth.running.iter().filter(|update| update.machine == machine),
+                since,
+                truth.updaters,
+            );
+            truth.blame(judged);
+        }
         let born = if upstream { Some(now) } else { truth.youngest(key, context.peers()) };
         let sources = context.peers().to_vec();
         Guard { oracle: self.clone(), id, born: born.unwrap_or(Duration::MAX), sources }
@@ -343,7 +376,7 @@ impl Oracle {
     fn ended(&self, guard: &Guard, reason: UpdateReason, outcome: &Result<(), UpdateError>) {
         let (truth, id) = (&mut *self.truth(), guard.id);
         let Some(running) = truth.running.iter().find(|running| running.id == id).cloned() else { return };
-        let Running { key, machine, upstream, began, .. } = running;
+        let Running { key, machine, upstream, by_itself, began, .. } = running;
         match outcome {
             Ok(()) => {
                 if !upstream && !truth.holds(machine, &key) {
@@ -358,34 +391,23 @@ impl Oracle {
                 truth.counts.copies += u64::from(!upstream);
                 let bytes = truth.sizes.get(&key).copied().unwrap_or(0);
                 *if upstream { &mut truth.fetched_bytes } else { &mut truth.copied_bytes } += bytes;
+                if by_itself && !upstream {
+                    let took = truth.clock.now().saturating_sub(began);
+                    truth.blame(s05_gentle_copies::check_rate(
+                        &truth.names[machine],
+                        &key,
+                        bytes,
+                        took,
+                        truth.copy_rate,
+                    ));
+                }
                 match reason {
                     UpdateReason::Repair => truth.probes.hit("repair"),
                     UpdateReason::Rebalance => truth.probes.hit("rebalance"),
                     _ => {}
                 }
             }
-            Err(error) => {
-                // An update is repeated for every request; only those that a node makes by itself
-                // have limits.
-                if reason != UpdateReason::Refresh {
-                    truth.count_failure(machine, &key);
-                }
-                if let UpdateError::Later { after, .. } = error {
-                    let now = truth.clock.now();
-                    truth.waits.insert((machine, key.clone()), Wait { told: now, until: now + *after });
-                    truth.probes.hit("told to wait");
-                }
-                if error.to_string().contains("No space left") {
-                    // The node knows now that its disk is full, whatever share of it is used.
-                    truth.note_full(machine);
-                }
-                truth.probes.hit(match error.to_string() {
-                    text if text.contains("No space left") => "disk filled mid-write",
-                    text if text.contains("Input/output error") => "disk failed mid-write",
-                    _ if upstream => "upstream failed",
-                    _ => "copy failed",
-                });
-            }
+            Err(error) => truth.failed(machine, &key, upstream, reason, error),
         }
         truth.trace.tell(What::Update {
             machine: truth.names[machine].clone(),
@@ -407,73 +429,6 @@ impl Oracle {
     fn vouched(&self, machine: usize, key: &Key) {
         let truth = &mut *self.truth();
         truth.vouched.insert((machine, key.clone()), truth.clock.now());
-    }
-
-    fn removing(&self, machine: usize, key: &Key) -> Removal {
-        let was_held = self.truth().holds(machine, key);
-        let born = self.truth().born(machine, key);
-        let truth = &mut *self.truth();
-        truth.held.remove(&(machine, key.clone()));
-        truth.appeared.remove(&(machine, key.clone()));
-        truth.vanished.remove(&(machine, key.clone()));
-        let now = truth.clock.now();
-        truth.lost.remove(&(machine, key.clone()));
-        truth.dropped.insert((machine, key.clone()), now);
-        let held = truth.held.iter().filter(|(_, held)| held == key).count();
-        let is_lately = |at: Duration| now.saturating_sub(at) < s07_enough_left::LATELY;
-        // Nodes count what its own node does not know to be lost or damaged.
-        let counts = |place: &(usize, Key)| {
-            truth.vanished.contains(place) || truth.lost.get(place).copied().is_some_and(is_lately)
-        };
-        let places = (0..truth.names.len()).map(|machine| (machine, key.clone()));
-        let lost = places.filter(|place| !truth.held.contains(place) && counts(place)).count();
-        let was_full =
-            truth.full.contains_key(&machine) || truth.relieved.get(&machine).copied().is_some_and(is_lately);
-        // A full node may drop an only copy after the upstream's confirmation, unless the key is pinned.
-        let vouched = truth.vouched.get(&(machine, key.clone())).copied().is_some_and(is_lately);
-        let pinned = truth.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine));
-        let last_may_go = vouched && !pinned;
-        let needed = match pinned {
-            // Of a pinned key only surplus copies go, however full the disk is.
-            false if was_full => usize::from(!last_may_go),
-            _ => truth.wanted(key),
-        };
-        truth.counts.evicted += u64::from(was_full && held + lost == 0);
-        let judged = s07_enough_left::check(&truth.names[machine], key, held + lost, needed);
-        // What was fetched after a forget stays where that is known. Of some data, the age is unknown.
-        let place = (machine, key.clone());
-        let is_newer = |at: Duration| born.is_some_and(|born| born < Duration::MAX && born > at + FORGETTING);
-        let is_due =
-            truth.forgotten.get(key).is_some_and(|at| truth.recorded.get(&place) != Some(at) || !is_newer(*at));
-        if was_held && !is_due {
-            truth.blame(judged);
-            truth.probes.hit(if held < truth.wanted(key) { "given up for room" } else { "trim" });
-        }
-        truth.counts.dropped += 1;
-        truth.trace.tell(What::Dropped { machine: truth.names[machine].clone(), key: key.to_string() });
-        Removal { oracle: was_held.then(|| self.clone()), place: (machine, key.clone()) }
-    }
-}
-
-/// A removal. Unless it is done in the end, the data is still there.
-struct Removal {
-    oracle: Option<Oracle>,
-    place: (usize, Key),
-}
-
-impl Removal {
-    fn done(mut self) {
-        self.oracle = None;
-    }
-}
-
-impl Drop for Removal {
-    fn drop(&mut self) {
-        if let Some(oracle) = self.oracle.take() {
-            let truth = &mut *oracle.truth();
-            truth.dropped.remove(&self.place);
-            truth.held.insert(self.place.clone());
-        }
     }
 }
 

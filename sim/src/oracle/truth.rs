@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use datad_gossip::{
     key::{Key, NodeName},
-    provider::Capacity,
+    provider::{Capacity, UpdateError, UpdateReason},
 };
 
 use super::{Truth, recent, wait::Wait};
@@ -15,6 +15,8 @@ use crate::{
 
 /// Without faults of their own for this long, all nodes ask the same one first.
 const TOGETHER: Duration = Duration::from_secs(6);
+/// A key is in use while its answers are at most this far apart.
+const IN_USE: Duration = Duration::from_secs(2);
 
 impl Truth {
     /// How long there have been no faults, and no forget of `key`: whoever fetches it after one may hold it before the
@@ -80,6 +82,24 @@ impl Truth {
         self.vanished.contains(&(machine, key.clone()))
     }
 
+    /// All keys that have [vanished](Self::vanished), with their machines.
+    pub(crate) fn all_vanished(&self) -> Vec<(usize, Key)> {
+        self.vanished.iter().cloned().collect()
+    }
+
+    /// The node of this machine answers a client with the key.
+    pub(super) fn note_use(&mut self, machine: usize, key: &Key) {
+        let now = self.clock.now();
+        let (since, last) = self.uses.entry((machine, key.clone())).or_insert((now, now));
+        (*since, *last) = (if now > *last + IN_USE { now } else { *since }, now);
+    }
+
+    /// Whether clients have used the key at this machine ever since its disk is full.
+    pub(super) fn is_in_use(&self, machine: usize, key: &Key) -> bool {
+        let times = self.uses.get(&(machine, key.clone())).zip(self.full.get(&machine));
+        times.is_some_and(|((since, last), full)| *since + IN_USE < *full && self.clock.now() <= *last + IN_USE)
+    }
+
     /// Whether the node of this machine should claim the key: it is there, and not through a fault
     /// that the node cannot know; or it vanished through one.
     #[must_use]
@@ -126,7 +146,7 @@ impl Truth {
 
     /// Until when the node of this machine may not ask the upstream for the key: because that told it so, or another
     /// node that it can ask.
-    pub(super) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Duration> {
+    pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Duration> {
         let has_heard = |told: Duration| self.together_since.is_some_and(|since| told >= since + TOGETHER);
         let concerns = |(asker, wait): (usize, &Wait)| asker == machine || has_heard(wait.told);
         let about = self.waits.iter().filter(|((_, about), _)| about == key);
@@ -155,7 +175,44 @@ impl Truth {
         self.updates.get(key).map_or(0, |times| times.len())
     }
 
-    pub(super) fn count_failure(&mut self, machine: usize, key: &Key) {
+    /// An update has failed: a fetch from the `upstream`, or a copy.
+    pub(super) fn failed(
+        &mut self,
+        machine: usize,
+        key: &Key,
+        upstream: bool,
+        reason: UpdateReason,
+        error: &UpdateError,
+    ) {
+        // An update is repeated for every request; only those that a node makes by itself
+        // have limits.
+        if reason != UpdateReason::Refresh {
+            self.count_failure(machine, key);
+        }
+        if matches!(error, UpdateError::NotFound) && !self.holds(machine, key) {
+            self.lacked.insert((machine, key.clone()), self.clock.now());
+        }
+        if !upstream {
+            self.copy_failed.insert(key.clone(), self.clock.now());
+        }
+        if let UpdateError::Later { after, .. } = error {
+            let now = self.clock.now();
+            self.waits.insert((machine, key.clone()), Wait { told: now, until: now + *after });
+            self.probes.hit("told to wait");
+        }
+        if error.to_string().contains("No space left") {
+            // The node knows now that its disk is full, whatever share of it is used.
+            self.note_full(machine);
+        }
+        self.probes.hit(match error.to_string() {
+            text if text.contains("No space left") => "disk filled mid-write",
+            text if text.contains("Input/output error") => "disk failed mid-write",
+            _ if upstream => "upstream failed",
+            _ => "copy failed",
+        });
+    }
+
+    fn count_failure(&mut self, machine: usize, key: &Key) {
         let now = self.clock.now();
         let failures = self.failures.entry((machine, key.clone())).or_default();
         failures.push_back(now);
@@ -188,6 +245,11 @@ impl Truth {
     #[must_use]
     pub fn held_by(&self, machine: usize) -> usize {
         self.held.iter().filter(|(holder, _)| *holder == machine).count()
+    }
+
+    /// When a node last began to drop a key.
+    pub(crate) fn last_drop(&self) -> Option<Duration> {
+        self.dropped.values().max().copied()
     }
 
     /// The running updates.

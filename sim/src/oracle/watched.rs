@@ -121,6 +121,7 @@ impl Provider for Watched {
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        self.oracle.truth().note_use(self.machine, key);
         self.inner.serve(key, request).await
     }
 

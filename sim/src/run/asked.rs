@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use datad_gossip::key::Key;
 
-use super::front::Head;
+use super::front::Received;
 use crate::{invariants::s21_answered_soon::Way, model::RequestKind};
 
 /// A request, in progress or ended.
@@ -39,6 +39,10 @@ pub(super) struct Asked {
     pub(super) written: Vec<u64>,
     /// The version that the client demands.
     pub(super) demanded: Option<usize>,
-    /// The head of the answer, once it is there.
-    pub(super) head: Arc<Head>,
+    /// The most holders that hung at once while it waited.
+    pub(super) hanging: u32,
+    /// For a read of a key that no node has: until when the upstream does not want to be asked.
+    pub(super) upstream_waits: Option<Duration>,
+    /// What has arrived of the answer.
+    pub(super) received: Arc<Received>,
 }

@@ -1,6 +1,6 @@
 //! What a caller does at a node, by the kind of its request, and how that ends.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use datad_gossip::{
@@ -14,10 +14,11 @@ use tower::ServiceExt;
 
 use super::{
     counters::Counters,
-    front::{self, Head, STEADY},
+    front::{self, Received, STEADY},
 };
 use crate::{
     cluster::{Cluster, Front},
+    data::builtin::WRONG_PATH,
     model::{Answer, RequestKind, RequestKind as K},
 };
 
@@ -29,40 +30,54 @@ const READER_PAUSE: Duration = Duration::from_millis(150);
 /// Where a reader begins that wants only the rest: within short values, and beyond the shortest.
 const SKIPPED_BYTES: usize = 700;
 
-/// `request`: what gets the data, for the kinds that want it.
+/// `request`: what gets the data, for the kinds that want it. `replicas`: the number in a pin.
 pub(super) async fn answer(
     client: Client,
     (front, counters): (&Front, &Counters),
     id: u64,
     key: Key,
-    (kind, request): (RequestKind, Request<Bytes>),
-    head: &Head,
+    (kind, request, replicas): (RequestKind, Request<Bytes>, Option<usize>),
+    received: &Received,
 ) -> Answer {
     match kind {
-        K::Http1 | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => front::get(front, request, false, head).await,
-        K::Http2 => front::get(front, request, true, head).await,
-        K::HttpSteady => front::get_steadily(front, request, head).await,
-        K::HttpStalled => front::stall(front, request, head).await,
+        K::Http1 | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => front::get(front, request, false, received).await,
+        K::Http2 => front::get(front, request, true, received).await,
+        K::HttpSteady => front::get_steadily(front, request, received).await,
+        K::HttpStalled => front::stall(front, request, received).await,
         K::HttpGivenUp => front::give_up(front, request, id).await,
         K::HttpHeeding => front::heed(front, &key, id).await,
         K::HttpReady => front::ready(front).await,
         K::HttpPush => front::push(front, &key).await,
         K::HttpBroken => front::send_broken(front, &key, id).await,
-        K::Get | K::Once => get(client, key, request, head, 0, Duration::ZERO).await,
-        K::GetSlowly => get(client, key, request, head, 0, READER_PAUSE).await,
-        K::GetRest => get(client, key, request, head, SKIPPED_BYTES, READER_PAUSE).await,
-        K::Update => match client.update(&key).await {
-            Ok(replicas) => {
-                let (good, bad): (Vec<_>, Vec<_>) = replicas.into_iter().partition(|replica| replica.error.is_none());
-                Answer::Updated(good.into_iter().map(|replica| replica.node).collect(), bad.len())
+        K::Get | K::Once => get(client, key, request, received, 0, Duration::ZERO).await,
+        K::GetWrongPath => match get(client, key, request, received, 0, Duration::ZERO).await {
+            Answer::Body(_, bytes) if bytes == WRONG_PATH.as_str() => {
+                Answer::Ended("the provider has no such path".into())
             }
-            Err(error) => Answer::Error(error),
+            answer => answer,
         },
+        K::GetSlowly => get(client, key, request, received, 0, READER_PAUSE).await,
+        K::GetRest => get(client, key, request, received, SKIPPED_BYTES, READER_PAUSE).await,
+        K::Update => update(&client, &key).await,
         K::Message | K::Actor => counters.ask(&client, id, &key, kind).await,
-        K::Pin => recorded(&client, &key, true, client.pin(&key, None)).await,
+        K::Pin => {
+            let replicas = replicas.map(|count| count + usize::from(key.as_str().contains('*')));
+            recorded(&client, &key, true, client.pin(&key, replicas)).await
+        }
         K::Unpin => recorded(&client, &key, false, client.unpin(&key)).await,
         K::Forget => recorded(&client, &key, false, client.forget(&key)).await,
     }
+}
+
+async fn update(client: &Client, key: &Key) -> Answer {
+    let mut unnamed: Vec<NodeName> = client.nodes_for_key(key).iter().cloned().collect();
+    let replicas = match client.update(key).await {
+        Ok(replicas) => replicas,
+        Err(error) => return Answer::Error(error),
+    };
+    unnamed.retain(|name| replicas.iter().all(|replica| replica.node != *name));
+    let (good, bad): (Vec<_>, Vec<_>) = replicas.into_iter().partition(|replica| replica.error.is_none());
+    Answer::Updated(good.into_iter().map(|replica| replica.node).collect(), bad.len(), unnamed)
 }
 
 /// `pins`: whether `key` is to be among the pins then.
@@ -92,7 +107,14 @@ fn is_told(member: &Member) -> bool {
 }
 
 /// Gets the data from the byte `first` on, with a pause after each piece.
-async fn get(client: Client, key: Key, request: Request<Bytes>, head: &Head, first: usize, pause: Duration) -> Answer {
+async fn get(
+    client: Client,
+    key: Key,
+    request: Request<Bytes>,
+    received: &Received,
+    first: usize,
+    pause: Duration,
+) -> Answer {
     let mut request = request.map(|body| if body.is_empty() { empty() } else { full(body) });
     if first > 0 {
         let range = HeaderValue::try_from(format!("bytes={first}-")).expect("digits are a value");
@@ -101,10 +123,11 @@ async fn get(client: Client, key: Key, request: Request<Bytes>, head: &Head, fir
     match client.transport_for_key(key).oneshot(request).await {
         Err(error) => Answer::Error(error),
         Ok(response) => {
-            front::note(head, response.headers());
+            front::note(received, response.headers());
             let status = response.status();
             let (mut body, mut bytes) = (response.into_body(), BytesMut::new());
             while let Some(frame) = body.frame().await {
+                received.has_moved.store(true, Ordering::Relaxed);
                 match frame {
                     Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
                     Err(error) => return Answer::BrokenOff(error.to_string()),

@@ -107,6 +107,28 @@ impl Faults {
         !std::mem::take(&mut self.disturbed) && self.kinds().all(returns)
     }
 
+    /// Whether nodes have to work around all present faults, however long these last.
+    pub(super) fn are_bearable(&self) -> bool {
+        use FaultKind::{
+            Clock, Crash, Cut, DiskFull, Drain, Leave, ReadsHang, Stranger, UpstreamDown, UpstreamHangs, UpstreamLacks,
+            UpstreamLimits, UpstreamSlow,
+        };
+        let is_bearable = |kind: &FaultKind| match kind {
+            Crash { .. } | Leave { .. } | Drain { .. } | Cut { one_way: false, .. } => true,
+            UpstreamDown {} | UpstreamHangs { .. } | UpstreamLacks { .. } | UpstreamLimits { .. } => true,
+            kind => matches!(
+                kind,
+                UpstreamSlow { .. } | Clock { .. } | DiskFull { .. } | ReadsHang { .. } | Stranger { .. }
+            ),
+        };
+        self.rolls.is_empty() && self.kinds().all(is_bearable)
+    }
+
+    /// Whether a link is cut.
+    pub(super) fn has_cut(&self) -> bool {
+        self.kinds().any(|kind| matches!(kind, FaultKind::Cut { .. }))
+    }
+
     /// The kind of the present fault that hit this machine last.
     pub(super) fn latest_of(&self, machine: &Name) -> Option<&'static str> {
         let faults = self.active.values().map(|active| &active.fault);
@@ -343,6 +365,7 @@ fn change(number: usize, kind: &FaultKind, cluster: &mut Cluster, begins: bool) 
         }
         FaultKind::DiskFull { node } => change_disk(node, cluster, |disk| add(&mut disk.full)),
         FaultKind::DiskFails { node } => change_disk(node, cluster, |disk| add(&mut disk.failing)),
+        FaultKind::ReadsHang { node } => change_disk(node, cluster, |disk| add(&mut disk.hanging)),
         FaultKind::DiskSlow { node, delay } => change_disk(node, cluster, |disk| {
             disk.delay = if begins { disk.delay + *delay } else { disk.delay.saturating_sub(*delay) };
         }),

@@ -2,7 +2,10 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -26,8 +29,16 @@ use crate::{
     model::Answer,
 };
 
-/// What the head of a response says of the version of the data, once it is there.
-pub(super) type Head = OnceLock<Option<HeaderValue>>;
+/// What a client has received of a response so far.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    /// What the head says of the version of the data, once it is there.
+    pub(super) version: OnceLock<Option<HeaderValue>>,
+    /// When the client is to ask again.
+    pub(super) retry_after: OnceLock<Duration>,
+    /// Whether the head or a piece has arrived since the last check.
+    pub(super) has_moved: AtomicBool,
+}
 
 /// Bytes that a stream has room for while its reader does not read.
 const STREAM_BYTES: usize = 64 << 10;
@@ -46,22 +57,22 @@ const WANTED_MAX: u64 = 20;
 const IMPATIENT: usize = 5;
 
 /// Sends a request over HTTP/2, or over HTTP/1.1 if not `two`, and reads the answer.
-pub(super) async fn get(front: &Front, request: Request<Bytes>, two: bool, head: &Head) -> Answer {
+pub(super) async fn get(front: &Front, request: Request<Bytes>, two: bool, received: &Received) -> Answer {
     let response = match ask(front, request, two).await {
         Ok(response) => response,
         Err(error) => return Answer::BrokenOff(error),
     };
-    note(head, response.headers());
+    note(received, response.headers());
     read(response).await
 }
 
 /// The same over HTTP/1.1, but reads slowly at first.
-pub(super) async fn get_steadily(front: &Front, request: Request<Bytes>, head: &Head) -> Answer {
+pub(super) async fn get_steadily(front: &Front, request: Request<Bytes>, received: &Received) -> Answer {
     let response = match ask(front, request, false).await {
         Ok(response) => response,
         Err(error) => return Answer::BrokenOff(error),
     };
-    note(head, response.headers());
+    note(received, response.headers());
     let end = Instant::now() + STEADY;
     let (head, body) = response.into_parts();
     let pieces = body.into_data_stream().then(|piece| async move {
@@ -74,12 +85,12 @@ pub(super) async fn get_steadily(front: &Front, request: Request<Bytes>, head: &
 }
 
 /// Reads nothing for longer than a node puts up with.
-pub(super) async fn stall(front: &Front, request: Request<Bytes>, head: &Head) -> Answer {
+pub(super) async fn stall(front: &Front, request: Request<Bytes>, received: &Received) -> Answer {
     let response = match ask(front, request, false).await {
         Ok(response) => response,
         Err(error) => return Answer::BrokenOff(error),
     };
-    note(head, response.headers());
+    note(received, response.headers());
     tokio::time::sleep(STALL).await;
     match read(response).await {
         Answer::BrokenOff(error) => Answer::Ended(error),
@@ -90,7 +101,7 @@ pub(super) async fn stall(front: &Front, request: Request<Bytes>, head: &Head) -
 /// Goes away after a moment, which depends on `number`.
 pub(super) async fn give_up(front: &Front, request: Request<Bytes>, number: u64) -> Answer {
     let patience = Duration::from_millis(number.wrapping_mul(0x9e37_79b9) % GIVEN_UP_MS);
-    match tokio::time::timeout(patience, get(front, request, false, &Head::new())).await {
+    match tokio::time::timeout(patience, get(front, request, false, &Received::default())).await {
         Ok(answer) => answer,
         Err(_) => Answer::Ended("the client went away".into()),
     }
@@ -104,8 +115,8 @@ pub(super) async fn heed(front: &Front, key: &Key, number: u64) -> Answer {
     let refused = async |wanted: u64| {
         let request = Request::get(format!("/{key}.{number}.{wanted}")).body(Bytes::new()).expect("keys are paths");
         let response = ask_as(client, front, request, false).await.ok()?;
-        let after = response.headers().get(header::RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
-        (response.status() == StatusCode::TOO_MANY_REQUESTS).then(|| Duration::from_secs(after.unwrap_or(0)))
+        (response.status() == StatusCode::TOO_MANY_REQUESTS)
+            .then(|| retry_after(response.headers()).unwrap_or_default())
     };
     for wanted in 0..WANTED_MAX {
         if refused(wanted).await.is_none() {
@@ -153,8 +164,14 @@ pub(super) async fn ready(front: &Front) -> Answer {
 }
 
 /// Notes that the head of a response is there.
-pub(super) fn note(head: &Head, fields: &HeaderMap) {
-    let _ = head.set(fields.get(VERSION).cloned());
+pub(super) fn note(received: &Received, fields: &HeaderMap) {
+    let _ = received.version.set(fields.get(VERSION).cloned());
+    let _ = retry_after(fields).map(|after| received.retry_after.set(after));
+    received.has_moved.store(true, Ordering::Relaxed);
+}
+
+fn retry_after(fields: &HeaderMap) -> Option<Duration> {
+    fields.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
 /// Sends a request for `key` whose body breaks off, is damaged or stands still; `number` determines

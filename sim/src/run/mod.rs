@@ -18,6 +18,7 @@ mod counters;
 mod faults;
 mod front;
 pub mod history;
+mod lasting;
 pub mod own;
 mod promises;
 pub mod pushes;
@@ -27,6 +28,7 @@ pub mod scale;
 pub mod smallest;
 pub mod states;
 mod thread;
+mod waiting;
 mod way;
 mod wishes;
 
@@ -70,7 +72,7 @@ use crate::{
         l20_one_version, l20_refreshed, l24_sound, l25_events, l28_watched, l29_listed, s01_no_going_back::NoGoingBack,
         s03_same_owners::SameOwners, s04_few_move::FewMove, s10_no_strangers, s11_bounds, s13_repairs_go_on::Repairs,
         s17_gossip, s19_nothing_copied::InPlace, s19_remembered::Remembered, s21_answered_soon::BYTES_PER_SECOND,
-        s22_honest::Lacking, s26_departures::Departures,
+        s22_honest::Lacking, s26_departures::Departures, s31_claims_spread::Spread,
     },
     machine::{decisions, disk::SimDisk, entropy, etcd::Etcd, fabric, panics},
     model::{Clock, CoreSeen, Decision, Event, RequestKind, Violation, What},
@@ -234,10 +236,11 @@ fn warm_up() {
     // Each kind of data and of coordination has libraries of its own.
     for (git, etcd) in [(false, false), (true, false), (false, true)] {
         let lasts = Duration::from_millis(500);
-        let shape = script::draw::Shape { nodes: 2, lasts, git, etcd };
+        let mut script = script::draw::draw(0, &script::draw::Shape { nodes: 2, lasts, git, etcd, dense: false });
+        (script.data.keys, script.requests) = (2, Vec::new());
         // Its log would look like a part of the run that was asked for.
         let quietly = |run| with_default(NoSubscriber::new(), || judge(run));
-        let _ = on_seeded_thread(&Options::new(0, script::draw::draw(0, &shape)), quietly);
+        let _ = on_seeded_thread(&Options::new(0, script), quietly);
     }
 }
 
@@ -350,6 +353,7 @@ struct Checks {
     repairs: Repairs,
     departures: Departures,
     remembered: Remembered,
+    spread: Spread,
 }
 
 impl Run {
@@ -369,7 +373,8 @@ impl Run {
             Some(own) => Box::new(Custom::new(own.clone(), disks[..script.cluster.nodes].to_vec())),
             None => builtin(&script, options.seed, &disks, clock),
         };
-        let requests = Requests::default();
+        let mut requests = Requests::default();
+        requests.may_be_misordered = script.may_misorder_versions();
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
         let program = if has_program { requests.counters.program() } else { options.own.program.clone() };
@@ -553,6 +558,7 @@ impl Run {
         let rate = Some(self.script.network.bytes_per_second).filter(|rate| *rate > 0).unwrap_or(u64::MAX);
         let pace = Pace {
             smooth: reads_well && now >= self.rough_until + AFTERMATH,
+            resumes: !self.script.data.git && self.own.data.is_none(),
             pause: self.script.data.answer_pause,
             bytes_per_second: rate.min(BYTES_PER_SECOND),
         };
@@ -568,6 +574,7 @@ impl Run {
         self.checks.claims.look(&seen, &self.cluster)?;
         self.nothing_copied(&seen)?;
         self.honest(&seen)?;
+        self.despite_faults(&seen)?;
         self.repairs_go_on(&seen)?;
         self.departures(&seen)?;
         self.remembered(&seen)?;
@@ -664,7 +671,8 @@ impl Run {
         l25_events::check(&core)?;
         l28_watched::check(&core)?;
         l29_listed::check(&core)?;
-        l15_idle::check_backlogs(&core)
+        l15_idle::check_backlogs(&core)?;
+        l13_replicas::check_number(&core, self.cluster.config.replicas, self.cluster.pin_replicas)
     }
 
     /// The observations of the machines that have to be healthy in the end. Status from before

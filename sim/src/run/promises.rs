@@ -66,7 +66,10 @@ impl Run {
             let started = self.cluster.machines[begun.machine].started().unwrap_or_default();
             in_place.check(&begun, started, absences, &self.cluster.config)?;
         }
-        if truth.calm_since.is_some_and(|since| seen.now >= since + CALM) && truth.running().is_empty() {
+        // Copies that were planned long ago may wait behind updates and removals.
+        let is_idle = truth.running().is_empty()
+            && truth.last_drop().is_none_or(|at| seen.now >= at + self.script.data.remove_max);
+        if truth.calm_since.is_some_and(|since| seen.now >= since + CALM) && is_idle {
             for (at, key) in seen.keys.iter().enumerate() {
                 let on_owners = |node: &NodeSeen| {
                     let owners = &node.located[at].owners;
@@ -82,30 +85,6 @@ impl Run {
                     in_place.note(key);
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// Checks that nodes replace copies that are away.
-    pub(super) fn repairs_go_on(&mut self, seen: &Snapshot) -> Result<(), Violation> {
-        let (node, truth) = (&self.cluster.config, self.cluster.oracle.truth());
-        let nodes = || self.cluster.machines.iter().enumerate().filter(|(_, machine)| machine.is_node);
-        let here: Vec<usize> = nodes().filter(|(_, machine)| machine.is_well()).map(|(number, _)| number).collect();
-        let joined = nodes().filter(|(_, machine)| machine.has_joined()).count();
-        let is_mass = (joined - here.len()) as f64 > node.mass_failure_share * joined as f64;
-        // Copies also wait for disk space, and for their turn where their rate is limited.
-        let may_wait = self.script.data.disk_bytes.is_some() || node.repair_bytes_per_second > 0;
-        if truth.steady_since.is_none() || is_mass || may_wait {
-            self.checks.repairs.reset();
-            return Ok(());
-        }
-        if !truth.running().is_empty() {
-            self.checks.repairs.are_busy(seen.now);
-        }
-        for key in &seen.keys {
-            let copies = here.iter().filter(|number| truth.is_believed(**number, key)).count();
-            let lacks = copies > 0 && copies < truth.wanted(key).min(here.len()) && !truth.forgotten.contains_key(key);
-            self.checks.repairs.check(seen.now, key, lacks, node.repair_delay)?;
         }
         Ok(())
     }

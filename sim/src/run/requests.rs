@@ -20,16 +20,18 @@ use super::{
     counters::Counters,
     history::Operation,
     pushes::Pushes,
+    waiting,
     way::{Pace, all_have, known, way},
     wishes,
 };
 use crate::{
     cluster::Cluster,
-    data::builtin::NUMBER,
+    data::builtin::{NUMBER, WRONG_PATH},
     invariants::{
-        CALM, s09_answers, s12_holds_at_once, s12_written, s18_all_named, s20_updated,
+        CALM, s09_answers, s11_bounds, s20_updated,
         s21_answered_soon::{self, Way},
         s22_honest, s23_not_older, s27_once,
+        s32_hot_keys::Heat,
     },
     model::{Answer, CoreSeen, Intended, RequestKind, RequestKind as K, Violation, What, covers},
 };
@@ -59,6 +61,8 @@ pub type Demand = fn(&str, &Key, &Answer, bool) -> Result<(), Violation>;
 /// The requests of a run.
 #[derive(Default)]
 pub struct Requests {
+    /// Whether older data may count as newer.
+    pub(super) may_be_misordered: bool,
     under_way: BTreeMap<u64, Asked>,
     ended: Arc<Mutex<Vec<(u64, Duration, Answer)>>>,
     next: u64,
@@ -79,6 +83,8 @@ pub struct Requests {
     pub(super) reads: Vec<Operation>,
     /// The pushes that nodes have accepted.
     pub pushes: Pushes,
+    /// The recent reads.
+    pub(super) heat: Heat,
     /// The programs of the nodes.
     pub(super) counters: Counters,
     /// Whether links were either as good as usual or cut, and disks worked, when this was last looked at.
@@ -108,6 +114,7 @@ impl Requests {
         let demand = wishes::demanded(cluster, key, kind, self.best.get(key));
         let holders = client.nodes_for_key(key);
         let others = || cluster.machines.iter().filter(|other| other.is_well());
+        let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key);
         let asked = Asked {
             machine,
             key: key.clone(),
@@ -118,14 +125,16 @@ impl Requests {
             holder_gone: !holders.contains(&target.name) && holders.iter().any(|name| gone(name.as_str())),
             is_cold: holders.is_empty(),
             answerable: None,
+            hanging: 0,
+            upstream_waits: upstream_waits.filter(|_| holders.is_empty() && kind.is_read() && !cluster.upgrade),
             version: cluster.data.version(key),
             newest: self.newest(cluster, machine, key),
             known: known(cluster, machine, key, self.is_smooth),
             written: cluster.machines.iter().filter(|_| kind.is_intent()).map(|other| other.disk.written()).collect(),
             demanded: demand.as_ref().map(|(_, version)| *version),
-            head: Arc::default(),
+            received: Arc::default(),
         };
-        let head = asked.head.clone();
+        let received = asked.received.clone();
         let (id, key, ended, clock) = (self.next, key.clone(), self.ended.clone(), cluster.clock.clone());
         let mut request = cluster.data.request(&key, kind.is_over_http());
         if let Some((version, _)) = demand {
@@ -135,25 +144,22 @@ impl Requests {
             *request.method_mut() = Method::POST;
             request.headers_mut().insert(NUMBER, self.next.into());
         }
+        if kind == K::GetWrongPath {
+            request.headers_mut().insert(WRONG_PATH, if id.is_multiple_of(2) { 404 } else { 500 }.into());
+        }
         let patience = patience(cluster, kind) + self.transfer;
         self.next += 1;
         self.counts.asked += 1;
         self.under_way.insert(id, asked);
         self.note_wish(cluster, &key, kind);
-        if kind == RequestKind::Forget {
-            cluster.oracle.truth().forgotten.insert(key.clone(), cluster.clock.now());
-        }
-        if matches!(kind, RequestKind::Unpin | RequestKind::Forget) {
-            cluster.oracle.truth().pinned.retain(|pinned, _| !covers(&key, pinned));
-        }
         if kind.is_intent() {
             self.intents.push(Intended { id, key: key.clone(), kind, began: cluster.clock.now(), ended: None });
         }
         let Some(process) = cluster.machines[machine].process() else { return };
-        let counters = self.counters.clone();
+        let (counters, replicas) = (self.counters.clone(), cluster.pin_replicas);
         process.spawn(async move {
             let deadline = Instant::now() + patience;
-            let answered = answer(client, (&front, &counters), id, key, (kind, request), &head);
+            let answered = answer(client, (&front, &counters), id, key, (kind, request, replicas), &received);
             let answer = tokio::time::timeout_at(deadline, answered).await.unwrap_or(Answer::Hangs);
             ended.lock().expect("nothing panics while it holds this lock").push((id, clock.now(), answer));
         });
@@ -225,6 +231,12 @@ impl Requests {
         if kind.is_update() {
             truth.update_asked(key);
         }
+        if kind == RequestKind::Forget {
+            truth.forgotten.insert(key.clone(), cluster.clock.now());
+        }
+        if matches!(kind, RequestKind::Unpin | RequestKind::Forget) {
+            truth.pinned.retain(|pinned, _| !covers(key, pinned));
+        }
         if kind == RequestKind::Pin {
             truth.ever_pinned.insert(key.clone());
         }
@@ -255,29 +267,9 @@ impl Requests {
     /// # Errors
     /// Such a request has not ended.
     pub(super) fn judge_waiting(&mut self, cluster: &Cluster, pace: Pace) -> Result<(), Violation> {
-        let Pace { smooth, pause, bytes_per_second } = pace;
-        let now = cluster.clock.now();
-        // A node that knows of a newer version compares the answers of all holders.
-        let copies =
-            if bytes_per_second < s21_answered_soon::BYTES_PER_SECOND { cluster.config.replicas as u64 } else { 1 };
-        let bytes = self.under_way.len() as u64 * cluster.value_bytes_max * copies;
-        let transfer = Duration::from_millis(bytes * 1_000 / bytes_per_second);
-        (self.is_smooth, self.transfer) = (smooth, transfer);
-        let waits = |asked: &&mut Asked| asked.kind.is_read() && asked.head.get().is_none();
-        for asked in self.under_way.values_mut().filter(waits) {
-            let way = |number| way(cluster, asked.machine, number, &asked.key).filter(|_| smooth);
-            let still = asked.answerable.filter(|(number, over, _)| way(*number) == Some(*over));
-            let ways = || (0..cluster.machines.len()).filter_map(|number| Some((number, way(number)?, now)));
-            // A direct way is better than one through another member.
-            let first = || ways().min_by_key(|(_, way, _)| *way);
-            asked.answerable = still.or_else(first);
-            if let Some((number, way, since)) = asked.answerable {
-                let (asker, holder) = (&cluster.machines[asked.machine].name, &cluster.machines[number].name);
-                // It may first have waited for an answer that another client gets.
-                s21_answered_soon::check(now, asker, &asked.key, holder, way, since + 3 * pause, transfer)?;
-            }
-        }
-        Ok(())
+        (self.is_smooth, self.transfer) = (pace.smooth, waiting::transfer(cluster, self.under_way.len(), pace));
+        let mut reads = self.under_way.values_mut().filter(|asked| asked.kind.is_read());
+        reads.try_for_each(|asked| waiting::judge(cluster, asked, pace, self.transfer))
     }
 
     /// Forgets the requests at machines that lost their process since: their callers are gone, too.
@@ -340,25 +332,17 @@ impl Requests {
         {
             s21_answered_soon::check_end(&name, key, error, took, cluster.config.request_patience)?;
         }
-        if let Answer::Recorded { confirmed, unnamed, holds } = answer {
-            s18_all_named::check(&name, key, unnamed)?;
-            for node in confirmed {
-                let number = cluster.number(node.as_str());
-                s12_written::check(node, key, cluster.machines[number].disk.written() > asked.written[number])?;
-            }
-            let about = || self.intents.iter().filter(|intended| intended.key == *key);
-            let is_this = |intended: &&Intended| intended.began == *began && intended.kind == asked.kind;
-            // A node that is stopping shows no pins.
-            if let Some(last) = about().find(is_this).filter(|_| !disturbed) {
-                let others = about().filter(|other| other.id != last.id);
-                s12_holds_at_once::check(&name, key, last, *holds, others)?;
-            }
+        if asked.kind == K::HttpStalled && !disturbed {
+            s11_bounds::check_stalled(&name, key, answer)?;
         }
+        wishes::judge_intent(cluster, asked, answer, &self.intents, disturbed)?;
         wishes::judge_update(cluster, asked, answer, &mut self.updated)?;
+        waiting::judge_retry(cluster, asked)?;
         self.judge_promise(cluster, &name, asked, answer)?;
         let truth = cluster.oracle.truth();
         let is_calm = !disturbed
             && !truth.all_are_full()
+            && cluster.config.update_queue >= UNDER_WAY_MAX
             && truth.steady_since.is_some_and(|since| *began >= since + CALM)
             && !wishes::may_wait(cluster, key, took);
         drop(truth);
@@ -405,7 +389,7 @@ impl Requests {
     ) -> Result<(), Violation> {
         let Asked { machine, key, began, .. } = asked;
         let Some(now) = cluster.data.version_in(key, bytes) else { return Ok(()) };
-        if let Some(demanded) = asked.demanded {
+        if let Some(demanded) = asked.demanded.filter(|_| asked.kind != K::HttpAtLeast || !self.may_be_misordered) {
             s20_updated::check_demand(cluster.machines[*machine].name.as_ref(), key, demanded, now)?;
             if asked.kind == K::HttpNewest
                 && let Some(value) = cluster.data.upstream().and_then(|upstream| upstream.first_with(key, bytes))
@@ -414,7 +398,7 @@ impl Requests {
                 self.reads.push(Operation { register, writes: false, value, began: *began, ended });
             }
         }
-        if let Some(name) = asked.head.get().cloned().flatten()
+        if let Some(name) = asked.received.version.get().cloned().flatten()
             && self.best.get(key).is_none_or(|(_, best)| *best < now)
         {
             self.best.insert(key.clone(), (name, now));
@@ -476,6 +460,9 @@ impl Requests {
         });
         if answer.is_good() {
             self.took_ms.push(u32::try_from(took.as_millis()).unwrap_or(u32::MAX));
+            if asked.kind.is_read() {
+                self.heat.note(cluster.clock.now(), &asked.key);
+            }
             if asked.holder_gone {
                 truth.probes.hit("failover");
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::{Client, MemberState, key::Key};
+use datad_gossip::{Client, HoldingState, MemberState, key::Key};
 
 use crate::{
     cluster::{Cluster, Machine},
@@ -19,6 +19,8 @@ const NEWS: Duration = Duration::from_millis(500);
 pub(super) struct Pace {
     /// Whether links are either as good as usual or cut, and disks work.
     pub(super) smooth: bool,
+    /// Whether a download can continue from another holder.
+    pub(super) resumes: bool,
     /// How long a node takes until it begins to answer.
     pub(super) pause: Duration,
     /// The least rate of a link.
@@ -33,16 +35,19 @@ pub(super) fn way(cluster: &Cluster, asked: usize, holder: usize, key: &Key) -> 
         let quiet_since = machine.unwell.max(machine.begun);
         machine.is_well() && machine.is_serving() && quiet_since + RECONNECT <= cluster.clock.now()
     };
-    let serves =
-        |client: &Client| client.view().member(&other.name).is_some_and(|member| member.state == MemberState::Serving);
-    let knows =
-        || asker.client().is_some_and(|client| serves(client) && client.nodes_for_key(key).contains(&other.name));
-    if !settled(asker) || !settled(other) || !cluster.oracle.truth().can_serve(holder, key) || !knows() {
+    if !settled(asker) || !settled(other) || other.disk.hangs() || !cluster.oracle.truth().can_serve(holder, key) {
         return None;
     }
+    let serves =
+        |client: &&Client| client.view().member(&other.name).is_some_and(|member| member.state == MemberState::Serving);
+    let known =
+        asker.client().filter(serves)?.locate(key).holders.into_iter().find(|known| known.node == other.name)?;
     let linked = |one: &Machine, two: &Machine| cluster.fabric.is_linked(one.address.ip(), two.address.ip());
-    if asked == holder || linked(asker, other) {
-        return Some(Way::Direct);
+    match (known.state, asked == holder || linked(asker, other)) {
+        (HoldingState::Ready, true) => return Some(Way::Direct),
+        (HoldingState::Stale, true) => return Some(Way::Stale),
+        (HoldingState::Ready, false) => {}
+        _ => return None,
     }
     // The version before this one passes nothing on.
     let passes_on = |relay: &&Machine| relay.is_node && settled(relay) && linked(asker, relay) && linked(relay, other);

@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use datad_gossip::{Client, key::Key};
+use datad_gossip::{
+    Client,
+    key::{Key, NodeName},
+};
 use http::HeaderValue;
 
 use super::{asked::Asked, caller::patience, way::RECONNECT};
 use crate::{
     cluster::Cluster,
-    invariants::s20_updated,
-    model::{Answer, RequestKind, RequestKind as K, Violation},
+    invariants::{s12_holds_at_once, s12_written, s18_all_named, s20_updated},
+    model::{Answer, Intended, RequestKind, RequestKind as K, Violation},
 };
 
 /// How long after the time for which nodes remember an absence they may take to find out that it is over.
@@ -19,7 +22,7 @@ const ABSENCE: Duration = Duration::from_secs(5);
 /// belongs to.
 pub(super) fn possible(cluster: &Cluster, has_provider: bool, kind: RequestKind) -> RequestKind {
     match kind {
-        K::Once if cluster.data.times_done(0).is_none() => K::Get,
+        K::Once | K::GetWrongPath if cluster.data.times_done(0).is_none() => K::Get,
         _ if cluster.data.is_named_by_paths() || has_provider => kind,
         K::HttpPush => K::Update,
         _ if kind.is_over_http() => K::Get,
@@ -71,7 +74,16 @@ pub(super) fn judge_update(
     answer: &Answer,
     updated: &mut BTreeMap<(usize, Key), (Duration, usize)>,
 ) -> Result<(), Violation> {
-    let (Answer::Updated(good, _), Some(version)) = (answer, asked.version) else { return Ok(()) };
+    let (Answer::Updated(good, _, unnamed), Some(version)) = (answer, asked.version) else { return Ok(()) };
+    // A node that has given up its copy is no holder, whatever the asked one knew.
+    let holds = |node: &&NodeName| {
+        let (number, truth) = (cluster.number(node.as_str()), cluster.oracle.truth());
+        let claims =
+            cluster.machines[number].client().is_none_or(|client| client.nodes_for_key(&asked.key).contains(node));
+        claims && truth.has_kept(number, &asked.key, Duration::ZERO) && !truth.forgotten.contains_key(&asked.key)
+    };
+    let unnamed: Vec<NodeName> = unnamed.iter().filter(holds).cloned().collect();
+    s18_all_named::check_update(cluster.machines[asked.machine].name.as_str(), &asked.key, &unnamed)?;
     for node in good {
         let number = cluster.number(node.as_str());
         // It may have given its copy up since, or a fault of its disk has taken the update back.
@@ -82,6 +94,31 @@ pub(super) fn judge_update(
             s20_updated::check(node, &asked.key, version, has)?;
             updated.insert((number, asked.key.clone()), (cluster.clock.now(), version));
         }
+    }
+    Ok(())
+}
+
+/// Whether an acknowledged intent is written and in force. `disturbed`: the asked machine was stopped or slow meanwhile.
+pub(super) fn judge_intent(
+    cluster: &Cluster,
+    asked: &Asked,
+    answer: &Answer,
+    intents: &[Intended],
+    disturbed: bool,
+) -> Result<(), Violation> {
+    let Answer::Recorded { confirmed, unnamed, holds } = answer else { return Ok(()) };
+    let (Asked { key, began, .. }, name) = (asked, cluster.machines[asked.machine].name.as_str());
+    s18_all_named::check(name, key, unnamed)?;
+    for node in confirmed {
+        let number = cluster.number(node.as_str());
+        s12_written::check(node, key, cluster.machines[number].disk.written() > asked.written[number])?;
+    }
+    let about = || intents.iter().filter(|intended| intended.key == *key);
+    let is_this = |intended: &&Intended| intended.began == *began && intended.kind == asked.kind;
+    // A node that is stopping shows no pins.
+    if let Some(last) = about().find(is_this).filter(|_| !disturbed) {
+        let others = about().filter(|other| other.id != last.id);
+        s12_holds_at_once::check(name, key, last, *holds, others)?;
     }
     Ok(())
 }

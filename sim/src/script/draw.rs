@@ -8,6 +8,7 @@
 mod etcd;
 mod faults;
 mod gaps;
+mod lasting;
 mod parts;
 mod situations;
 mod subjects;
@@ -25,19 +26,28 @@ use super::{Cluster, Damage, Data, Expect, FaultKind, Request, RequestKind, Scri
 /// The script of a seed.
 #[must_use]
 pub fn draw(seed: u64, shape: &Shape) -> Script {
-    let mut script = draw_gossiping(seed, shape);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let subject = subjects::subject(&mut rng, seed, shape);
+    let mut script = match subject {
+        Some(subject) => subjects::draw(&mut rng, subject, seed, shape),
+        None => without_subject(rng, seed, shape),
+    };
+    // Further faults would keep the cluster from coming to rest.
+    let may_grow = subject != Some(subjects::Subject::Lasting) || shape.dense;
     // One more choice does not change what else is drawn.
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(16));
     let removes = script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Remove { .. }));
     // The version before this one does not hear of removals.
     script.cluster.upgrade = script.cluster.clients == 0 && !removes && rng.random_bool(0.4);
-    if script.name == "random" && rng.random_bool(0.2) {
+    if may_grow && rng.random_bool(0.2) {
         // Of mirrors, only git itself can tell in which state they were.
         let how = [Damage::Lost, Damage::Flipped, Damage::Misplaced][seed as usize % 3];
         faults::rot(&mut rng, &mut script, if shape.git { Damage::Flipped } else { how });
     }
-    faults::vary(seed, &mut script);
-    surroundings::add(seed, &mut script);
+    if may_grow {
+        faults::vary(seed, &mut script);
+        surroundings::add(seed, &mut script, shape.dense);
+    }
     if shape.etcd {
         etcd::add(seed, &mut script);
     }
@@ -52,11 +62,7 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
     script
 }
 
-fn draw_gossiping(seed: u64, shape: &Shape) -> Script {
-    let mut rng = StdRng::seed_from_u64(seed);
-    if let Some(subject) = subjects::subject(&mut rng, seed) {
-        return subjects::draw(&mut rng, subject, seed, shape);
-    }
+fn without_subject(mut rng: StdRng, seed: u64, shape: &Shape) -> Script {
     let clients = rng.random_range(0..=2);
     let later = if shape.nodes > 2 && rng.random_bool(0.3) { rng.random_range(1..=shape.nodes / 2) } else { 0 };
     let mut script = Script {

@@ -163,6 +163,11 @@ pub enum FaultKind {
         /// Of which machine.
         node: Name,
     },
+    /// The node begins no answer to a client, and works otherwise. Only the built-in data has this fault.
+    ReadsHang {
+        /// Of which machine.
+        node: Name,
+    },
     /// Keys vanish from the disk without the node's knowledge. Ends at once.
     Vanish {
         /// From which machine.
@@ -290,6 +295,7 @@ impl FaultKind {
             Self::DiskFull { .. } => "disk full",
             Self::DiskSlow { .. } => "disk slow",
             Self::DiskFails { .. } => "disk fails",
+            Self::ReadsHang { .. } => "reads hang",
             Self::Vanish { .. } => "vanish",
             Self::Rot { how: Damage::Flipped, .. } => "rot",
             Self::Rot { how: Damage::Lost, .. } => "rot, write lost",
@@ -327,6 +333,7 @@ impl FaultKind {
             | Self::DiskFull { node }
             | Self::DiskSlow { node, .. }
             | Self::DiskFails { node }
+            | Self::ReadsHang { node }
             | Self::Vanish { node, .. }
             | Self::Rot { node, .. }
             | Self::Appear { node, .. } => vec![node],

@@ -116,6 +116,8 @@ pub struct Cluster {
     pub etcd: bool,
     /// How many new keys a minute one client may request over HTTP, keys that no node has yet; 0: any number.
     pub client_new_keys: usize,
+    /// The number of replicas that clients name in pins of keys; in those of patterns it is one more. 0: none.
+    pub pin_replicas: usize,
     /// Whether each node has this version or the one before, another one perhaps after each start.
     /// Machines that only consume need this version everywhere.
     pub upgrade: bool,
@@ -136,6 +138,7 @@ impl Default for Cluster {
             seeds: 0,
             etcd: false,
             client_new_keys: 0,
+            pin_replicas: 0,
             upgrade: false,
             plaintext: false,
             streams: 0,
@@ -305,6 +308,13 @@ pub struct Request {
 }
 
 impl Script {
+    /// Whether both sides of a partition may fetch while a clock is wrong. The order of these versions is not promised.
+    pub(crate) fn may_misorder_versions(&self) -> bool {
+        let kinds = || self.faults.iter().map(|fault| &fault.kind);
+        kinds().any(|kind| matches!(kind, FaultKind::Clock { .. }))
+            && kinds().any(|kind| matches!(kind, FaultKind::Cut { .. } | FaultKind::Flap { .. }))
+    }
+
     /// The script as a file, which [`Script::parse`] reads.
     #[must_use]
     pub fn to_toml(&self) -> String {

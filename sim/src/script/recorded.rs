@@ -123,9 +123,9 @@ impl Recording {
         }
         let machines = Machines::of(self, what_if);
         let (keys, data) = self.data();
-        let mut requests = self.requests(&machines, &keys);
-        requests.sort_by_key(|request| request.at);
         let mut faults = self.absences(&machines);
+        let mut requests = self.requests(&machines, &keys, &faults);
+        requests.sort_by_key(|request| request.at);
         faults.extend(machines.joined.iter().map(|(name, at_ms)| Fault {
             at: at(*at_ms),
             lasts: None,
@@ -229,11 +229,17 @@ impl Recording {
         times
     }
 
-    fn requests(&self, machines: &Machines, keys: &BTreeMap<usize, String>) -> Vec<Request> {
+    fn requests(&self, machines: &Machines, keys: &BTreeMap<usize, String>, absences: &[Fault]) -> Vec<Request> {
         let asked: BTreeSet<usize> = self.lines.iter().filter_map(asked_for).collect();
         let (mut requests, mut intended) = (Vec::new(), BTreeMap::new());
         let mut ask = |at_ms: u64, node: &NodeName, key: usize, what| {
-            let node = machines.of_request(node, requests.len());
+            // A node that is back has to join first.
+            let is_on = |fault: &&Fault| {
+                fault.at <= at(at_ms) && fault.lasts.is_none_or(|lasts| at(at_ms) < fault.at + lasts + FORMING)
+            };
+            let is_away =
+                |name: &Name| absences.iter().filter(is_on).any(|fault| fault.kind.machines().contains(&name));
+            let node = machines.of_request(node, requests.len(), is_away);
             requests.push(Request { at: at(at_ms), node, key: keys[&key].clone(), what });
         };
         for line in &self.lines {
@@ -342,10 +348,11 @@ impl Machines {
         Self { names, count: present + joined.len(), joined }
     }
 
-    /// The machine that gets a request, the `number`th, to this node.
-    fn of_request(&self, node: &NodeName, number: usize) -> Name {
+    /// The machine that gets a request, the `number`th, to this node. Those that run stand in for one that is taken out.
+    fn of_request(&self, node: &NodeName, number: usize, is_away: impl Fn(&Name) -> bool) -> Name {
         let present = (self.count - self.joined.len()).max(1);
-        self.names.get(node).cloned().unwrap_or_else(|| format!("n{}", number % present + 1))
+        let in_turn = (number..number + present).map(|number| format!("n{}", number % present + 1));
+        self.names.get(node).cloned().or_else(|| in_turn.min_by_key(is_away)).unwrap_or_default()
     }
 }
 
@@ -436,6 +443,14 @@ mod tests {
         assert_eq!((more.cluster.nodes, more.cluster.later), (8, 1));
         let unknown = WhatIf { without: vec![NodeName::new("x").unwrap()], ..WhatIf::default() };
         assert!(recording().script(&unknown).unwrap_err().to_string().contains("only a, b, c"));
+    }
+
+    #[test]
+    fn a_node_that_is_away_does_not_stand_in() {
+        let without = vec![NodeName::new("a").unwrap()];
+        let script = recording().script(&WhatIf { without, ..WhatIf::default() }).unwrap();
+        let meanwhile = script.requests.iter().filter(|asked| asked.at > script.faults[0].at);
+        assert_eq!(meanwhile.map(|asked| &*asked.node).collect::<Vec<_>>(), ["n1", "n1"]);
     }
 
     #[test]

@@ -5,13 +5,13 @@ use std::{fs, path::Path};
 use super::{Script, ScriptError};
 
 macro_rules! scenarios {
-    ($($name:literal),* $(,)?) => {
-        [$(($name, include_str!(concat!("../../scenarios/", $name, ".toml")))),*]
+    ($folder:literal: $($name:literal),* $(,)?) => {
+        [$(($name, include_str!(concat!("../../", $folder, "/", $name, ".toml")))),*]
     };
 }
 
 /// Name and text of each.
-pub const ALL: [(&str, &str); 18] = scenarios![
+pub const ALL: [(&str, &str); 18] = scenarios!["scenarios":
     "all-disks-full",
     "cascading-full-disks",
     "cut-of-ten-seconds",
@@ -31,6 +31,35 @@ pub const ALL: [(&str, &str); 18] = scenarios![
     "split-brain",
     "thundering-herd",
 ];
+
+/// Regressions that drawn scripts seldom come close to.
+const CORPUS: [(&str, &str); 15] = scenarios!["regressions":
+    "copied-while-the-origin-waits",
+    "copies-meet-updates",
+    "cut-off-for-a-moment",
+    "dead-known-to-one",
+    "drain-during-a-scan",
+    "joins-a-removal",
+    "newest-copy-gone",
+    "older-copy-comes-late",
+    "push-in-an-outage",
+    "refreshes-fail",
+    "registry-fails-in-a-drain",
+    "restarted-before-the-dead-were-listed",
+    "slow-origin-beside-copies",
+    "update-after-a-cancelled-fetch",
+    "vouched-too-long-ago",
+];
+/// One of this number of seeds takes its script from the corpus.
+const REVISITS: u64 = 13;
+
+/// The script that has shown a defect before, if this seed runs one again with its own chance. Further defects tend to
+/// lie close to those.
+#[must_use]
+pub fn revisited(seed: u64) -> Option<Script> {
+    let (name, text) = seed.is_multiple_of(REVISITS).then(|| CORPUS[(seed / REVISITS) as usize % CORPUS.len()])?;
+    Some(Script { name: name.to_owned(), seed: Some(seed), ..Script::parse(text).ok()? })
+}
 
 /// The scenario of that name, or in that file.
 ///
@@ -59,6 +88,13 @@ pub fn load(name: &str) -> Result<Script, ScriptError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_hundred_seeds_revisit_the_whole_corpus() {
+        let mut names: Vec<String> = (1..=200).filter_map(revisited).map(|script| script.name).collect();
+        names.sort();
+        assert_eq!(names, CORPUS.map(|(name, _)| name));
+    }
 
     #[test]
     fn every_scenario_can_be_run_and_has_a_description() {

@@ -44,6 +44,8 @@ pub struct Condition {
     pub full: u32,
     /// The number of faults that make writes fail, and longer reads break off.
     pub failing: u32,
+    /// The number of faults that make reads for clients hang.
+    pub hanging: u32,
     /// Additional time that a write takes.
     pub delay: Duration,
 }
@@ -129,6 +131,12 @@ impl SimDisk {
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.state().condition.failing > 0
+    }
+
+    /// Whether reads for clients hang.
+    #[must_use]
+    pub fn hangs(&self) -> bool {
+        self.state().condition.hanging > 0
     }
 
     /// Whether a fault has filled it up.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 use super::{
-    super::{Data, Fault, FaultKind, Name, Request, RequestKind, Script, Traffic},
+    super::{Data, Fault, FaultKind, Left, Name, Request, RequestKind, Script, Traffic},
     faults,
     parts::{CALM_MS, ms},
 };
@@ -97,4 +97,36 @@ pub(super) fn outages(rng: &mut StdRng, script: &mut Script) {
     }
     let lasts = script.lasts;
     script.requests.retain(|request| request.at < lasts);
+}
+
+/// One node gets all intents. Nodes crash while they compact their logs and have forgets to carry out. Later one of them
+/// misses nothing but an intent that repeats an earlier one.
+pub(super) fn repeats(rng: &mut StdRng, script: &mut Script) {
+    use RequestKind::{Forget, Get, Pin, Unpin};
+    (script.data.keys, script.data.value_bytes_max, script.traffic) = (16, 4_000, None);
+    (script.data.fetch_max, script.data.remove_max) = (Duration::from_millis(200), ms(rng, 500..2_000));
+    (script.node.replicas, script.limits.log_slack_entries) = (3, 0);
+    let mut nodes = faults::nodes(script);
+    nodes.shuffle(rng);
+    let mut ask = |at_ms, key: &str, what| {
+        let (at, node, key) = (Duration::from_millis(at_ms), nodes[0].clone(), format!("key/{key}"));
+        script.requests.extend((at < script.lasts).then_some(Request { at, node, key, what }));
+    };
+    (0..8).for_each(|number| ask(10_000, &number.to_string(), Forget));
+    (0..50_u64).for_each(|time| ask(10_000 + 20 * time, "15", if time.is_multiple_of(2) { Pin } else { Unpin }));
+    let steps = [(26, "1*", Pin), (34, "1*", Unpin), (26, "14", Unpin), (45, "14", Pin), (46, "14", Unpin)];
+    steps.into_iter().for_each(|(second, key, what)| ask(1_000 * second, key, what));
+    for key in ["8", "9"] {
+        [(26_000, Forget), (33_000, Get), (45_000, Forget)].into_iter().for_each(|(at, what)| ask(at, key, what));
+    }
+    script.requests.sort_by_key(|request| request.at);
+    let kind = FaultKind::Crash { nodes: nodes.clone(), disk: Left::Synced };
+    script.faults.push(Fault { at: ms(rng, 10_500..11_500), lasts: Some(ms(rng, 1_500..3_000)), kind });
+    let away = nodes.split_off(nodes.len() - 1);
+    let kind = if rng.random_bool(0.5) {
+        FaultKind::Cut { from: away, to: nodes, one_way: false }
+    } else {
+        FaultKind::Crash { nodes: away, disk: Left::Kept }
+    };
+    script.faults.push(Fault { at: ms(rng, 40_000..45_000), lasts: Some(ms(rng, 9_000..14_000)), kind });
 }

@@ -28,11 +28,13 @@ pub struct Shape {
     pub etcd: bool,
     /// Whether the nodes mirror git repositories.
     pub git: bool,
+    /// Whether a script has several kinds of unusual clients and disks at once, instead of one.
+    pub dense: bool,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { nodes: 5, lasts: Duration::from_secs(60), etcd: false, git: false }
+        Self { nodes: 5, lasts: Duration::from_secs(60), etcd: false, git: false, dense: false }
     }
 }
 

@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     super::{Cluster, Data, Fault, FaultKind, Left, Request, RequestKind, Script, Traffic},
-    faults, gaps,
+    faults, gaps, lasting,
     parts::{self, CALM_MS, Shape, expand, limits, ms, network, node},
     situations,
 };
@@ -32,6 +32,10 @@ const MISSED: f64 = 0.4;
 
 /// Share of all scripts that have situations; it does not change what is drawn for the others.
 const SITUATIONS: f64 = 0.15;
+/// Share of the scripts with one of the most frequent subjects that are about lasting faults instead.
+const LASTING: f64 = 0.55;
+/// Share of the scripts with one of the narrowest subjects that are about repeated intents instead.
+const REPEATS: f64 = 0.3;
 
 /// The subject of a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,10 +76,26 @@ pub(super) enum Subject {
     Outages,
     /// Steps that come at certain moments, as few seeds bring them together.
     Situations,
+    /// A fault lasts, and something happens to a node meanwhile.
+    Lasting,
+    /// Intents repeat and undo each other, while nodes crash or are cut off.
+    Repeats,
 }
 
 /// The subject of the script of this seed, if it has one.
-pub(super) fn subject(rng: &mut StdRng, seed: u64) -> Option<Subject> {
+pub(super) fn subject(rng: &mut StdRng, seed: u64, shape: &Shape) -> Option<Subject> {
+    use Subject::{Absences, Contradictions, Detours, HangingHost, Outages, Paced, Situations};
+    let gives_way =
+        |share| shape.nodes >= lasting::NODES_MIN && StdRng::seed_from_u64(seed.rotate_left(31)).random_bool(share);
+    Some(match passing(rng, seed)? {
+        Absences | Situations | HangingHost | Detours if gives_way(LASTING) => Subject::Lasting,
+        Contradictions | Outages | Paced if gives_way(REPEATS) => Subject::Repeats,
+        subject => subject,
+    })
+}
+
+/// A subject with faults that pass.
+fn passing(rng: &mut StdRng, seed: u64) -> Option<Subject> {
     if StdRng::seed_from_u64(seed.rotate_left(23)).random_bool(SITUATIONS) {
         return Some(Subject::Situations);
     }
@@ -139,6 +159,8 @@ pub(super) fn draw(rng: &mut StdRng, subject: Subject, seed: u64, shape: &Shape)
         Subject::LongFetches => long_fetches(rng, &mut script),
         Subject::Missed => gaps::missed(rng, &mut script),
         Subject::Outages => gaps::outages(rng, &mut script),
+        Subject::Repeats => gaps::repeats(rng, &mut script),
+        Subject::Lasting => lasting::draw(rng, &mut script),
         Subject::Situations => situations::several(rng, &mut script),
     }
     let lasts = script.lasts;
@@ -445,6 +467,7 @@ fn old_intents(rng: &mut StdRng, script: &mut Script) {
     script.traffic = Some(Traffic { per_second: 0.5, ..Traffic::default() });
     let machines = script.machines();
     let mut at = ms(rng, 6_000..10_000);
+    script.requests.push(Request { at, node: "n1".into(), key: "key/1*".into(), what: RequestKind::Pin });
     while at < script.lasts {
         let what =
             [RequestKind::Pin, RequestKind::Pin, RequestKind::Unpin, RequestKind::Forget][rng.random_range(0..4)];

@@ -1,13 +1,14 @@
 //! What surrounds the nodes of some scripts, whatever else these are about: disks that take their time, clients that
 //! come at the same moment, and clients that need the newest data or send what must not be done twice.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     super::{Actor, Fault, FaultKind, Left, Name, Request, RequestKind, Script},
     faults,
+    parts::ms,
 };
 use crate::model::Moment;
 
@@ -16,30 +17,52 @@ const SOME: usize = 12;
 /// How many nodes lose their power between two steps.
 const CRASHES: usize = 5;
 
-/// Adds one of them to a few of the scripts.
-pub(super) fn add(seed: u64, script: &mut Script) {
+type Surrounding = fn(&mut StdRng, &mut Script);
+
+/// All surroundings, each with the share of dense scripts that have it. It is low for those that excuse much.
+const ALL: [(Surrounding, f64); 14] = [
+    (slow_writes, 0.2),
+    (slow_removals, 0.2),
+    (slow_reads, 0.05),
+    (crowds, 0.6),
+    (newest, 0.5),
+    (once, 0.5),
+    (awaited, 0.4),
+    (between_steps, 0.2),
+    (strangers, 0.2),
+    (weights, 0.15),
+    (failing_updaters, 0.15),
+    (wanted_for_a_moment, 0.15),
+    (limited_clients, 0.1),
+    (to_programs, 0.25),
+];
+
+/// Adds one of them to most scripts, and several to a dense one.
+pub(super) fn add(seed: u64, script: &mut Script, dense: bool) {
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(48));
-    let ms = |rng: &mut StdRng, range| Duration::from_millis(rng.random_range(range));
-    match rng.random_range(0..15) {
-        0 => script.data.write_pause = ms(&mut rng, 1..if script.data.git { 20 } else { 150 }),
-        1 => slow_removals(&mut rng, script),
-        // Longer than a client may be silent.
-        2 => script.data.read_pause = ms(&mut rng, 11_000..20_000),
-        3 => crowds(&mut rng, script),
-        4 => newest(&mut rng, script),
-        5 => once(&mut rng, script),
-        6 => awaited(&mut rng, script),
-        7 => between_steps(&mut rng, script),
-        8 => strangers(&mut rng, script),
-        9 => weights(&mut rng, script),
-        10 => failing_updaters(&mut rng, script),
-        11 => wanted_for_a_moment(&mut rng, script),
-        12 => limited_clients(&mut rng, script),
-        13 => to_programs(&mut rng, script),
-        _ => return,
+    let chosen: Vec<_> = if dense {
+        ALL.iter().filter(|(_, share)| rng.random_bool(*share)).collect()
+    } else {
+        ALL.get(rng.random_range(0..=ALL.len())).into_iter().collect()
+    };
+    for (surround, _) in chosen {
+        surround(&mut rng, script);
+        script.requests.sort_by_key(|request| request.at);
+        script.faults.sort_by_key(|fault| fault.at);
     }
-    script.requests.sort_by_key(|request| request.at);
-    script.faults.sort_by_key(|fault| fault.at);
+    // Nodes remember for a while that the upstream lacked what a client awaits.
+    let awaited = script.requests.iter().filter(|request| request.what == RequestKind::HttpAwaited);
+    let awaited: BTreeSet<String> = awaited.map(|request| request.key.clone()).collect();
+    script.requests.retain(|request| request.what != RequestKind::HttpNewest || !awaited.contains(&request.key));
+}
+
+fn slow_writes(rng: &mut StdRng, script: &mut Script) {
+    script.data.write_pause = ms(rng, 1..if script.data.git { 20 } else { 150 });
+}
+
+/// Reads take longer than a client may be silent.
+fn slow_reads(rng: &mut StdRng, script: &mut Script) {
+    script.data.read_pause = ms(rng, 11_000..20_000);
 }
 
 /// Nodes come back soon from a restart with another weight.

@@ -1,0 +1,80 @@
+//! Checks each copy that a node drops.
+
+use std::time::Duration;
+
+use datad_gossip::key::Key;
+
+use super::Oracle;
+use crate::{invariants::s07_enough_left, model::What};
+
+/// Within this time, a node has removed what it was to forget, unless it is kept from that.
+const FORGETTING: Duration = Duration::from_secs(10);
+
+impl Oracle {
+    pub(super) fn removing(&self, machine: usize, key: &Key) -> Removal {
+        let was_held = self.truth().holds(machine, key);
+        let born = self.truth().born(machine, key);
+        let truth = &mut *self.truth();
+        truth.held.remove(&(machine, key.clone()));
+        truth.appeared.remove(&(machine, key.clone()));
+        truth.vanished.remove(&(machine, key.clone()));
+        let now = truth.clock.now();
+        truth.lost.remove(&(machine, key.clone()));
+        truth.dropped.insert((machine, key.clone()), now);
+        let held = truth.held.iter().filter(|(_, held)| held == key).count();
+        let is_lately = |at: Duration| now.saturating_sub(at) < s07_enough_left::LATELY;
+        // Nodes count what its own node does not know to be lost or damaged.
+        let counts = |place: &(usize, Key)| {
+            truth.vanished.contains(place) || truth.lost.get(place).copied().is_some_and(is_lately)
+        };
+        let places = (0..truth.names.len()).map(|machine| (machine, key.clone()));
+        let lost = places.filter(|place| !truth.held.contains(place) && counts(place)).count();
+        let was_full =
+            truth.full.contains_key(&machine) || truth.relieved.get(&machine).copied().is_some_and(is_lately);
+        // A full node may drop an only copy after the upstream's confirmation, unless the key is pinned.
+        let vouched = truth.vouched.get(&(machine, key.clone())).copied().is_some_and(is_lately);
+        let pinned = truth.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine));
+        let last_may_go = vouched && !pinned && !truth.is_in_use(machine, key);
+        let needed = match pinned {
+            // Of a pinned key only surplus copies go, however full the disk is.
+            false if was_full => usize::from(!last_may_go),
+            _ => truth.wanted(key),
+        };
+        truth.counts.evicted += u64::from(was_full && held + lost == 0);
+        let judged = s07_enough_left::check(&truth.names[machine], key, held + lost, needed);
+        // What was fetched after a forget stays where that is known. Of some data, the age is unknown.
+        let place = (machine, key.clone());
+        let is_newer = |at: Duration| born.is_some_and(|born| born < Duration::MAX && born > at + FORGETTING);
+        let is_due =
+            truth.forgotten.get(key).is_some_and(|at| truth.recorded.get(&place) != Some(at) || !is_newer(*at));
+        if was_held && !is_due {
+            truth.blame(judged);
+            truth.probes.hit(if held < truth.wanted(key) { "given up for room" } else { "trim" });
+        }
+        truth.counts.dropped += 1;
+        truth.trace.tell(What::Dropped { machine: truth.names[machine].clone(), key: key.to_string() });
+        Removal { oracle: was_held.then(|| self.clone()), place: (machine, key.clone()) }
+    }
+}
+
+/// A removal. Unless it is done in the end, the data is still there.
+pub(super) struct Removal {
+    oracle: Option<Oracle>,
+    place: (usize, Key),
+}
+
+impl Removal {
+    pub(super) fn done(mut self) {
+        self.oracle = None;
+    }
+}
+
+impl Drop for Removal {
+    fn drop(&mut self) {
+        if let Some(oracle) = self.oracle.take() {
+            let truth = &mut *oracle.truth();
+            truth.dropped.remove(&self.place);
+            truth.held.insert(self.place.clone());
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Checks how long clients wait: for an answer, for its next piece, or as a node tells them to.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use super::{
+    asked::Asked,
+    way::{Pace, way},
+};
+use crate::{
+    cluster::Cluster,
+    invariants::{s06_waits, s21_answered_soon},
+    model::Violation,
+};
+
+/// How long a node takes to notice that a download stalls.
+const STALL: Duration = Duration::from_secs(3);
+/// How long a node may wait for each holder that hangs.
+const HEDGE: Duration = Duration::from_secs(1);
+
+/// How long one link takes for the answers to this number of requests.
+pub(super) fn transfer(cluster: &Cluster, requests: usize, Pace { bytes_per_second, .. }: Pace) -> Duration {
+    // A node that knows of a newer version compares the answers of all holders.
+    let copies =
+        if bytes_per_second < s21_answered_soon::BYTES_PER_SECOND { cluster.config.replicas as u64 } else { 1 };
+    Duration::from_millis(requests as u64 * cluster.value_bytes_max * copies * 1_000 / bytes_per_second)
+}
+
+/// Checks a read in progress: it does not wait long while a holder could answer.
+pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: Duration) -> Result<(), Violation> {
+    let (now, has_begun) = (cluster.clock.now(), asked.received.version.get().is_some());
+    let has_moved = asked.received.has_moved.swap(false, Ordering::Relaxed);
+    if !pace.smooth || has_moved || has_begun && (asked.kind.is_over_http() || !pace.resumes) {
+        asked.answerable = None;
+        return Ok(());
+    }
+    let way = |number| way(cluster, asked.machine, number, &asked.key);
+    let still = asked.answerable.filter(|(number, over, _)| way(*number) == Some(*over));
+    let ways = || (0..cluster.machines.len()).filter_map(|number| Some((number, way(number)?, now)));
+    // A direct way is better than one through another member.
+    asked.answerable = still.or_else(|| ways().min_by_key(|(_, way, _)| *way));
+    let Some((number, way, since)) = asked.answerable else { return Ok(()) };
+    let hanging = cluster.machines.iter().filter(|machine| machine.disk.hangs()).count() as u32;
+    asked.hanging = asked.hanging.max(hanging);
+    // It may first have waited for an answer that another client gets.
+    let excused = 3 * pace.pause + HEDGE * asked.hanging + STALL * u32::from(has_begun);
+    let (asker, holder) = (&cluster.machines[asked.machine].name, &cluster.machines[number].name);
+    s21_answered_soon::check(now, asker, &asked.key, holder, way, since + excused, transfer)
+}
+
+/// Checks the `Retry-After` of a read that has ended.
+pub(super) fn judge_retry(cluster: &Cluster, asked: &Asked) -> Result<(), Violation> {
+    let (Some(told), Some(until)) = (asked.received.retry_after.get(), asked.upstream_waits) else { return Ok(()) };
+    if cluster.oracle.truth().together_since.is_none_or(|since| since > asked.began) {
+        return Ok(());
+    }
+    let name = cluster.machines[asked.machine].name.as_str();
+    s06_waits::check_told(name, &asked.key, *told, until.saturating_sub(cluster.clock.now()))
+}
