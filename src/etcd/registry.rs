@@ -226,9 +226,7 @@ impl State {
             News::Watching(connection) => {
                 debug!("watching the registry in etcd");
                 // The session may report one connection twice. The answers to its writes still count then.
-                if self.connection.replace(connection).is_none() {
-                    self.connections += 1;
-                }
+                self.connections += u64::from(self.connection.replace(connection).is_none());
                 self.consider_serving();
             }
             News::Changed(entries, revision) => {
