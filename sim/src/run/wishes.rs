@@ -75,7 +75,7 @@ pub(super) fn judge_update(
     updated: &mut BTreeMap<(usize, Key), (Duration, usize)>,
 ) -> Result<(), Violation> {
     let (Answer::Updated(good, _, unnamed), Some(version)) = (answer, asked.version) else { return Ok(()) };
-    // A node that has given up its copy is no holder, whatever the asked one knew.
+    // A node that has given up its copy does not count, even if the asked node still lists it.
     let holds = |node: &&NodeName| {
         let (number, truth) = (cluster.number(node.as_str()), cluster.oracle.truth());
         let claims =
