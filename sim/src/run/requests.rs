@@ -342,6 +342,7 @@ impl Requests {
         let truth = cluster.oracle.truth();
         let is_calm = !disturbed
             && !truth.all_are_full()
+            // A node with a short queue may refuse requests without any fault.
             && cluster.config.update_queue >= UNDER_WAY_MAX
             && truth.steady_since.is_some_and(|since| *began >= since + CALM)
             && !wishes::may_wait(cluster, key, took);

@@ -196,7 +196,7 @@ impl Plan<'_> {
         lasts.unwrap_or(self.script.lasts)
     }
 
-    /// The node goes for good in the middle of downloads, perhaps with another one: as many as are no mass failure yet.
+    /// The node goes for good in the middle of downloads, perhaps with another one: just too few for a mass failure.
     fn loss(&mut self, at: Duration) -> FaultKind {
         self.ask_each(WARM, at - Duration::from_millis(500), K::GetSlowly);
         let (config, mut nodes) = (&mut self.script.node, vec![self.node.clone()]);
