@@ -125,11 +125,11 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
         look(&parts.context, &parts.disk, &parts.membership, false).await;
     }
     let wish = Wish { from_origin: origin != Origin::Never, reason };
-    let (mut did, mut failure) = (Did::Nothing, None);
+    let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
     loop {
-        did = match fetch_plan::next(wish, did, seen(parts, key), || ready_peers(parts, key)) {
+        did = match fetch_plan::next(wish, did, seen(parts, key, has_waited), || ready_peers(parts, key)) {
             Step::LetOthersFinish => {
-                let_others_finish(parts, key, Others::All).await;
+                has_waited = let_others_finish(parts, key, Others::All).await;
                 Did::LetOthersFinish
             }
             Step::Claim => {
@@ -196,12 +196,12 @@ async fn copy(
 }
 
 /// The present state for the decision.
-fn seen(parts: &Parts, key: &Key) -> Seen {
+fn seen(parts: &Parts, key: &Key, has_waited: bool) -> Seen {
     let settled = parts.context.uptime() >= parts.lookup.settled_at();
     Seen {
         accepts: parts.disk.accepts(),
         room: parts.disk.watermarks().pressure(),
-        in_doubt: !settled || parts.lookup.policy.standing(key).forgotten,
+        in_doubt: has_waited || !settled || parts.lookup.policy.standing(key).forgotten,
     }
 }
 

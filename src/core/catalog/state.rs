@@ -127,25 +127,27 @@ impl Catalog {
         true
     }
 
-    /// The records of registers that another node lacks in its records of the keys after `after`.
+    /// The records that are not among another node's records of the keys after `after`. Once those are merged, these are the
+    /// ones that the node lacks.
     pub(crate) fn not_in(&self, after: Option<&Key>, page: &Page) -> Vec<Record> {
-        let there: BTreeSet<(&Key, bool)> =
-            page.records.iter().map(|record| (&record.key, record.intent == Intent::Forget)).collect();
+        let there: BTreeSet<&Record> = page.records.iter().collect();
         let begin = after.map_or(Bound::Unbounded, Bound::Excluded);
         let end = page.next.as_ref().map_or(Bound::Unbounded, Bound::Included);
         match (begin, end) {
             (Bound::Excluded(begin), Bound::Included(end)) if begin >= end => Vec::new(),
             range => {
                 let records = self.entries.range::<Key, _>(range).flat_map(|(key, entry)| entry.records(key));
-                records.filter(|record| !there.contains(&(&record.key, record.intent == Intent::Forget))).collect()
+                records.filter(|record| !there.contains(record)).collect()
             }
         }
     }
 
     /// Merges another node's records of the keys after `after`.
     pub(crate) fn merge(&mut self, after: Option<&Key>, page: &Page) -> Merged {
+        let register = |record: &Record| (record.key.clone(), record.intent == Intent::Forget);
+        let registers: BTreeSet<_> = page.records.iter().map(register).collect();
         let mut over = self.not_in(after, page);
-        over.retain(|record| record.stamp.time < page.floor);
+        over.retain(|record| record.stamp.time < page.floor && !registers.contains(&register(record)));
         for record in &over {
             self.drop_record(record);
         }

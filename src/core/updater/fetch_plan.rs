@@ -36,8 +36,8 @@ pub(crate) struct Seen {
     /// Whether this node takes new keys.
     pub(crate) accepts: bool,
     pub(crate) room: DiskPressure,
-    /// Whether members come and go, or a forget of the key spreads, so that another node may
-    /// consider itself the one that asks the origin.
+    /// Whether another node may consider itself the one that asks the origin: members come and go, a forget of the key
+    /// spreads, or this node has waited for a fetch, as others may have.
     pub(crate) in_doubt: bool,
 }
 
