@@ -30,9 +30,7 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32) -> anyhow::Result<u8> {
     bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
     let found = blame(&options, &whole, violation, tries, &mut |_: Share| bar.inc(1));
     bar.finish_and_clear();
-    println!(
-        "How many runs fail like this if chance decides anew from a moment on, and nothing more is planned\n(in every second run, the present faults end then):"
-    );
+    println!("How many runs fail like this if chance decides anew from a moment on, and nothing more is planned:");
     for Share { at, failed, of } in &found.shares {
         let bar = "#".repeat((20 * failed / of) as usize);
         println!("  {:>8.3} s  {bar:<20}  {failed} of {of}", at.as_secs_f64());
@@ -47,6 +45,7 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32) -> anyhow::Result<u8> {
             after.as_secs_f64()
         );
         show(&whole, &violation.detail, before, after);
+        violation.key().into_iter().for_each(|key| show_key(&whole, key, before, after));
     }
     Ok(status(&whole))
 }
@@ -79,6 +78,17 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
     let decided = between.filter(|decision| decision.key.as_ref().is_none_or(is_about));
     list("What nodes decided and sent in between", decided.map(ToString::to_string));
     list("Datagrams in between", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
+}
+
+/// What nodes decided about a key around two moments. A wrong decision may lie on either side: it may do harm only with a later
+/// request, or follow a fault only after a timeout.
+fn show_key(whole: &Outcome, key: &str, before: Duration, after: Duration) {
+    let story = || whole.decisions.iter().filter(|decision| decision.key.as_deref() == Some(key));
+    let earlier: Vec<_> = story().filter(|decision| decision.at <= before).collect();
+    let latest = &earlier[earlier.len().saturating_sub(LINES_MAX / 2)..];
+    list(&format!("The last decisions about {key} before"), latest.iter().map(ToString::to_string));
+    let later = story().filter(|decision| decision.at > after);
+    list(&format!("Decisions about {key} afterwards"), later.map(ToString::to_string));
 }
 
 fn list(title: &str, lines: impl Iterator<Item = String>) {

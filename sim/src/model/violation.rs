@@ -54,6 +54,12 @@ impl Violation {
         (self.class, self.property) == (other.class, other.property)
     }
 
+    /// The first key that the observation names, if keys have a slash, as those of scripts do.
+    #[must_use]
+    pub fn key(&self) -> Option<&str> {
+        self.detail.split([' ', ',', ':', '`']).find(|word| word.contains('/'))
+    }
+
     /// A violation of the promise not to panic.
     pub fn crash(detail: impl Into<String>) -> Self {
         Self { class: Class::Crash, property: 0, detail: detail.into() }

@@ -1,6 +1,7 @@
 //! From when on a failure was inevitable: what has happened by a moment is kept, and the rest is left to chance, without the
-//! faults and requests that the script had planned. If such runs fail in the same way, the cause lies before that moment.
-//! In every second run the present faults end as well: a failure that needs them to go on is not inevitable yet.
+//! faults and requests that the script had planned. If such runs break the same property for the same key, the cause lies
+//! before that moment. In the first run and every second one, the present faults end as well: a failure that needs them to go
+//! on is not inevitable yet, unless the property is about faults that last.
 
 use std::{num::NonZero, sync::Arc, thread, time::Duration};
 
@@ -9,6 +10,8 @@ use crate::model::{Class, Violation};
 
 /// A violation of safety that comes this much later than the one to explain is another one.
 const HORIZON: Duration = Duration::from_secs(5);
+/// The properties of safety about what nodes do while faults last. To end the faults would hide a violation until its deadline.
+const DURING_FAULTS: [u8; 4] = [13, 19, 21, 31];
 /// How exactly the moment is found.
 const EXACT: Duration = Duration::from_millis(500);
 
@@ -39,7 +42,7 @@ pub struct Blame {
 }
 
 /// Finds out when the failure of `whole`, a run with these options, became inevitable. Makes `tries` runs from each of
-/// about eight moments, and tells `tried` of each moment.
+/// up to ten moments, and tells `tried` of each moment.
 #[must_use]
 pub fn blame(
     options: &Options,
@@ -51,12 +54,21 @@ pub fn blame(
     let horizon = if violation.class == Class::Liveness { Duration::MAX } else { whole.virtual_time + HORIZON };
     let mut options = options.clone();
     options.own.always.push(("the run is before its horizon".into(), Arc::new(move |seen| seen.now < horizon)));
+    let may_heal = violation.class != Class::Safety || !DURING_FAULTS.contains(&violation.property);
     let fails = |at, seed: u64| {
-        let outcome =
-            run(&Options { anew: Some(Anew { at, seed, heals: !seed.is_multiple_of(2) }), ..options.clone() });
-        outcome.virtual_time < horizon && outcome.violation.is_some_and(|found| found.is_like(violation))
+        let outcome = run(&Options {
+            anew: Some(Anew { at, seed, heals: may_heal && seed.is_multiple_of(2) }),
+            ..options.clone()
+        });
+        let is_same = |found: Violation| found.is_like(violation) && found.key() == violation.key();
+        outcome.virtual_time < horizon && outcome.violation.is_some_and(is_same)
     };
-    search(whole.virtual_time, &mut |at| {
+    // Most violations of safety follow their cause at once, and the causes of others lie within the script.
+    let hint = match violation.class {
+        Class::Liveness => options.script.lasts,
+        _ => whole.virtual_time.saturating_sub(2 * EXACT),
+    };
+    search(whole.virtual_time, hint, &mut |at| {
         let share = Share { at, failed: failures(tries, &|seed| fails(at, seed.into())), of: tries };
         tried(share);
         share
@@ -74,11 +86,11 @@ fn failures(of: u32, fails: &(impl Fn(u32) -> bool + Sync)) -> u32 {
     })
 }
 
-/// Bisects the moments up to `end`, when the run has failed. `share` makes runs from a moment on.
-fn search(end: Duration, share: &mut dyn FnMut(Duration) -> Share) -> Blame {
+/// Bisects the moments up to `end`, when the run has failed, and begins with `hint`. `share` makes runs from a moment on.
+fn search(end: Duration, hint: Duration, share: &mut dyn FnMut(Duration) -> Share) -> Blame {
     let (mut shares, mut before, mut after) = (Vec::new(), Duration::ZERO, end);
     while after > before + EXACT {
-        let middle = share((before + after) / 2);
+        let middle = share(if shares.is_empty() && hint < end { hint } else { (before + after) / 2 });
         *if middle.is_inevitable() { &mut after } else { &mut before } = middle.at;
         shares.push(middle);
     }
@@ -94,7 +106,7 @@ mod tests {
     fn the_moment_is_found_at_which_a_failure_becomes_inevitable() {
         for (cause_ms, end_ms) in [(0, 10_000), (7_300, 60_000), (59_900, 60_000), (31_000, 200_000)] {
             let (cause, mut runs) = (Duration::from_millis(cause_ms), 0);
-            let found = search(Duration::from_millis(end_ms), &mut |at| {
+            let found = search(Duration::from_millis(end_ms), Duration::from_secs(59), &mut |at| {
                 let of = 8;
                 runs += of;
                 // It also fails by another chance, now and then.
