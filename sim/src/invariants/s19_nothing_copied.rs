@@ -11,7 +11,7 @@ use datad_gossip::{
     key::{Key, NodeName},
 };
 
-use crate::model::{Begun, Violation};
+use crate::model::{Begun, Violation, covers};
 
 /// Members learn one by one that others are gone, so a copy may begin before all know that it is a
 /// mass failure.
@@ -36,9 +36,9 @@ impl InPlace {
         self.0.insert(key.clone());
     }
 
-    /// Something happened to this key that may cause copies.
+    /// Something happened to this key or pattern that may cause copies.
     pub fn touch(&mut self, key: &Key) {
-        self.0.remove(key);
+        self.0.retain(|placed| !covers(key, placed));
     }
 
     /// Something happened that may cause copies of any key.

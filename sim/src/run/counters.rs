@@ -79,14 +79,14 @@ impl Counters {
         }
     }
 
-    /// Checks what has happened since the last call. `is_orderly`: from now on, nodes agree on each other, and only come and go as
-    /// they should.
+    /// Checks what has happened since the last call. `is_formed`: from now on, nodes agree on each other. `is_orderly`: they only
+    /// come and go as they should, which a branch may end.
     ///
     /// # Errors
     /// A message was handled twice, or the actors of a key are not as they should be.
-    pub(super) fn check(&self, is_orderly: bool) -> Result<(), Violation> {
+    pub(super) fn check(&self, is_formed: bool, is_orderly: bool) -> Result<(), Violation> {
         let mut seen = self.seen();
-        seen.is_orderly |= is_orderly;
+        seen.is_orderly = is_orderly && (seen.is_orderly || is_formed);
         if seen.is_orderly {
             seen.running.iter().try_for_each(|(key, machines)| s30_one_actor::check_alone(key, machines))?;
         }

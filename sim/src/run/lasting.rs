@@ -38,9 +38,14 @@ impl Run {
             return Ok(());
         }
         // Until a node has read its disk, its peers presume what it had.
-        let scan = self.script.data.scan_pause * self.keys.len() as u32;
+        let scan = self.longest_scan();
         let pairs = self.pairs_in_reach(seen);
         self.checks.spread.check(seen, &pairs, CALM + scan)
+    }
+
+    /// How long a node takes to read a disk with all keys.
+    fn longest_scan(&self) -> Duration {
+        self.script.data.scan_pause * self.keys.len() as u32
     }
 
     /// The pairs of nodes that are linked, directly or through two thirds of the others: a node picks its relays by chance.
@@ -74,7 +79,10 @@ impl Run {
         let has_no_updater =
             |machine| truth.running().iter().filter(|other| other.machine == machine).count() >= node.updaters;
         let drops = truth.last_drop().is_some_and(|at| seen.now < at + self.script.data.remove_max);
-        if drops || truth.running().iter().any(|update| update.by_itself || has_no_updater(update.machine)) {
+        // A node copies nothing before it knows what it has.
+        let scans =
+            || nodes().filter_map(|(_, machine)| machine.started()).any(|at| seen.now < at + self.longest_scan());
+        if drops || scans() || truth.running().iter().any(|update| update.by_itself || has_no_updater(update.machine)) {
             self.checks.repairs.are_busy(seen.now);
         }
         for key in &seen.keys {

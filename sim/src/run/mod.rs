@@ -149,10 +149,11 @@ impl Options {
         }
     }
 
-    /// A run with the script of this seed, five machines for a minute.
+    /// The run that the command line makes of this seed: mostly five machines for a minute.
     #[must_use]
     pub fn random(seed: u64) -> Self {
-        Self::new(seed, script::draw::draw(seed, &script::draw::Shape::default()))
+        let drawn = || script::draw::draw(seed, &script::draw::Shape::default());
+        Self::new(seed, script::scenarios::revisited(seed).unwrap_or_else(drawn))
     }
 }
 
@@ -548,7 +549,7 @@ impl Run {
         self.requests.pushes.check(&self.cluster)?;
         let now = self.cluster.clock.now();
         let is_formed = self.cluster.oracle.truth().calm_since.is_some_and(|since| now >= since + CALM);
-        self.requests.counters.check(is_formed && self.script.is_orderly())?;
+        self.requests.counters.check(is_formed, self.script.is_orderly())?;
         for _ in 0..self.requests.counters.take_moved() {
             self.cluster.oracle.truth().probes.hit("actor moved");
         }

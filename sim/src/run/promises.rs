@@ -80,7 +80,8 @@ impl Run {
                 };
                 let is_whole = !self.faults.has_damaged_mirrors(&self.script, key, seen.now);
                 // Copies of a forgotten key go one by one.
-                let stays = truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM);
+                let stays =
+                    truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM) && !self.requests.is_pinning(key);
                 if stays && is_whole && !seen.nodes.is_empty() && seen.nodes.iter().all(on_owners) {
                     in_place.note(key);
                 }

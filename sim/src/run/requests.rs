@@ -222,6 +222,11 @@ impl Requests {
         std::mem::take(&mut self.changed)
     }
 
+    /// Whether a pin of this key is under way, which may raise its number of replicas.
+    pub(super) fn is_pinning(&self, key: &Key) -> bool {
+        self.under_way.values().any(|asked| asked.kind == RequestKind::Pin && covers(&asked.key, key))
+    }
+
     /// Tells the oracle that a client wants a key, which then may be fetched.
     fn note_wish(&mut self, cluster: &Cluster, key: &Key, kind: RequestKind) {
         let truth = &mut *cluster.oracle.truth();

@@ -29,7 +29,10 @@ pub(super) fn transfer(cluster: &Cluster, requests: usize, Pace { bytes_per_seco
 pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: Duration) -> Result<(), Violation> {
     let (now, has_begun) = (cluster.clock.now(), asked.received.version.get().is_some());
     let has_moved = asked.received.has_moved.swap(false, Ordering::Relaxed);
-    if !pace.smooth || has_moved || has_begun && (asked.kind.is_over_http() || !pace.resumes) {
+    // A download continues only from another holder.
+    let holders = || (0..cluster.machines.len()).filter(|number| cluster.oracle.truth().holds(*number, &asked.key));
+    let resumes = || pace.resumes && !asked.kind.is_over_http() && holders().count() > 1;
+    if !pace.smooth || has_moved || has_begun && !resumes() {
         asked.answerable = None;
         return Ok(());
     }
