@@ -9,6 +9,7 @@ mod etcd;
 mod faults;
 mod gaps;
 mod lasting;
+mod loads;
 mod parts;
 mod situations;
 mod subjects;
@@ -20,7 +21,11 @@ use datad_gossip::config::LastCopies;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 pub use self::parts::{Shape, expand, value, value_of};
-use self::parts::{data, limits, network, node};
+use self::{
+    parts::{data, limits, network, node},
+    subjects::Subject,
+    surroundings::Surroundings,
+};
 use super::{Cluster, Damage, Data, Expect, FaultKind, Request, RequestKind, Script, Traffic};
 
 /// The script of a seed.
@@ -32,22 +37,30 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
         Some(subject) => subjects::draw(&mut rng, subject, seed, shape),
         None => without_subject(rng, seed, shape),
     };
-    // Further faults would keep the cluster from coming to rest.
-    let may_grow = subject != Some(subjects::Subject::Lasting) || shape.dense;
+    let surroundings = match (subject, shape.dense) {
+        // Further faults would keep the cluster from coming to rest.
+        (Some(Subject::Lasting), false) => Surroundings::Nothing,
+        (_, false) => Surroundings::One,
+        (None | Some(Subject::Situations | Subject::Versions), true) => Surroundings::Several,
+        (_, true) => Surroundings::Clients,
+    };
     // One more choice does not change what else is drawn.
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(16));
     let removes = script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Remove { .. }));
     // The version before this one does not hear of removals.
     script.cluster.upgrade = script.cluster.clients == 0 && !removes && rng.random_bool(0.4);
-    if may_grow && rng.random_bool(0.2) {
+    if matches!(surroundings, Surroundings::One | Surroundings::Several) && rng.random_bool(0.2) {
         // Of mirrors, only git itself can tell in which state they were.
         let how = [Damage::Lost, Damage::Flipped, Damage::Misplaced][seed as usize % 3];
         faults::rot(&mut rng, &mut script, if shape.git { Damage::Flipped } else { how });
     }
-    if may_grow {
-        faults::vary(seed, &mut script);
-        surroundings::add(seed, &mut script, shape.dense);
+    if shape.dense {
+        loads::add(seed, &mut script);
     }
+    if surroundings != Surroundings::Nothing {
+        faults::vary(seed, &mut script);
+    }
+    surroundings::add(seed, &mut script, surroundings);
     if shape.etcd {
         etcd::add(seed, &mut script);
     }

@@ -11,19 +11,21 @@ use std::{
     time::Duration,
 };
 
-use super::{Fault, Script};
+use super::{Fault, FaultKind, Script};
 
 /// Of how many scripts one is chosen.
 const CANDIDATES: usize = 40;
 /// A fault that begins so soon after another one meets what that has caused.
 const NEAR: Duration = Duration::from_secs(6);
+/// A fault that begins after this much time without one meets a cluster of which all promises are demanded.
+const QUIET: Duration = Duration::from_secs(12);
 
 /// Seeds in the order in which to run them; the same at every call.
 #[derive(Debug)]
 pub struct Guide<D> {
     draw: D,
     seeds: RangeFrom<u64>,
-    /// How many of the chosen scripts have each pair.
+    /// How many of the chosen scripts have each pair, and each subject.
     had: HashMap<String, u32>,
 }
 
@@ -34,9 +36,11 @@ impl<D: FnMut(u64) -> Script> Guide<D> {
     }
 
     /// What a script shows that others did not, for the time that it takes: scripts with many things run longer.
-    fn worth(&self, pairs: &[String]) -> f64 {
-        let rarity = |pair| 1.0 / f64::from(1 + self.had.get(pair).copied().unwrap_or_default());
-        pairs.iter().map(rarity).sum::<f64>() / (pairs.len() as f64).sqrt()
+    fn worth(&self, script: &Script) -> f64 {
+        let rarity = |thing: &str| 1.0 / f64::from(1 + self.had.get(thing).copied().unwrap_or_default());
+        let pairs = pairs(script);
+        let novelty = pairs.iter().map(|pair| rarity(pair)).sum::<f64>() / (pairs.len() as f64).sqrt();
+        novelty * rarity(subject(script)).sqrt()
     }
 }
 
@@ -44,15 +48,28 @@ impl<D: FnMut(u64) -> Script> Iterator for Guide<D> {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        let drawn: Vec<_> =
-            self.seeds.by_ref().take(CANDIDATES).map(|seed| (seed, pairs(&(self.draw)(seed)))).collect();
-        let worth = |(_, pairs): &(u64, Vec<String>)| self.worth(pairs);
-        let (seed, pairs) = drawn.into_iter().max_by(|one, other| worth(one).total_cmp(&worth(other)))?;
-        for pair in pairs {
-            *self.had.entry(pair).or_default() += 1;
+        let drawn: Vec<_> = self.seeds.by_ref().take(CANDIDATES).map(|seed| (seed, (self.draw)(seed))).collect();
+        let rated = drawn.into_iter().map(|(seed, script)| (self.worth(&script), seed, script));
+        let (_, seed, script) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
+        for thing in pairs(&script).into_iter().chain([subject(&script).to_owned()]) {
+            *self.had.entry(thing).or_default() += 1;
         }
         Some(seed)
     }
+}
+
+fn subject(script: &Script) -> &str {
+    script.about.split_once(": ").map_or("any subject", |(_, subject)| subject)
+}
+
+/// The faults that hit a quiet cluster.
+fn alone(script: &Script) -> impl Iterator<Item = &Fault> {
+    let harms = || script.faults.iter().filter(|fault| !matches!(fault.kind, FaultKind::Change { .. }));
+    harms().filter(move |fault| {
+        let disturbs =
+            |other: &Fault| other.at < fault.at && fault.at < other.at + other.lasts.unwrap_or_default() + QUIET;
+        fault.at >= QUIET && !harms().any(disturbs)
+    })
 }
 
 /// Each two things that a script has, and each two kinds of faults that meet.
@@ -73,14 +90,14 @@ fn pairs(script: &Script) -> Vec<String> {
 
 /// What a script has: its subject, its kinds of faults and of requests, and what is special of its cluster and data.
 fn things(script: &Script) -> BTreeSet<String> {
-    let subject = script.about.split_once(": ").map_or("any subject", |(_, subject)| subject);
+    let alone = alone(script).map(|fault| format!("{} alone", fault.kind.name()));
     let faults = script.faults.iter().map(|fault| fault.kind.name().to_owned());
     let requests = script.requests.iter().map(|request| format!("{:?}", request.what));
     let tables = [toml::Table::try_from(&script.cluster), toml::Table::try_from(&script.data)];
     let is_set = |value: &toml::Value| !matches!(value.to_string().trim_matches('"'), "0" | "0s" | "false");
     let settings = tables.into_iter().flatten().flatten().map(|(name, value)| format!("{name}: {}", is_set(&value)));
     let node = [format!("{} replicas", script.node.replicas), format!("{} updaters", script.node.updaters)];
-    faults.chain(requests).chain(settings).chain(node).chain([subject.to_owned()]).collect()
+    faults.chain(alone).chain(requests).chain(settings).chain(node).chain([subject(script).to_owned()]).collect()
 }
 
 #[cfg(test)]

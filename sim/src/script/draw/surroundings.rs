@@ -37,13 +37,28 @@ const ALL: [(Surrounding, f64); 14] = [
     (to_programs, 0.25),
 ];
 
-/// Adds one of them to most scripts, and several to a dense one.
-pub(super) fn add(seed: u64, script: &mut Script, dense: bool) {
+/// Those that have no faults.
+const CLIENTS: [(Surrounding, f64); 5] =
+    [(crowds, 0.6), (newest, 0.5), (once, 0.5), (awaited, 0.4), (limited_clients, 0.1)];
+
+/// Which surroundings a script gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Surroundings {
+    Nothing,
+    /// Mostly one, of any kind.
+    One,
+    /// Several without faults, which would excuse what the subject of the script shows.
+    Clients,
+    Several,
+}
+
+pub(super) fn add(seed: u64, script: &mut Script, which: Surroundings) {
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(48));
-    let chosen: Vec<_> = if dense {
-        ALL.iter().filter(|(_, share)| rng.random_bool(*share)).collect()
-    } else {
-        ALL.get(rng.random_range(0..=ALL.len())).into_iter().collect()
+    let chosen: Vec<_> = match which {
+        Surroundings::Nothing => return,
+        Surroundings::One => ALL.get(rng.random_range(0..=ALL.len())).into_iter().collect(),
+        Surroundings::Clients => CLIENTS.iter().filter(|(_, share)| rng.random_bool(*share)).collect(),
+        Surroundings::Several => ALL.iter().filter(|(_, share)| rng.random_bool(*share)).collect(),
     };
     for (surround, _) in chosen {
         surround(&mut rng, script);
