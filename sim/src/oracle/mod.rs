@@ -83,6 +83,8 @@ pub struct Truth {
     not_found_ttl: Duration,
     /// When a copy of each key last failed.
     pub copy_failed: BTreeMap<Key, Duration>,
+    /// The machines that have given up an only copy.
+    pub evicting: BTreeSet<usize>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
     updates: BTreeMap<Key, VecDeque<Duration>>,
     /// The keys on the disks.
@@ -182,6 +184,7 @@ impl Oracle {
             lacked: BTreeMap::new(),
             not_found_ttl: node.not_found_ttl,
             copy_failed: BTreeMap::new(),
+            evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
             held: BTreeSet::new(),
             ever: BTreeSet::new(),

@@ -40,7 +40,10 @@ impl Oracle {
             false if was_full => usize::from(!last_may_go),
             _ => truth.wanted(key),
         };
-        truth.counts.evicted += u64::from(was_full && held + lost == 0);
+        if was_full && held + lost == 0 {
+            truth.counts.evicted += 1;
+            truth.evicting.insert(machine);
+        }
         let judged = s07_enough_left::check(&truth.names[machine], key, held + lost, needed);
         // What was fetched after a forget stays where that is known. Of some data, the age is unknown.
         let place = (machine, key.clone());

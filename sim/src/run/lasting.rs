@@ -68,8 +68,9 @@ impl Run {
         let joined = nodes().filter(|(_, machine)| machine.has_joined()).count();
         let is_mass = (joined - here.len()) as f64 > node.mass_failure_share * joined as f64
             && seen.now < self.faults.harmed + node.mass_failure_pause;
-        // A node that gave up an only copy makes no replicas for a long time.
-        let is_due = truth.steady_since.is_some() || truth.linked_since.is_some() && truth.counts.evicted == 0;
+        // A node that gave up an only copy makes no replicas for a long time. While it is full, others take its place.
+        let is_full = |number: &usize| self.cluster.machines[*number].disk.is_full();
+        let is_due = truth.steady_since.is_some() || truth.linked_since.is_some() && truth.evicting.iter().all(is_full);
         // Copies also wait for disk space, and for their turn where their rate is limited.
         let may_wait = self.script.data.disk_bytes.is_some() || node.repair_bytes_per_second > 0;
         if !is_due || is_mass || may_wait {
@@ -87,9 +88,7 @@ impl Run {
         }
         for key in &seen.keys {
             let copies = here.iter().filter(|number| truth.is_believed(**number, key)).count();
-            let has_room = here
-                .iter()
-                .any(|number| !truth.is_believed(*number, key) && !self.cluster.machines[*number].disk.is_full());
+            let has_room = here.iter().any(|number| !truth.is_believed(*number, key) && !is_full(number));
             let lacks = copies > 0 && copies < truth.wanted(key) && has_room && !truth.forgotten.contains_key(key);
             let pauses = truth.copy_failed.get(key).is_some_and(|at| seen.now < *at + BACK_OFF);
             let is_underway = truth.running().iter().any(|update| update.key == *key);
