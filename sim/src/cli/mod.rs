@@ -158,7 +158,7 @@ struct What {
     /// The nodes mirror git repositories, with a simulated git.
     #[arg(long)]
     git: bool,
-    /// A drawn script has several kinds of unusual clients and disks at once, instead of one.
+    /// A drawn script has more kinds of load, and several kinds of unusual clients and disks instead of one.
     #[arg(long, conflicts_with = "scenario")]
     dense: bool,
     /// QUIC runs without TLS, which saves time and memory with many nodes.

@@ -4,17 +4,20 @@ use std::{
     fs::{self, File},
     io::{BufWriter, Write},
     path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
 };
 
 use anyhow::Context;
 use datad_sim::{
-    Outcome,
-    model::{Event, What, first_difference},
+    Options, Outcome,
+    model::{Event, Snapshot, What, first_difference},
     run::history::jepsen,
     script::recorded::Costs,
     timeline,
     trace::Keep,
 };
+use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{NONDETERMINISM, drawn, report, status};
 
@@ -40,7 +43,7 @@ pub(crate) fn run(what: &super::What, seed: u64, outputs: &Outputs, twice: bool,
     if let Some(path) = &outputs.script {
         write(path, &options.script.to_toml())?;
     }
-    let outcome = datad_sim::run(&options);
+    let outcome = with_progress(options.clone());
     if let Some(path) = &outputs.trace {
         write_events(path, &outcome.events).with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -57,7 +60,7 @@ pub(crate) fn run(what: &super::What, seed: u64, outputs: &Outputs, twice: bool,
         println!("{}", report::text(report));
     }
     if twice {
-        let again = datad_sim::run(&options);
+        let again = with_progress(options.clone());
         if let Some((at, first, second)) = first_difference(&outcome.events, &again.events) {
             let show = |event: Option<Event>| event.map_or_else(|| "nothing".to_owned(), |event| event.to_string());
             println!("event {at} differs:\n  first:  {}\n  second: {}", show(first), show(second));
@@ -71,6 +74,24 @@ pub(crate) fn run(what: &super::What, seed: u64, outputs: &Outputs, twice: bool,
         println!("{}", compared(recording.costs(), outcome.costs));
     }
     Ok(status(&outcome))
+}
+
+/// Runs, and shows on a terminal how far the script has come.
+fn with_progress(mut options: Options) -> Outcome {
+    let lasts = options.script.lasts;
+    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} virtual s, eta {eta}").expect("a valid template");
+    let bar = ProgressBar::new(lasts.as_secs()).with_style(style);
+    // Draws from a thread of its own, because that of the run has a virtual clock.
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let shown = bar.clone();
+    let show = move |seen: &Snapshot| {
+        shown.set_position(seen.now.min(lasts).as_secs());
+        true
+    };
+    options.own.always.push(("progress".into(), Arc::new(show)));
+    let outcome = datad_sim::run(&options);
+    bar.finish_and_clear();
+    outcome
 }
 
 fn tell(what: &super::What, script: &datad_sim::Script, outcome: &Outcome) {

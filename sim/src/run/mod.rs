@@ -587,11 +587,12 @@ impl Run {
         s17_gossip::check(&seen, self.cluster.begun_since(now.saturating_sub(s17_gossip::TOLD_FOR)))
     }
 
-    /// The keys to compare this time: all of them, or the next part if that would take too long.
+    /// The keys to compare this time: all that the run follows, or the next part if that would take too long.
     fn some_keys(&mut self) -> Vec<Key> {
-        let count = (PAIRS_MAX / self.cluster.machines.len()).clamp(1, self.keys.len());
-        let keys = self.keys.iter().cycle().skip(self.next_key).take(count).cloned().collect();
-        self.next_key = (self.next_key + count) % self.keys.len();
+        let followed = self.script.data.followed.unwrap_or(usize::MAX).clamp(1, self.keys.len());
+        let count = (PAIRS_MAX / self.cluster.machines.len()).clamp(1, followed);
+        let keys = self.keys[..followed].iter().cycle().skip(self.next_key).take(count).cloned().collect();
+        self.next_key = (self.next_key + count) % followed;
         keys
     }
 

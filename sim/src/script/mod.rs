@@ -165,6 +165,10 @@ pub struct Data {
     /// How many keys those are, the first ones; all of them if not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<usize>,
+    /// How many keys the periodic checks follow, with their claims in the trace; all of them if not set. Few make a long
+    /// run fast. Answers, updates, removals and the final state are checked for all keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub followed: Option<usize>,
     /// What the values of the first keys are like, instead of what is drawn.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub measured: Vec<Measured>,
@@ -210,6 +214,7 @@ impl Default for Data {
             scale: 1,
             placed: false,
             held: None,
+            followed: None,
             measured: Vec::new(),
             disk_bytes: None,
             fetch_max,

@@ -26,6 +26,10 @@ const BURST: u64 = 10_000;
 const VALUES_MAX: u64 = 256 << 20;
 /// The bytes of a value whose length no response told.
 const USUAL_BYTES: u64 = 1_000;
+/// A recording that is longer than this, in milliseconds, follows only some keys: to follow all takes most of a run's time.
+const LONG: u64 = 600_000;
+/// How many keys those are.
+const FOLLOWED: usize = 8;
 
 /// What else is asked: what if...?
 #[derive(Debug, Clone, Default)]
@@ -186,6 +190,7 @@ impl Recording {
             missing: named.len() - exist.len(),
             placed: self.held > 0,
             held: Some(self.held),
+            followed: (self.ended_ms > LONG).then_some(FOLLOWED),
             value_bytes_max: usize::try_from(exist.iter().map(bytes).max().unwrap_or(1)).unwrap_or(usize::MAX),
             scale: total.div_ceil(VALUES_MAX).max(1),
             measured: exist
@@ -405,6 +410,12 @@ mod tests {
 
     fn recording() -> Recording {
         Recording::parse("day".into(), LINES.trim_start()).unwrap()
+    }
+
+    #[test]
+    fn only_a_long_recording_follows_few_keys() {
+        let followed = |ended_ms| Recording { ended_ms, ..recording() }.data().1.followed;
+        assert_eq!([followed(LONG), followed(LONG + 1)], [None, Some(FOLLOWED)]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub struct Shape {
     pub etcd: bool,
     /// Whether the nodes mirror git repositories.
     pub git: bool,
-    /// Whether a script has several kinds of unusual clients and disks at once, instead of one.
+    /// Whether a script has more kinds of load, and several kinds of unusual clients and disks instead of one.
     pub dense: bool,
 }
 
