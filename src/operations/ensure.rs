@@ -53,7 +53,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) deadline: Instant,
     /// How often the call may still be passed on.
     pub(crate) hops: u8,
-    /// Nodes that do not count as holders.
+    /// Nodes that do not count as holders, until they have withdrawn their claim and made a new one.
     pub(crate) apart_from: &'a [NodeName],
     /// Whether the leader uses what it remembers of the origin.
     pub(crate) origin: Origin,
@@ -91,7 +91,8 @@ pub(crate) async fn ensure(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<
 /// The same, and tells whether the key had to be fetched.
 pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Found, Rejection> {
     let fetched = |ensured| Ok(Found::Fetched(ensured));
-    let Wanted { key, deadline, hops, apart_from, .. } = *wanted;
+    let Wanted { key, deadline, hops, .. } = *wanted;
+    let apart_from = &mut wanted.apart_from.to_vec();
     let started = Instant::now();
     // When a node was last known to work on it.
     let mut seen_to = started;
@@ -104,7 +105,7 @@ pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         let answer = match whom_to_ask(shared, key) {
             None => no_taker(shared).filter(|_| started.elapsed() >= ROOM_PATIENCE),
             Some(name) if name == shared.context.name => {
-                match ensure_here(shared, wanted).await {
+                match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
                     // That node had no space. In a moment all nodes know that it is full, and
                     // another node leads.
@@ -131,7 +132,7 @@ pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         // The node that should fetch the key is alive but cannot be reached from here. An owner
         // then fetches it itself.
         if started.elapsed() > shared.context.config.profile.idle_timeout && is_owner(shared, key) {
-            match ensure_here(shared, wanted).await {
+            match ensure_here(shared, wanted, apart_from).await {
                 Some(ensured) => return fetched(ensured),
                 None => continue,
             }
@@ -151,13 +152,15 @@ fn seen_to_until(before: Instant, asked_at: Instant, now: Instant) -> Instant {
     if now.saturating_duration_since(asked_at) >= SEEN_TO_MIN { now } else { before }
 }
 
-fn ready_holders(shared: &Shared, key: &Key, apart_from: &[NodeName]) -> Vec<NodeName> {
+/// The holders that count. Takes those out of `apart_from` that have withdrawn their claim.
+fn ready_holders(shared: &Shared, key: &Key, apart_from: &mut Vec<NodeName>) -> Vec<NodeName> {
+    apart_from.retain(|name| shared.lookup.index.state(key, name).is_some_and(HolderState::is_there));
     let holders = shared.lookup.live_holders(key).into_iter();
     let ready = holders.filter(|(name, state)| state.is_there() && !apart_from.contains(name));
     ready.map(|(name, _)| name).collect()
 }
 
-async fn until_ready(shared: &Shared, key: &Key, apart_from: &[NodeName]) {
+async fn until_ready(shared: &Shared, key: &Key, apart_from: &mut Vec<NodeName>) {
     while ready_holders(shared, key, apart_from).is_empty() {
         tokio::time::sleep(shared.context.config.profile.hedge_after).await;
     }
@@ -209,11 +212,11 @@ pub(super) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
 
 /// Has this node's updater get the key. `None` if another node had it first: it was faster, or had
 /// the key when this node began to copy it.
-async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Option<Ensured> {
+async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
     let ensured = shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
     let ensured = tokio::select! {
         ensured = tokio::time::timeout_at(wanted.deadline, ensured) => ensured,
-        () = until_ready(shared, wanted.key, wanted.apart_from), if wanted.origin != Origin::Afresh => return None,
+        () = until_ready(shared, wanted.key, apart_from), if wanted.origin != Origin::Afresh => return None,
     };
     Some(match ensured {
         Ok(Ok(ensured)) => ensured,

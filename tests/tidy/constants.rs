@@ -31,7 +31,7 @@ const FIXED: [(&str, &[&str]); 7] = [
             "core/balancer/watermarks PAUSE_MIN PAUSE_MAX PAUSE_URGENT_MAX SOON",
             "core/membership/clocks TOLD_EVERY RECORDED_EVERY",
             "core/registry/follow ROUNDS_BEFORE_PULL ALONE_LOOKS",
-            "core/router/attempts PAUSE_MIN PAUSE_MAX",
+            "core/router/attempts PAUSE_MIN PAUSE_MAX LACKING_PAUSE",
             "core/router/copy_rate BURST",
             "core/router/peer_stats OPEN_MIN OPEN_MAX HEDGE_MIN_DIVISOR",
             "core/updater/flights PAUSE_MIN PAUSE_MAX REQUEST_PAUSE_MAX",

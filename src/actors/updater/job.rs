@@ -128,8 +128,13 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
     let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
     loop {
         did = match fetch_plan::next(wish, did, seen(parts, key, has_waited), || ready_peers(parts, key)) {
+            Step::LetLeaderBegin => {
+                tokio::time::sleep(parts.context.config.profile.gossip_interval).await;
+                has_waited = true;
+                Did::LetLeaderBegin
+            }
             Step::LetOthersFinish => {
-                has_waited = let_others_finish(parts, key, Others::All).await;
+                has_waited |= let_others_finish(parts, key, Others::All).await;
                 Did::LetOthersFinish
             }
             Step::Claim => {
@@ -202,6 +207,7 @@ fn seen(parts: &Parts, key: &Key, has_waited: bool) -> Seen {
         accepts: parts.disk.accepts(),
         room: parts.disk.watermarks().pressure(),
         in_doubt: has_waited || !settled || parts.lookup.policy.standing(key).forgotten,
+        leads: parts.lookup.leader(key).is_none_or(|leader| leader == parts.context.name),
     }
 }
 

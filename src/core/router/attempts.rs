@@ -34,6 +34,8 @@ const BROKEN_MAX: usize = 8;
 /// waiting costs nothing.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Pause after a node has lacked the key twice: the leader that names it has not heard of that yet.
+const LACKING_PAUSE: Duration = Duration::from_millis(500);
 
 /// What to do next about a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +69,8 @@ pub(crate) struct Attempts {
     ensures: u8,
     /// The number of nodes that had lost the key when they were asked, in all rounds.
     vanished: u8,
+    /// Whether a node has lacked the key again since the last pause.
+    lacks_again: bool,
     has_ensured: bool,
     rounds: u32,
 }
@@ -96,6 +100,7 @@ impl Attempts {
             broken: 0,
             ensures: 0,
             vanished: 0,
+            lacks_again: false,
             has_ensured: false,
             rounds: 0,
         }
@@ -113,6 +118,9 @@ impl Attempts {
                 return Step::Try(candidates);
             }
             if self.ensures < ENSURES_MAX {
+                if std::mem::take(&mut self.lacks_again) {
+                    return Step::Wait(LACKING_PAUSE);
+                }
                 self.ensures += 1;
                 self.has_ensured = true;
                 return Step::Ensure;
@@ -197,6 +205,8 @@ impl Attempts {
         // A holder that has dropped the key answers that at once, and several may have: a key that
         // is forgotten while a client requests it is fetched anew.
         if matches!(error, AttemptError::NotHeld) {
+            let has_lacked = |attempt: &Attempt| attempt.node == node && matches!(attempt.error, AttemptError::NotHeld);
+            self.lacks_again |= self.failed.iter().any(has_lacked);
             self.vanished = self.vanished.saturating_add(1);
             self.ensures = self.ensures.saturating_sub(u8::from(self.vanished <= VANISHED_MAX));
         } else {
@@ -346,12 +356,19 @@ mod tests {
     #[test]
     fn a_key_that_is_forgotten_again_and_again_is_fetched_anew_for_a_while() {
         let mut attempts = Attempts::new(3, None);
-        let mut fetched = 0;
-        while attempts.next(Vec::new(), true) == Step::Ensure {
-            fetched += 1;
-            attempts.ensured(vec![name(1)]);
-            attempts.started(name(1));
-            attempts.failed(name(1), AttemptError::NotHeld);
+        let (mut fetched, mut waited) = (0, Duration::ZERO);
+        loop {
+            match attempts.next(Vec::new(), true) {
+                Step::Ensure => {
+                    fetched += 1;
+                    assert_eq!(waited.is_zero(), fetched <= 2, "only a repeated lack causes a pause");
+                    attempts.ensured(vec![name(1)]);
+                    attempts.started(name(1));
+                    attempts.failed(name(1), AttemptError::NotHeld);
+                }
+                Step::Wait(pause) => waited += pause,
+                Step::Try(_) | Step::End => break,
+            }
         }
         assert_eq!(fetched, usize::from(VANISHED_MAX + ENSURES_MAX));
     }

@@ -8,7 +8,8 @@
 //!   none is         --> the origin <------------------------------------------------------/ else
 //! ```
 //!
-//! Two rules make it one fetch. A node without a claim of `Fetching` waits for every node with one.
+//! Three rules make it one fetch. A node that is not the leader of the key gives the leader a moment to begin.
+//! A node without a claim of `Fetching` waits for every node with one.
 //! Nodes that claim it at the same time are ordered by age: the younger waits, the eldest goes on,
 //! so no two wait for each other and no two go on.
 
@@ -37,8 +38,10 @@ pub(crate) struct Seen {
     pub(crate) accepts: bool,
     pub(crate) room: DiskPressure,
     /// Whether another node may consider itself the one that asks the origin: members come and go, a forget of the key
-    /// spreads, or this node has waited for a fetch, as others may have.
+    /// spreads, or this node has waited for a fetch or for the leader, as others may have.
     pub(crate) in_doubt: bool,
+    /// Whether this node is the leader of the key. Another node also gets requests, for example while it tries a copy.
+    pub(crate) leads: bool,
 }
 
 /// How an update of the key ended.
@@ -63,6 +66,7 @@ pub(crate) enum Try {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Did {
     Nothing,
+    LetLeaderBegin,
     LetOthersFinish,
     /// It claimed that it fetches the key.
     Claimed,
@@ -82,6 +86,8 @@ pub(crate) enum WaitedForElder {
 /// What the job does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
+    /// Wait for as long as a claim of the leader needs to arrive.
+    LetLeaderBegin,
     /// Wait while other nodes fetch the key.
     LetOthersFinish,
     /// Claim that this node fetches it.
@@ -115,14 +121,16 @@ pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<Nod
     match did {
         Did::Nothing => match refusal(wish, seen) {
             Some(stop) => Step::Stop(stop),
+            None if wish.from_origin && !seen.leads && ready().is_empty() => Step::LetLeaderBegin,
             None if wish.from_origin => Step::LetOthersFinish,
             None => Step::Claim,
         },
+        Did::LetLeaderBegin => Step::LetOthersFinish,
         Did::LetOthersFinish => Step::Claim,
         Did::Claimed | Did::GaveWay(Try::First, _) => {
-            let ready = ready();
+            let (ready, has_rivals) = (ready(), seen.in_doubt || !seen.leads);
             match did {
-                Did::Claimed if wish.from_origin && ready.is_empty() && seen.in_doubt => Step::GiveWay(Try::First),
+                Did::Claimed if wish.from_origin && ready.is_empty() && has_rivals => Step::GiveWay(Try::First),
                 // It may have filled up while this waited for others.
                 _ if !seen.accepts => Step::Stop(Stop::NoRoom),
                 _ if !ready.is_empty() => Step::Copy(Try::First, ready),
@@ -219,7 +227,7 @@ mod tests {
         View::new(name(me), members, Arc::new(Ring::build([], RingOptions::default())), Duration::ZERO)
     }
 
-    const CALM: Seen = Seen { accepts: true, room: DiskPressure::Low, in_doubt: false };
+    const CALM: Seen = Seen { accepts: true, room: DiskPressure::Low, in_doubt: false, leads: true };
     const REQUEST: Wish = Wish { from_origin: true, reason: UpdateReason::Request };
 
     /// The next step of a request's job while these nodes are ready.
@@ -254,6 +262,15 @@ mod tests {
     }
 
     #[test]
+    fn only_the_leader_asks_the_origin_at_once() {
+        let other = Seen { leads: false, ..CALM };
+        let steps = |seen, ready| [Did::Nothing, Did::Claimed].map(|did| step(did, seen, ready));
+        assert_eq!(steps(CALM, &[]), [Step::LetOthersFinish, Step::AskOrigin]);
+        assert_eq!(steps(other, &[]), [Step::LetLeaderBegin, Step::GiveWay(Try::First)]);
+        assert_eq!(steps(other, &[1]), steps(CALM, &[1]), "a copy waits for no leader");
+    }
+
+    #[test]
     fn of_two_nodes_that_fetch_at_once_the_younger_waits_and_the_elder_goes_on() {
         let both = [(name(0), HolderState::Fetching), (name(1), HolderState::Fetching)];
         for (incarnations, waits) in [([1, 2], [false, true]), ([2, 1], [true, false]), ([1, 1], [false, true])] {
@@ -270,8 +287,8 @@ mod tests {
 
     fn any_seen() -> impl Strategy<Value = (Seen, Vec<NodeName>)> {
         let room = prop_oneof![Just(DiskPressure::Low), Just(DiskPressure::High), Just(DiskPressure::Full)];
-        (any::<bool>(), room, 0..3_usize, any::<bool>()).prop_map(|(accepts, room, ready, in_doubt)| {
-            (Seen { accepts, room, in_doubt }, (1..=ready).map(name).collect())
+        (any::<bool>(), room, 0..3_usize, any::<[bool; 2]>()).prop_map(|(accepts, room, ready, [in_doubt, leads])| {
+            (Seen { accepts, room, in_doubt, leads }, (1..=ready).map(name).collect())
         })
     }
 
@@ -285,12 +302,13 @@ mod tests {
         fn every_job_ends_and_asks_the_origin_only_if_it_may_and_after_its_claim(
             from_origin in any::<bool>(),
             reason in any_reason(),
-            seen in proptest::collection::vec((any_seen(), any_ended(), any::<bool>()), 10),
+            seen in proptest::collection::vec((any_seen(), any_ended(), any::<bool>()), 11),
         ) {
             let wish = Wish { from_origin, reason };
             let (mut did, mut claimed, mut has_ended) = (Did::Nothing, false, false);
             for ((seen, ready), ended, elder) in seen {
                 did = match next(wish, did, seen, || ready.clone()) {
+                    Step::LetLeaderBegin => Did::LetLeaderBegin,
                     Step::LetOthersFinish => {
                         prop_assert!(!claimed);
                         Did::LetOthersFinish
@@ -326,7 +344,7 @@ mod tests {
                     }
                 };
             }
-            prop_assert!(has_ended, "it takes nine steps at most");
+            prop_assert!(has_ended, "it takes ten steps at most");
         }
 
         /// Several nodes that all consider themselves the one that asks the origin, their steps in
@@ -355,7 +373,8 @@ mod tests {
                     did[node] = Some(Did::AskedOrigin(if goes_well { Ended::Well } else { Ended::Failed }));
                     continue;
                 }
-                match step(last, Seen { in_doubt: true, ..CALM }, &ready) {
+                match step(last, Seen { in_doubt: node == 0, leads: node == 0, ..CALM }, &ready) {
+                    Step::LetLeaderBegin => did[node] = Some(Did::LetLeaderBegin),
                     Step::LetOthersFinish => {
                         if !is_fetched(&view, &holders, Others::All) {
                             did[node] = Some(Did::LetOthersFinish);
