@@ -33,10 +33,7 @@ use tracing::{info, warn};
 
 use super::{pages::pages, vouch::ask_to_vouch};
 use crate::{
-    core::{
-        membership::{AdvertisedState, MemberState},
-        registry::HolderState,
-    },
+    core::{membership::AdvertisedState, registry::HolderState},
     key::{Key, NodeName},
     net::wire::{Ensured, calls::KeepCopy},
     runtime::{Handover, Shared},
@@ -202,10 +199,7 @@ async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) {
 /// Waits until this node is seen to drain and the members have settled: by then it knows of other
 /// nodes that drain as well.
 async fn settled(shared: &Arc<Shared>, deadline: Instant) {
-    let is_draining = shared.lookup.view.wait_for(|view| {
-        view.member(&shared.context.name)
-            .is_some_and(|me| matches!(me.state, MemberState::Draining | MemberState::Left))
-    });
+    let is_draining = shared.lookup.view.wait_for(|view| view.is_draining());
     let settled = async {
         is_draining.await;
         while shared.context.uptime() < shared.lookup.settled_at() {

@@ -107,10 +107,12 @@ pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
             Some(name) if name == shared.context.name => {
                 match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
-                    // That node had no space. In a moment all nodes know that it is full, and
-                    // another node leads.
-                    Some(Ensured::Failed { reason, .. }) if !shared.disk.accepts() => {
-                        debug!(%key, %reason, "no space for it here");
+                    // This node is full or drains. In a moment all nodes know that, and another node
+                    // leads.
+                    Some(Ensured::Failed { reason, .. })
+                        if !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
+                    {
+                        debug!(%key, %reason, "this node does not take it");
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());
                         None
                     }

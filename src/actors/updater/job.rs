@@ -190,7 +190,7 @@ async fn copy(
         return update(parts, provider, task, peers).await;
     };
     match update(parts, provider, task, vec![giver.clone()]).await {
-        Err(error) if !matches!(error, UpdateError::NoRoom(_)) && !task.cancel.is_cancelled() => {
+        Err(error) if !matches!(error, UpdateError::NoRoom(_)) && takes_keys(parts) && !task.cancel.is_cancelled() => {
             debug!(key = %task.key, %giver, %error, "not from there");
             let (last, mut first): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| peer == giver);
             first.extend(last);
@@ -204,11 +204,16 @@ async fn copy(
 fn seen(parts: &Parts, key: &Key, has_waited: bool) -> Seen {
     let settled = parts.context.uptime() >= parts.lookup.settled_at();
     Seen {
-        accepts: parts.disk.accepts(),
+        accepts: takes_keys(parts),
         room: parts.disk.watermarks().pressure(),
         in_doubt: has_waited || !settled || parts.lookup.policy.standing(key).forgotten,
         leads: parts.lookup.leader(key).is_none_or(|leader| leader == parts.context.name),
     }
+}
+
+/// Whether this node takes new keys. A drain does not see the jobs in the queue: one that began later could leave its key here.
+fn takes_keys(parts: &Parts) -> bool {
+    parts.disk.accepts() && !parts.lookup.view.load().is_draining()
 }
 
 /// How an update ended: with `error`, if it failed.
@@ -225,6 +230,9 @@ fn ended(error: Option<&UpdateError>) -> Ended {
 async fn stopped(parts: &Parts, key: &Key, unreadable: bool, stop: Stop, error: Option<UpdateError>) -> Outcome {
     match stop {
         Stop::Declined => Outcome::Declined,
+        Stop::NoRoom if parts.disk.accepts() => {
+            Outcome::Failed(UpdateError::NoRoom("this node takes no new keys".into()))
+        }
         Stop::NoRoom => Outcome::Failed(UpdateError::NoRoom("the disk of this node is full".into())),
         Stop::NowhereReady => nobody_has_it(parts, key, unreadable).await,
         Stop::Failed => Outcome::Failed(error.unwrap_or_else(|| UpdateError::Failed("no update was made".into()))),
@@ -265,7 +273,7 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
         return Outcome::GivenUp;
     }
     // There may be no copy, only a fetch that failed.
-    if claimed == Some(HolderState::Failed) && !parts.disk.accepts() {
+    if claimed == Some(HolderState::Failed) && !takes_keys(parts) {
         return stopped(parts, key, false, Stop::NoRoom, None).await;
     }
     if claimed != Some(HolderState::Failed) && has_the_newest(parts, key, &from).await {

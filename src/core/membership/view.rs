@@ -193,6 +193,11 @@ impl View {
         self.member(name).is_some_and(|member| stays(member.state))
     }
 
+    /// Whether this node is off the ring because it drains, or has drained.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.member(self.me()).is_some_and(|me| matches!(me.state, MemberState::Draining | MemberState::Left))
+    }
+
     /// The ring: members that keep keys, including those that are full, about to restart, or dead
     /// for less than the repair delay or together with too many others.
     #[must_use]
