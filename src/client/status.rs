@@ -151,6 +151,17 @@ impl Client {
             .then(|| self.shared.lifecycle.lacking(&self.shared.lookup.view.load()).join("; and for "))
     }
 
+    /// The state of this node. It goes as soon as it is told to, though its view shows that only when etcd has recorded it.
+    pub(crate) fn own_state(&self) -> Option<MemberState> {
+        let (view, lifecycle) = (self.shared.lookup.view.load(), &self.shared.lifecycle);
+        match view.member(view.me()).map(|me| me.state) {
+            Some(MemberState::Left) => Some(MemberState::Left),
+            _ if lifecycle.draining.load(Ordering::Acquire) => Some(MemberState::Draining),
+            _ if lifecycle.leaving.load(Ordering::Acquire) => Some(MemberState::Leaving),
+            listed => listed,
+        }
+    }
+
     /// Whether this node knows all changes that the other nodes are known to have published.
     pub(crate) async fn is_caught_up(&self) -> bool {
         self.shared.ports.registry.summarize().await.is_ok_and(|summary| summary.caught_up)

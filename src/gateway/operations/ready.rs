@@ -15,8 +15,7 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 const CATCH_UP_STEP: Duration = Duration::from_millis(50);
 
 pub(super) async fn readyz(Shared(state): Shared<Arc<State>>) -> Result<&'static str, Problem> {
-    let view = state.client.view();
-    match view.member(view.me()).map(|me| me.state) {
+    match state.client.own_state() {
         Some(MemberState::Leaving | MemberState::Away) => return Err(Problem::not_ready("the node is about to stop")),
         Some(MemberState::Draining) => return Err(Problem::not_ready("the node is draining")),
         Some(MemberState::Left) => return Err(Problem::not_ready("the node has left the cluster")),
