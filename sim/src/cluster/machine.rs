@@ -36,6 +36,8 @@ pub struct Machine {
     pub skew: Skew,
     /// The weight of its node, if it is another one than that of the others.
     pub(super) weight: Option<u32>,
+    /// The number of replicas that its node had at its last start.
+    pub replicas: usize,
     /// Whether its wall clock was ever wrong.
     pub was_skewed: bool,
     /// Whether all live nodes reached each other, and nothing had changed for a while, when it last began to stop for a while.
@@ -46,7 +48,7 @@ pub struct Machine {
     pub unwell: Duration,
     /// Since when it has been away, if it has not served since.
     pub gone: Option<Duration>,
-    /// Whether another node could be reached at any time since its process began.
+    /// Whether its node has listed another member at any time since its process began.
     pub met: bool,
     /// When its process last began, or an actor of it last failed.
     pub begun: Duration,
@@ -131,6 +133,14 @@ impl Machine {
     #[must_use]
     pub fn client(&self) -> Option<&Client> {
         self.process.as_ref()?.client.as_ref()
+    }
+
+    /// The handle of its node while that hands its keys over, and when it began to, if nothing else has hit it since.
+    #[must_use]
+    pub fn leaving(&self) -> Option<(Client, Duration)> {
+        let running = self.process.as_ref().filter(|running| running.process.is_well())?;
+        let (since, _) = running.leaving.as_ref().filter(|(since, _)| self.unwell <= *since)?;
+        Some((running.with_node(Node::client)?, *since))
     }
 
     /// What a slow reader of its changes has read last.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use datad_gossip::{
-    ActorKind, Client, ClusterKey, Credentials, Drained, Node, StartError,
+    ActorKind, Client, ClusterKey, Credentials, Drained, MemberState, Node, StartError,
     config::NodeConfig,
     gateway::Gateway,
     key::{Key, NodeName},
@@ -87,6 +87,8 @@ pub struct Cluster {
     pub pin_replicas: Option<usize>,
     /// Whether some nodes have the version before this one.
     pub upgrade: bool,
+    /// Whether clients that demand a version ask for a range.
+    pub ranges: bool,
     plaintext: bool,
     streams: u32,
     /// How many others each node knows when it starts; 0: all.
@@ -140,6 +142,7 @@ impl Cluster {
             disk,
             skew: Skew::default(),
             weight: None,
+            replicas: script.node.replicas,
             was_skewed: false,
             stops_in_calm: false,
             lost_elsewhere: Vec::new(),
@@ -170,6 +173,7 @@ impl Cluster {
             client_new_keys: script.cluster.client_new_keys,
             pin_replicas: Some(script.cluster.pin_replicas).filter(|count| *count > 0),
             upgrade: script.cluster.upgrade,
+            ranges: script.cluster.ranges,
             plaintext: script.cluster.plaintext,
             streams: script.cluster.streams,
             seeds: script.cluster.seeds,
@@ -432,7 +436,7 @@ impl Cluster {
         if machine.started_unix.is_some_and(|last| unix < last) {
             self.oracle.truth().probes.hit("clock went back");
         }
-        machine.started_unix = Some(unix);
+        (machine.started_unix, machine.replicas) = (Some(unix), config.replicas);
         let mut process = Process::start(machine.name.as_str(), self.rng.next_u64(), self.clock.clone(), now);
         (0..machine.stops).for_each(|_| process.stop());
         process.set_every(machine.every, now);
@@ -621,6 +625,8 @@ impl Cluster {
                 continue;
             };
             if let Some((since, done)) = &running.leaving {
+                let me = running.with_node(|node| node.client().view().member(node.name()).map(|me| me.state));
+                self.oracle.truth().note_drain(number, me.flatten() == Some(MemberState::Draining));
                 let drained = running.drained.lock().expect("nothing panics while it holds this lock").take();
                 if let Some(drained) = drained {
                     self.judge_drain(number, &drained)?;
@@ -679,7 +685,10 @@ impl Cluster {
             let machine = &self.machines[*other];
             // A node that drained already has not vouched. One that began later answers for its keys itself.
             let counts = machine.drains_since.is_none_or(|since| Some(since) > this.drains_since);
-            counts && (machine.started().is_some() || now.saturating_sub(machine.unwell) < s07_enough_left::LATELY)
+            // Neither has one that was gone by then.
+            let went_later =
+                Some(machine.unwell) >= this.drains_since && now < machine.unwell + s07_enough_left::LATELY;
+            counts && (machine.started().is_some() || went_later)
         };
         // A node cannot hand over keys that appeared or vanished without its knowledge.
         let is_alone = move |key: &Key| {
@@ -758,7 +767,8 @@ impl Cluster {
     }
 
     fn note_serving(&mut self, number: usize) {
-        let machine = &self.machines[number];
+        let machine = &mut self.machines[number];
+        machine.met = machine.met || machine.client().is_some_and(|client| client.view().members().nth(1).is_some());
         let serving = machine.is_serving();
         let Some(running) = &self.machines[number].process else { return };
         if !serving || running.served {

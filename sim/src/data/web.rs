@@ -3,7 +3,7 @@
 use std::{io, ops::Range, time::Duration};
 
 use bytes::Bytes;
-use datad_gossip::provider::{Body, body};
+use datad_gossip::provider::{Body, body, empty};
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::StreamBody;
@@ -14,9 +14,13 @@ const PIECE_BYTES: usize = 10_000;
 /// How long a read takes to fail: the first pieces arrive before that.
 const FAILING: Duration = Duration::from_millis(50);
 
-/// The value as a web server sends it: with a strong `tag`, whole or in part, in pieces. `breaks`: the disk fails
+/// The value as a web server sends it: with a strong `tag`, whole, in part or not at all, in pieces. `breaks`: the disk fails
 /// after half of them. The last one comes after `pause`.
 pub(super) fn respond(value: &Bytes, tag: &str, wanted: &HeaderMap, breaks: bool, pause: Duration) -> Response<Body> {
+    if wanted.get(header::IF_NONE_MATCH).is_some_and(|known| known == tag) {
+        let response = Response::builder().status(StatusCode::NOT_MODIFIED).header(header::ETAG, tag);
+        return response.body(empty()).expect("a valid header field");
+    }
     let same_version = wanted.get(header::IF_RANGE).is_none_or(|expected| expected == tag);
     let part = wanted.get(header::RANGE).and_then(|range| part(range, value.len())).filter(|_| same_version);
     let sent = value.slice(part.clone().unwrap_or(0..value.len()));

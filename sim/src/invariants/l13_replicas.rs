@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use datad_gossip::{
     Status,
+    config::NodeConfig,
     key::{Key, NodeName},
 };
 
-use crate::model::{CoreSeen, NodeSeen, Violation};
+use crate::model::{CoreSeen, NodeSeen, Violation, of_prefix};
 
 /// Compares data, claims and owners of every key.
 ///
@@ -42,15 +43,16 @@ pub fn check(core: &CoreSeen, disk_low: f64) -> Result<(), Violation> {
 }
 
 /// Checks the number of owners of each key: `in_pins` if it is pinned by its name, one more if only by a pattern, or
-/// else `replicas`.
+/// else what `config` sets.
 ///
 /// # Errors
 /// It is another one, though no node is full.
-pub fn check_number(core: &CoreSeen, replicas: usize, in_pins: Option<usize>) -> Result<(), Violation> {
+pub fn check_number(core: &CoreSeen, config: &NodeConfig, in_pins: Option<usize>) -> Result<(), Violation> {
     let has_room = |node: &&NodeSeen| node.view.alive().all(|member| member.accepting || member.observer);
     let named: BTreeSet<&Key> = core.words()?.flat_map(|(.., pins)| pins).map(|pin| &pin.key).collect();
     for located in core.seen.iter().filter(has_room).flat_map(|node| &node.located) {
         let in_pins = in_pins.map(|count| count + usize::from(!named.contains(&located.key)));
+        let replicas = of_prefix(&config.prefix_replicas, &located.key).copied().unwrap_or(config.replicas);
         // A pin without a number keeps the one that the setting had then.
         let Some(wanted) = (if located.pinned { in_pins } else { Some(replicas) }) else { continue };
         if located.owners.len() != wanted.min(core.nodes.len()) {

@@ -1,11 +1,11 @@
-//! 24: once healed, no node claims a copy that its disk has damaged or lost.
+//! 24: once healed, no node claims a copy that its disk has damaged or lost, and none counts a sound one as damaged.
 
 use crate::model::{CoreSeen, Violation};
 
 /// Compares the claims of each node for its own data with the truth.
 ///
 /// # Errors
-/// Damage was not found.
+/// Damage was not found, or its end was not.
 pub fn check(core: &CoreSeen) -> Result<(), Violation> {
     for node in &core.seen {
         let claims = |at: usize| node.ready(at).any(|name| *name == node.name);
@@ -17,5 +17,9 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
             ));
         }
     }
-    Ok(())
+    let is_sound = |name| !core.lost.iter().any(|losers| losers.contains(name));
+    match core.words()?.find(|(name, status, _)| status.damaged > 0 && is_sound(*name)) {
+        Some((name, ..)) => Err(Violation::liveness(24, format!("{name} counts a sound copy as damaged"))),
+        None => Ok(()),
+    }
 }

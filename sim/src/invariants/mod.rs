@@ -21,6 +21,7 @@ pub mod s03_same_owners;
 pub mod s04_few_move;
 pub mod s05_gentle_copies;
 pub mod s05_one_update;
+pub mod s05_unwanted;
 pub mod s06_copies;
 pub mod s06_limits;
 pub mod s06_one_fetch;
@@ -50,6 +51,8 @@ pub mod s27_once;
 pub mod s30_one_actor;
 pub mod s31_claims_spread;
 pub mod s32_hot_keys;
+pub mod s33_deaths;
+pub mod s34_refreshes;
 
 use std::time::Duration;
 
@@ -58,7 +61,7 @@ use std::time::Duration;
 pub const CALM: Duration = Duration::from_secs(12);
 
 /// The properties with their statements.
-pub const ALL: [(u8, &str); 31] = [
+pub const ALL: [(u8, &str); 33] = [
     (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
     (2, "a key is claimed as ready only while it is durably there"),
     (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
@@ -66,17 +69,21 @@ pub const ALL: [(u8, &str); 31] = [
     (
         5,
         "updates stay within their number, and at most one runs for a key; copies leave an updater to requests, \
-         and keep to their rate",
+         and keep to their rate; a fetch that hangs ends when no request waits for it",
     ),
     (
         6,
         "at most one fetch of a key from the upstream is in flight among nodes that can talk, none begins before the \
          time that the upstream has set or beyond the limits that its operator has set, and further replicas are copies",
     ),
-    (7, "dropping a replica leaves enough others, and on a full disk at least one"),
+    (
+        7,
+        "dropping a replica leaves enough others, and on a full disk at least one; unused copies go first, and no surplus \
+         one while nodes disagree about their number",
+    ),
     (
         8,
-        "a full node gets no new keys, and a node that drains does not leave as the last live holder of a key; \
+        "a node that is full or drains gets no new keys, and one that drains does not leave as the last live holder of a key; \
          a node that stops hands over such keys",
     ),
     (9, "a request ends in time, with what was published or with a typed error"),
@@ -99,7 +106,10 @@ pub const ALL: [(u8, &str); 31] = [
          have the same; refreshes go on",
     ),
     (21, "a request that a reachable holder can answer is answered within a second of that becoming true"),
-    (22, "a node says neither that it has joined nor that no key lacks replicas while that is not true"),
+    (
+        22,
+        "a node says neither that it has joined, nor that it is ready, nor that no key lacks replicas while that is not true",
+    ),
     (23, "clients of a node get no older version than before while a node with the newer one can answer"),
     (24, "nodes find damaged and lost copies, and have them made anew"),
     (25, "replaying the events of a node leads to the copies that it has, and it still knows them when it was killed"),
@@ -114,4 +124,6 @@ pub const ALL: [(u8, &str); 31] = [
     ),
     (31, "also while faults last, a node soon knows what the nodes have that it reaches, directly or through others"),
     (32, "a key that is requested very often gets more replicas, within their limit"),
+    (33, "nodes soon notice that a member has died, and take no healthy one for dead"),
+    (34, "keys are refreshed as often as their policy says, and those that the upstream has deleted go when it says"),
 ];

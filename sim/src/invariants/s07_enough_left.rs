@@ -1,9 +1,10 @@
 //! 7: dropping a replica leaves at least R others; of a node whose disk is full, at least one,
-//! unless the upstream has just confirmed that it has the key, and the key is not pinned.
+//! unless the upstream has just confirmed that it has the key, and the key is not pinned. Unused copies go
+//! first, and no surplus one goes while nodes disagree about R.
 
 use std::time::Duration;
 
-use datad_gossip::key::Key;
+use datad_gossip::key::{Key, NodeName};
 
 use crate::model::Violation;
 
@@ -20,4 +21,22 @@ pub fn check(machine: &str, key: &Key, others: usize, needed: usize) -> Result<(
         return Err(Violation::safety(7, format!("{machine} drops {key}, which is on {others} other disks")));
     }
     Ok(())
+}
+
+/// Checks that `machine` has given up a key that clients use. `unused`: one that it could have given up as well, and has kept.
+///
+/// # Errors
+/// There is one.
+pub fn check_order(machine: &str, used: &Key, unused: Option<&Key>) -> Result<(), Violation> {
+    let detail = |unused| format!("{machine} drops {used}, which clients use, and keeps {unused}, which they do not");
+    unused.map_or(Ok(()), |unused| Err(Violation::safety(7, detail(unused))))
+}
+
+/// Checks that `machine` has dropped a surplus copy. `other`: a node that it knows to have another number of replicas.
+///
+/// # Errors
+/// There is one, which may count on that copy.
+pub fn check_agreed(machine: &NodeName, key: &Key, other: Option<&NodeName>) -> Result<(), Violation> {
+    let detail = |other| format!("{machine} drops {key} while {other} has another number of replicas");
+    other.map_or(Ok(()), |other| Err(Violation::safety(7, detail(other))))
 }

@@ -1,4 +1,4 @@
-//! 8: a node whose disk is full gets no new keys.
+//! 8: a node that is full or drains gets no new keys.
 
 use std::time::Duration;
 
@@ -19,6 +19,19 @@ pub fn check(machine: &str, key: &Key, full_for: Option<Duration>, has_it: bool)
         Some(full_for) => {
             let detail = format!("{machine} takes {key}, although its disk has been full for {full_for:?}");
             Err(Violation::safety(8, detail))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The same for a node that has been draining for `drains_for`.
+///
+/// # Errors
+/// The key is new there.
+pub fn check_drain(machine: &str, key: &Key, drains_for: Option<Duration>, has_it: bool) -> Result<(), Violation> {
+    match drains_for.filter(|drains_for| *drains_for > GRACE && !has_it) {
+        Some(since) => {
+            Err(Violation::safety(8, format!("{machine} takes {key}, although it has drained for {since:?}")))
         }
         None => Ok(()),
     }

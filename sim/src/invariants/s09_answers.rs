@@ -1,7 +1,9 @@
 //! 9: a request ends in time, with what was published or with a typed error; in a calm cluster with
 //! the former.
 
-use datad_gossip::key::Key;
+use std::time::Duration;
+
+use datad_gossip::key::{Key, NodeName};
 use http::StatusCode;
 
 use crate::model::{Answer, Violation};
@@ -9,6 +11,8 @@ use crate::model::{Answer, Violation};
 /// By these a client knows that it should try again.
 const TEMPORARY: [StatusCode; 3] =
     [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
+/// A response may begin this much after the deadline of its request.
+const LATE: Duration = Duration::from_secs(2);
 
 /// The truth about a key and an answer for it.
 #[derive(Debug, Clone, Copy)]
@@ -63,4 +67,24 @@ pub fn check_broken(name: &str, key: &Key, error: &str, version: Option<usize>) 
         }
         None => Ok(()),
     }
+}
+
+/// Checks a request at `name` that has `waited` for the beginning of its response.
+///
+/// # Errors
+/// That is longer than its `patience`.
+pub fn check_deadline(name: &str, key: &Key, waited: Duration, patience: Duration) -> Result<(), Violation> {
+    if waited <= patience + LATE {
+        return Ok(());
+    }
+    Err(Violation::safety(9, format!("{name} lets a request for {key} wait for {waited:?}, beyond {patience:?}")))
+}
+
+/// Checks that a body of `key` broke off at `name`. `holder`: a node that could have sent the rest all the time.
+///
+/// # Errors
+/// There is one.
+pub fn check_resumed(name: &str, key: &Key, error: &str, holder: Option<&NodeName>) -> Result<(), Violation> {
+    let detail = |holder| format!("{name} broke {key} off: {error}; but {holder} has the rest");
+    holder.map_or(Ok(()), |holder| Err(Violation::safety(9, detail(holder))))
 }

@@ -1,5 +1,5 @@
 //! 19: an absence shorter than `repair_delay` causes no copies, and neither does the loss of many
-//! members at once, for `mass_failure_pause`.
+//! members at once, for `mass_failure_pause`. No node fetches a key that is on its disk, even before it has read all of that.
 //!
 //! Only keys that were in place in a calm cluster are judged, and only until something else than an
 //! absence happens to them.
@@ -16,6 +16,17 @@ use crate::model::{Begun, Violation, covers};
 /// Members learn one by one that others are gone, so a copy may begin before all know that it is a
 /// mass failure.
 const NEWS: Duration = Duration::from_secs(5);
+
+/// Checks an update that has begun. `may_distrust`: a disk has failed, so that a node may replace a good copy.
+///
+/// # Errors
+/// It fetches a key that is there.
+pub fn check_own(begun: &Begun, may_distrust: bool) -> Result<(), Violation> {
+    if begun.fetched && begun.is_needless && !may_distrust {
+        return Err(Violation::safety(19, format!("{} fetches {}, which is on its disk", begun.name, begun.key)));
+    }
+    Ok(())
+}
 
 /// The keys that were on all of their owners, and nowhere else, when the cluster was last calm.
 #[derive(Debug, Default)]
@@ -116,6 +127,7 @@ mod tests {
             key,
             by_itself: true,
             fetched: false,
+            is_needless: false,
             unasked: false,
         };
         let gone: Vec<_> = gone.iter().map(|(number, since)| (*number, seconds(*since))).collect();

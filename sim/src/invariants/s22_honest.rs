@@ -1,6 +1,7 @@
 //! 22: a node that has met no other since it started does not say that it has joined; and in a
 //! cluster in which nothing changes, no node says for long that every key has its replicas while one
-//! lacks some. A node that is getting a key does not say that nothing is left to do.
+//! lacks some. A node that is getting a key does not say that nothing is left to do, and one that
+//! goes does not say that it is ready.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +12,7 @@ use datad_gossip::{
 
 use crate::model::Violation;
 
-/// A node notes within this time that it is getting a key.
+/// A node notes within this time that it is getting a key, or that it goes.
 const MOMENT: Duration = Duration::from_millis(500);
 /// Nodes learn within this time that a key lacks replicas.
 const SOON: Duration = Duration::from_secs(4);
@@ -36,6 +37,24 @@ pub fn check_idle(
     }
 }
 
+/// Checks the status that `name` gave at `asked`. `relieved`: since when it has known that its full disk has space again.
+///
+/// # Errors
+/// It says that it is full.
+pub fn check_room(
+    name: &NodeName,
+    asked: Duration,
+    status: &Status,
+    relieved: Option<Duration>,
+) -> Result<(), Violation> {
+    match relieved.filter(|since| status.full && *since + MOMENT <= asked) {
+        Some(since) => {
+            Err(Violation::safety(22, format!("{name} says that it is full, and has had space since {since:?}")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Checks why `name` is not ready. `was_ready`: it was, since it started.
 ///
 /// # Errors
@@ -45,6 +64,19 @@ pub fn check_readiness(name: &str, was_ready: bool, why: &str) -> Result<(), Vio
         return Err(Violation::safety(22, format!("{name} was ready, and is not any more: {why}")));
     }
     Ok(())
+}
+
+/// Checks that `name` has said that it is ready. `leaves_for`: how long it had been draining or stopping.
+///
+/// # Errors
+/// A balancer would go on sending clients to it.
+pub fn check_ready(name: &str, leaves_for: Option<Duration>) -> Result<(), Violation> {
+    match leaves_for.filter(|leaves_for| *leaves_for >= MOMENT) {
+        Some(since) => {
+            Err(Violation::safety(22, format!("{name} says that it is ready, and began to go {since:?} ago")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The keys that lack replicas, and since when.
@@ -66,7 +98,7 @@ impl Lacking {
         self.0.clear();
     }
 
-    /// Checks the status that `name` gave at `asked`. `met`: it has been able to reach another node
+    /// Checks the status that `name` gave at `asked`. `met`: it has listed another member
     /// since it started, or there is no other.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ pub use event::{Event, What, first_difference};
 pub use left::Left;
 pub use link::Link;
 pub use moment::Moment;
-pub use request::{Intended, RequestKind, covers};
+pub use request::{Intended, RequestKind, covers, of_prefix};
 pub use snapshot::{Begun, CoreSeen, MachineSeen, NodeSeen, Read, Running, Said, Snapshot};
 pub use violation::{Class, Violation};
 

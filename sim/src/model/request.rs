@@ -1,6 +1,6 @@
 //! Requests to a cluster, and the intents that have to hold later.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::key::{Key, NodeName};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ pub enum RequestKind {
     Http1,
     /// Get the data over HTTP/2.
     Http2,
+    /// Get the data over HTTP/1.1, and then again on the condition that it has changed.
+    HttpIfChanged,
     /// Get the data over HTTP/1.1, and demand the newest version that any client has got, or a newer one.
     HttpAtLeast,
     /// Get the data over HTTP/1.1, and demand what the upstream has at this moment.
@@ -72,6 +74,7 @@ impl RequestKind {
             self,
             Self::Http1
                 | Self::Http2
+                | Self::HttpIfChanged
                 | Self::HttpAtLeast
                 | Self::HttpNewest
                 | Self::HttpAwaited
@@ -111,6 +114,12 @@ impl RequestKind {
 #[must_use]
 pub fn covers(named: &Key, key: &Key) -> bool {
     named.as_str().strip_suffix('*').map_or(named == key, |start| key.as_str().starts_with(start))
+}
+
+/// What a table by prefixes sets for `key`: the longest prefix counts.
+#[must_use]
+pub fn of_prefix<'t, T>(table: &'t BTreeMap<String, T>, key: &Key) -> Option<&'t T> {
+    table.iter().rfind(|(prefix, _)| key.as_str().starts_with(prefix.as_str())).map(|(_, value)| value)
 }
 
 /// An intent of a client.

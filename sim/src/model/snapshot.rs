@@ -49,6 +49,8 @@ pub struct Begun {
     pub by_itself: bool,
     /// Whether a client waits for the key and the upstream is asked for it.
     pub fetched: bool,
+    /// Whether the key is on the machine's disk, and no client has ever asked for an update of it.
+    pub is_needless: bool,
     /// Whether the upstream is asked though no client has wanted or pinned the key for long.
     pub unasked: bool,
 }

@@ -26,10 +26,10 @@ use self::{probes::Probes, wait::Wait};
 use crate::{
     data::Data,
     invariants::{
-        s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s06_waits,
-        s08_full_takes_nothing, s11_bounds, s12_stays_forgotten::Forgotten,
+        s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s06_waits, s11_bounds,
+        s12_stays_forgotten::Forgotten, s34_refreshes::Refreshes,
     },
-    model::{Begun, Clock, Name, Running, Violation, What, covers},
+    model::{Begun, Clock, Name, Running, Violation, What},
     script::{FaultKind, Script},
     trace::Trace,
 };
@@ -63,6 +63,7 @@ pub struct Truth {
     /// The copies that each key needs, by the settings of the nodes, and the fewest that they ever demanded.
     replicas: usize,
     fewest_replicas: usize,
+    prefix_replicas: BTreeMap<String, usize>,
     /// The number of machines with a provider.
     nodes: usize,
     /// The watermarks of the disks.
@@ -72,6 +73,10 @@ pub struct Truth {
     full: BTreeMap<usize, Duration>,
     /// When nodes whose disks were full saw that there is space again.
     relieved: BTreeMap<usize, Duration>,
+    /// Machines whose node lists itself as draining, and since when.
+    draining: BTreeMap<usize, Duration>,
+    /// When the upstream was asked for the keys that nodes hold.
+    pub refreshes: Refreshes,
     running: Vec<Running>,
     next_id: u64,
     /// For each key, the number of the next update when a node last sent the key to another one.
@@ -173,10 +178,13 @@ impl Oracle {
                 0 => node.replicas,
                 count => count.min(node.replicas),
             },
+            prefix_replicas: node.prefix_replicas.clone(),
             high: node.disk_high,
             low: node.disk_low,
             full: BTreeMap::new(),
             relieved: BTreeMap::new(),
+            draining: BTreeMap::new(),
+            refreshes: Refreshes::new(node),
             running: Vec::new(),
             next_id: 0,
             exported: BTreeMap::new(),
@@ -287,6 +295,7 @@ impl Oracle {
         truth.fetches.remove(&machine);
         truth.full.remove(&machine);
         truth.relieved.remove(&machine);
+        truth.draining.remove(&machine);
         truth.vanished.retain(|(loser, _)| *loser != machine);
         // It does not see that a value is damaged.
         let damaged = data.keys().into_iter().filter(|key| data.finds(machine, key) && !data.holds(machine, key));
@@ -326,10 +335,7 @@ impl Oracle {
             s06_one_fetch::check(&truth.running, machine, key, truth.calm_for(key, now))
         });
         truth.blame(judged);
-        let full_for = truth.full.get(&machine).map(|since| now.saturating_sub(*since));
-        let judged =
-            s08_full_takes_nothing::check(&truth.names[machine], key, full_for, truth.is_believed(machine, key));
-        truth.blame(judged);
+        truth.blame(truth.may_take(machine, key));
         let by_itself = matches!(reason, UpdateReason::Repair | UpdateReason::Rebalance);
         let demanded = truth.updates.get(key).is_some_and(|times| recent(times, now) > 0);
         let fetched = upstream && reason == UpdateReason::Request && !demanded;
@@ -346,6 +352,9 @@ impl Oracle {
             truth.blame(s06_waits::check(&name, key, now, until));
             let judged = truth.fetches_now(machine, now);
             truth.blame(judged);
+            if reason == UpdateReason::Refresh {
+                truth.blame(truth.refreshes.check_begin(&name, key, now));
+            }
             truth.counts.fetches += 1;
             let others = truth.running.iter().any(|other| other.upstream && other.key == *key);
             if others {
@@ -354,9 +363,10 @@ impl Oracle {
         }
         // A request may have joined a copy that had begun, and may ask the upstream.
         let requested = truth.has_workload || truth.wanted.get(key).is_some_and(|at| now < *at + REQUESTED);
-        let pinned = truth.ever_pinned.iter().any(|pinned| covers(pinned, key));
+        let pinned = truth.was_pinned(key);
         let unasked = upstream && by_itself && !requested && !pinned;
-        truth.begun.push(Begun { at: now, machine, name, key: key.clone(), by_itself, fetched, unasked });
+        let is_needless = truth.can_serve(machine, key) && truth.updates_asked(key) == 0 && !truth.has_workload;
+        truth.begun.push(Begun { at: now, machine, name, key: key.clone(), by_itself, fetched, is_needless, unasked });
         let id = truth.next_id;
         truth.next_id += 1;
         // The node may have found a key that appeared on its disk.
@@ -388,6 +398,9 @@ impl Oracle {
                     truth.blame(judged);
                 }
                 truth.has(machine, &key);
+                if upstream {
+                    truth.refreshes.found(&key, began);
+                }
                 // A source may have got newer data meanwhile.
                 let born = guard.born.max(truth.youngest(&key, &guard.sources).unwrap_or_default());
                 truth.born.insert((machine, key.clone()), born);

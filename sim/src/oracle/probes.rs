@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::machine::decisions;
 
 /// All probes with their meaning. A sweep of a thousand seeds in which one never fires has failed.
-pub const ALL: [(&str, &str); 39] = [
+pub const ALL: [(&str, &str); 40] = [
     ("answered", "a request was answered with data"),
     ("refused", "a request was answered with an error"),
     ("push accepted", "a node accepted that the upstream has new data of a key"),
@@ -36,6 +36,7 @@ pub const ALL: [(&str, &str); 39] = [
     ("disk filled mid-write", "an update failed because the disk was full"),
     ("disk failed mid-write", "an update failed because the disk did"),
     ("upstream failed", "a fetch failed because the upstream did"),
+    ("deleted for long", "the upstream lacked a key for so long that nodes may drop it"),
     ("told to wait", "the upstream refused a fetch and said when it wants to be asked again"),
     ("resumed", "a node that came back served its keys without copying them"),
     ("came back empty", "a node came back without the data that it had claimed"),

@@ -9,8 +9,8 @@ use datad_gossip::{
 
 use super::{Truth, recent, wait::Wait};
 use crate::{
-    invariants::{s06_limits, s07_enough_left, s11_bounds},
-    model::{Begun, Running, Violation, covers},
+    invariants::{s06_limits, s07_enough_left, s08_full_takes_nothing, s11_bounds},
+    model::{Begun, Running, Violation, covers, of_prefix},
 };
 
 /// Without faults of their own for this long, all nodes ask the same one first.
@@ -60,8 +60,31 @@ impl Truth {
     /// On how many nodes the key should be, at least. A pin keeps the number that the setting had then.
     #[must_use]
     pub fn wanted(&self, key: &Key) -> usize {
-        let is_pinned = self.ever_pinned.iter().any(|pinned| covers(pinned, key));
-        if is_pinned { self.fewest_replicas } else { self.replicas }
+        let set = of_prefix(&self.prefix_replicas, key).copied().unwrap_or(self.replicas);
+        if self.was_pinned(key) { set.min(self.fewest_replicas) } else { set }
+    }
+
+    /// Whether a client has ever asked to pin the key, or a pattern that matches it.
+    #[must_use]
+    pub fn was_pinned(&self, key: &Key) -> bool {
+        self.ever_pinned.iter().any(|pinned| covers(pinned, key))
+    }
+
+    /// Notes whether the node of this machine lists itself as draining.
+    pub(crate) fn note_drain(&mut self, machine: usize, drains: bool) {
+        if drains {
+            self.draining.entry(machine).or_insert(self.clock.now());
+        } else {
+            self.draining.remove(&machine);
+        }
+    }
+
+    /// Checks that the node of this machine may begin to get the key.
+    pub(super) fn may_take(&self, machine: usize, key: &Key) -> Result<(), Violation> {
+        let passed = |since: &Duration| self.clock.now().saturating_sub(*since);
+        let (name, has_it) = (&self.names[machine], self.is_believed(machine, key));
+        s08_full_takes_nothing::check(name, key, self.full.get(&machine).map(passed), has_it)?;
+        s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).map(passed), has_it)
     }
 
     /// From now on, the nodes have this setting.
@@ -95,9 +118,14 @@ impl Truth {
     }
 
     /// Whether clients have used the key at this machine ever since its disk is full.
-    pub(super) fn is_in_use(&self, machine: usize, key: &Key) -> bool {
+    pub(crate) fn is_in_use(&self, machine: usize, key: &Key) -> bool {
         let times = self.uses.get(&(machine, key.clone())).zip(self.full.get(&machine));
         times.is_some_and(|((since, last), full)| *since + IN_USE < *full && self.clock.now() <= *last + IN_USE)
+    }
+
+    /// Whether the node of this machine has never answered a client with the key.
+    pub(crate) fn is_unused(&self, machine: usize, key: &Key) -> bool {
+        !self.uses.contains_key(&(machine, key.clone()))
     }
 
     /// Whether the node of this machine should claim the key: it is there, and not through a fault
@@ -192,6 +220,9 @@ impl Truth {
         if matches!(error, UpdateError::NotFound) && !self.holds(machine, key) {
             self.lacked.insert((machine, key.clone()), self.clock.now());
         }
+        if matches!(error, UpdateError::NotFound) && upstream && self.holds(machine, key) {
+            self.found_deleted(machine, key);
+        }
         if !upstream {
             self.copy_failed.insert(key.clone(), self.clock.now());
         }
@@ -210,6 +241,15 @@ impl Truth {
             _ if upstream => "upstream failed",
             _ => "copy failed",
         });
+    }
+
+    /// The upstream lacks a key that this machine holds. In the end, its node forgets the key as a client would.
+    fn found_deleted(&mut self, machine: usize, key: &Key) {
+        let (now, is_pinned) = (self.clock.now(), self.pinned.get(key).is_some_and(|known| known.contains(&machine)));
+        if self.refreshes.lacks(key, now) && !is_pinned {
+            self.forgotten.insert(key.clone(), now);
+            self.probes.hit("deleted for long");
+        }
     }
 
     fn count_failure(&mut self, machine: usize, key: &Key) {
@@ -252,10 +292,26 @@ impl Truth {
         self.dropped.values().max().copied()
     }
 
+    /// The copies that nodes began to drop within the time `within` before `until`, with their machines.
+    pub(crate) fn drops(&self, until: Duration, within: Duration) -> impl Iterator<Item = (usize, &Key)> {
+        let dropped = self.dropped.iter().filter(move |(_, at)| **at <= until && until < **at + within);
+        dropped.map(|((machine, key), _)| (*machine, key))
+    }
+
+    /// Whether any node has ever dropped the key.
+    pub(crate) fn was_dropped(&self, key: &Key) -> bool {
+        self.dropped.keys().any(|(_, dropped)| dropped == key)
+    }
+
     /// The running updates.
     #[must_use]
     pub fn running(&self) -> &[Running] {
         &self.running
+    }
+
+    /// Since when the node of this machine has known that its disk, which was full, has space again.
+    pub(crate) fn relieved(&self, machine: usize) -> Option<Duration> {
+        self.relieved.get(&machine).copied().filter(|_| !self.full.contains_key(&machine))
     }
 
     /// Whether no node takes new keys.

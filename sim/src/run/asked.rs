@@ -20,6 +20,8 @@ pub(super) struct Asked {
     pub(super) kind: RequestKind,
     /// When the process that was asked began.
     pub(super) started: Duration,
+    /// How long the asked node had been draining or stopping.
+    pub(super) leaves_for: Option<Duration>,
     /// Whether the asked node was cut off from another one when it was asked.
     pub(super) cut_off: bool,
     /// Whether a holder that the asked node would have used cannot answer.

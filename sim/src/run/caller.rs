@@ -42,6 +42,7 @@ pub(super) async fn answer(
     match kind {
         K::Http1 | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => front::get(front, request, false, received).await,
         K::Http2 => front::get(front, request, true, received).await,
+        K::HttpIfChanged => front::get_if_changed(front, request).await,
         K::HttpSteady => front::get_steadily(front, request, received).await,
         K::HttpStalled => front::stall(front, request, received).await,
         K::HttpGivenUp => front::give_up(front, request, id).await,
@@ -154,6 +155,7 @@ pub(super) fn longest(cluster: &Cluster) -> Duration {
 pub(super) fn patience(cluster: &Cluster, kind: RequestKind) -> Duration {
     let more = match kind {
         K::Update | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => 2 * cluster.config.update_timeout,
+        K::HttpIfChanged => cluster.config.request_patience,
         RequestKind::HttpSteady => STEADY + DEADLINE_SLACK,
         _ => Duration::ZERO,
     };

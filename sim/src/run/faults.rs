@@ -31,6 +31,8 @@ pub(super) struct Faults {
     pub(super) harmed: Duration,
     /// Whether something else than an absence has happened since the last look.
     disturbed: bool,
+    /// Whether a disk has ever failed, hung or damaged data, so that a node may distrust a good copy.
+    pub(super) has_harmed_disks: bool,
     /// The number of faults of each kind so far.
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
@@ -124,6 +126,22 @@ impl Faults {
         self.rolls.is_empty() && self.kinds().all(is_bearable)
     }
 
+    /// Whether the only faults are that the upstream lacks keys.
+    pub(super) fn are_deletions(&self) -> bool {
+        self.rolls.is_empty() && self.kinds().all(|kind| matches!(kind, FaultKind::UpstreamLacks { .. }))
+    }
+
+    /// Whether the only fault is that nodes are restarted one after the other.
+    pub(super) fn are_restarts(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    /// The present fault, if there has been no other one than changes of the data.
+    pub(super) fn only_one(&self) -> Option<&FaultKind> {
+        let begun: u64 = self.counts.iter().filter(|(kind, _)| **kind != "change").map(|(_, count)| count).sum();
+        self.kinds().next().filter(|_| begun == 1)
+    }
+
     /// Whether a link is cut.
     pub(super) fn has_cut(&self) -> bool {
         self.kinds().any(|kind| matches!(kind, FaultKind::Cut { .. }))
@@ -160,18 +178,7 @@ impl Faults {
     /// Begins a fault.
     pub(super) fn begin(&mut self, number: usize, fault: &Fault, cluster: &mut Cluster, rng: &mut StdRng) {
         let kind = &fault.kind;
-        self.changed = cluster.clock.now();
-        if !matches!(kind, FaultKind::Change { .. }) {
-            self.harmed = self.changed;
-        }
-        self.disturbed |= !matches!(
-            kind,
-            FaultKind::Crash { .. }
-                | FaultKind::Leave { .. }
-                | FaultKind::Roll { replicas: None, weight: None, .. }
-                | FaultKind::Change { .. }
-        );
-        *self.counts.entry(kind.name()).or_default() += 1;
+        self.note(kind, cluster.clock.now());
         cluster.trace.tell(What::Fault {
             number,
             kind: kind.name(),
@@ -224,6 +231,29 @@ impl Faults {
         if !kind.is_momentary() {
             self.active.insert(number, active);
         }
+    }
+
+    /// Notes that a fault of this kind begins.
+    fn note(&mut self, kind: &FaultKind, now: Duration) {
+        self.changed = now;
+        if !matches!(kind, FaultKind::Change { .. }) {
+            self.harmed = self.changed;
+        }
+        self.disturbed |= !matches!(
+            kind,
+            FaultKind::Crash { .. }
+                | FaultKind::Leave { .. }
+                | FaultKind::Roll { replicas: None, weight: None, .. }
+                | FaultKind::Change { .. }
+        );
+        self.has_harmed_disks |= matches!(
+            kind,
+            FaultKind::DiskFails { .. }
+                | FaultKind::ReadsHang { .. }
+                | FaultKind::Rot { .. }
+                | FaultKind::Vanish { .. }
+        );
+        *self.counts.entry(kind.name()).or_default() += 1;
     }
 
     /// Ends a fault.

@@ -84,6 +84,24 @@ pub(super) async fn get_steadily(front: &Front, request: Request<Bytes>, receive
     read(Response::from_parts(head, StreamBody::new(pieces))).await
 }
 
+/// Sends a request over HTTP/1.1, and then the same with the tag of its response in `If-None-Match`.
+pub(super) async fn get_if_changed(front: &Front, mut request: Request<Bytes>) -> Answer {
+    let get = async |request| match ask(front, request, false).await {
+        Ok(response) => (response.headers().get(header::ETAG).cloned(), read(response).await),
+        Err(error) => (None, Answer::BrokenOff(error)),
+    };
+    let tag = match get(request.clone()).await {
+        (Some(tag), Answer::Body(StatusCode::OK, _)) => tag,
+        (_, answer) => return answer,
+    };
+    request.headers_mut().insert(header::IF_NONE_MATCH, tag.clone());
+    match get(request).await {
+        (_, Answer::Body(StatusCode::NOT_MODIFIED, bytes)) if bytes.is_empty() => Answer::Ended("not changed".into()),
+        (Some(same), Answer::Body(status, _)) if same == tag => Answer::Problem(status, "the client has this".into()),
+        (_, answer) => answer,
+    }
+}
+
 /// Reads nothing for longer than a node puts up with.
 pub(super) async fn stall(front: &Front, request: Request<Bytes>, received: &Received) -> Answer {
     let response = match ask(front, request, false).await {
@@ -242,7 +260,8 @@ async fn ask_as(
 }
 
 async fn read<B: Body<Data = Bytes, Error = hyper::Error>>(response: Response<B>) -> Answer {
-    let status = response.status();
+    // The only range of these clients is the whole value.
+    let status = if response.status() == StatusCode::PARTIAL_CONTENT { StatusCode::OK } else { response.status() };
     let problem = HeaderValue::from_static("application/problem+json");
     let is_problem = response.headers().get(header::CONTENT_TYPE) == Some(&problem);
     match response.into_body().collect().await {

@@ -20,6 +20,7 @@ mod front;
 pub mod history;
 mod lasting;
 pub mod own;
+mod policies;
 mod promises;
 pub mod pushes;
 pub mod report;
@@ -322,6 +323,8 @@ struct Run {
     requests: Requests,
     /// Whether the nodes have a program that answers requests.
     has_program: bool,
+    /// Whether the script leaves refreshes to their policy.
+    allows_punctual_refreshes: bool,
     checks: Checks,
     own: Own,
     reached: BTreeSet<String>,
@@ -355,6 +358,8 @@ struct Checks {
     departures: Departures,
     remembered: Remembered,
     spread: Spread,
+    /// Whether a node may have missed forgets for good. Others copy what it brings back.
+    has_outdated: bool,
 }
 
 impl Run {
@@ -376,6 +381,7 @@ impl Run {
         };
         let mut requests = Requests::default();
         requests.may_be_misordered = script.may_misorder_versions();
+        requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
         let program = if has_program { requests.counters.program() } else { options.own.program.clone() };
@@ -398,6 +404,9 @@ impl Run {
             faults: Faults::default(),
             requests,
             has_program,
+            allows_punctual_refreshes: options.own.data.is_none()
+                && options.own.program.workload.is_none()
+                && script.allows_punctual_refreshes(),
             checks: Checks::default(),
             own: options.own.clone(),
             reached: BTreeSet::new(),
@@ -577,7 +586,9 @@ impl Run {
         self.honest(&seen)?;
         self.despite_faults(&seen)?;
         self.repairs_go_on(&seen)?;
+        self.policies(&seen)?;
         self.departures(&seen)?;
+        self.note_outdated(&seen);
         self.remembered(&seen)?;
         self.checks.same_owners.check(&seen, &self.keys)?;
         self.checks.few_move.check(&seen, &self.keys)?;
@@ -654,7 +665,9 @@ impl Run {
         l12_agreement::check(&core)?;
         l12_intents::check(&core, &self.requests.intents)?;
         let truth = self.cluster.oracle.truth();
-        let born = |name: &NodeName, key: &Key| truth.born(self.cluster.number(name.as_str()), key);
+        let born = |name: &NodeName, key: &Key| {
+            truth.born(self.cluster.number(name.as_str()), key).filter(|_| !self.checks.has_outdated)
+        };
         l12_forgotten::check(&core, &self.requests.intents, born)?;
         drop(truth);
         // The version before this one hears neither of removals nor of versions.
@@ -674,7 +687,7 @@ impl Run {
         l28_watched::check(&core)?;
         l29_listed::check(&core)?;
         l15_idle::check_backlogs(&core)?;
-        l13_replicas::check_number(&core, self.cluster.config.replicas, self.cluster.pin_replicas)
+        l13_replicas::check_number(&core, &self.cluster.config, self.cluster.pin_replicas)
     }
 
     /// The observations of the machines that have to be healthy in the end. Status from before

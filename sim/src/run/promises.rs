@@ -1,6 +1,6 @@
 //! Compares with the truth what nodes say of themselves, and what absences of others make them do.
 
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 
 use datad_gossip::{
     config::{NodeConfig, RefreshPolicy},
@@ -10,7 +10,7 @@ use datad_gossip::{
 use super::{HEALING, Run};
 use crate::{
     cluster,
-    invariants::{CALM, s06_copies, s19_nothing_copied, s22_honest::check_idle},
+    invariants::{CALM, s06_copies, s19_nothing_copied, s22_honest},
     model::{CoreSeen, NodeSeen, Running, Snapshot, Violation},
 };
 
@@ -40,8 +40,12 @@ impl Run {
         let absences = s19_nothing_copied::Absences { gone: &gone, nodes: joined };
         let mut truth = self.cluster.oracle.truth();
         for begun in truth.take_begun() {
+            s19_nothing_copied::check_own(&begun, self.faults.has_harmed_disks)?;
+            // etcd may tell a node that stops too late that another holder is back.
+            let is_told_late = self.cluster.etcd.is_some() && !gone.is_empty();
             let stays = |(number, machine): &(usize, &cluster::Machine)| {
-                *number != begun.machine && machine.gone.is_none() && truth.can_serve(*number, &begun.key)
+                let is_new = is_told_late && machine.started().is_some_and(|started| begun.at < started + BACK);
+                *number != begun.machine && machine.gone.is_none() && !is_new && truth.can_serve(*number, &begun.key)
             };
             // A node that stops hands over what only it has.
             if !nodes().any(|machine| stays(&machine)) {
@@ -131,6 +135,15 @@ impl Run {
         })
     }
 
+    /// Notes whether a node is away for longer than others keep forgets, and one of these does not list it.
+    pub(super) fn note_outdated(&mut self, seen: &Snapshot) {
+        self.checks.has_outdated |= self.cluster.machines.iter().any(|machine| {
+            let is_long_gone = machine.gone.is_some_and(|gone| seen.now >= gone + self.cluster.limits.intent_kept);
+            let misses = |node: &NodeSeen| node.is_node && node.view.member(&machine.name).is_none();
+            machine.is_node && is_long_gone && seen.nodes.iter().any(misses)
+        });
+    }
+
     /// The members that were removed from the list and have not started since.
     pub(super) fn removed(&self) -> Vec<NodeName> {
         let machines = &self.cluster.machines;
@@ -160,21 +173,6 @@ impl Run {
 
     /// Compares what nodes say of themselves with the truth.
     pub(super) fn honest(&mut self, seen: &Snapshot) -> Result<(), Violation> {
-        let links: Vec<(usize, IpAddr)> = self
-            .cluster
-            .machines
-            .iter()
-            .enumerate()
-            .filter(|(_, m)| m.is_node && m.started().is_some())
-            .map(|(number, machine)| (number, machine.address.ip()))
-            .collect();
-        for (number, address) in &links {
-            let reaches =
-                |(other, there): &(usize, IpAddr)| other != number && self.cluster.fabric.is_linked(*address, *there);
-            if links.iter().any(reaches) {
-                self.cluster.machines[*number].met = true;
-            }
-        }
         let truth = self.cluster.oracle.truth();
         let steady = truth.steady_since.is_some_and(|since| seen.now >= since + CALM);
         if !steady {
@@ -182,9 +180,10 @@ impl Run {
         }
         for key in seen.keys.iter().filter(|_| steady) {
             // Copies of a forgotten key go one by one.
-            let counts =
-                |(number, _): &&(usize, IpAddr)| !truth.forgotten.contains_key(key) && truth.is_believed(*number, key);
-            let copies = links.iter().filter(counts).count();
+            let has_it = |(number, machine): &(usize, &cluster::Machine)| {
+                machine.started().is_some() && !truth.forgotten.contains_key(key) && truth.is_believed(*number, key)
+            };
+            let copies = self.cluster.machines.iter().enumerate().filter(has_it).count();
             self.checks.lacking.note(seen.now, key, copies, truth.wanted(key));
         }
         let well = |(_, machine): &(usize, &cluster::Machine)| machine.is_node && machine.is_well();
@@ -192,7 +191,8 @@ impl Run {
             let Some((asked, status)) = machine.status() else { continue };
             let is_new = |running: &&Running| running.machine == number && running.is_new;
             let copies_since = truth.running().iter().filter(is_new).map(|running| running.began).min();
-            check_idle(&machine.name, asked, &status, copies_since)?;
+            s22_honest::check_idle(&machine.name, asked, &status, copies_since)?;
+            s22_honest::check_room(&machine.name, asked, &status, truth.relieved(number))?;
             // Where etcd coordinates, a node joins by registering there.
             let is_alone = || self.cluster.machines.iter().filter(|machine| machine.is_node).count() == 1;
             let met = machine.met || self.cluster.etcd.is_some() || is_alone();

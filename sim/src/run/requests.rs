@@ -11,7 +11,7 @@ use datad_gossip::{
     key::{Key, NodeName},
     provider::AT_LEAST,
 };
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, header::RANGE};
 use tokio::time::Instant;
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
     history::Operation,
     pushes::Pushes,
     waiting,
-    way::{Pace, all_have, known, way},
+    way::{Pace, all_have, known, steady_holder, way},
     wishes,
 };
 use crate::{
@@ -63,6 +63,8 @@ pub type Demand = fn(&str, &Key, &Answer, bool) -> Result<(), Violation>;
 pub struct Requests {
     /// Whether older data may count as newer.
     pub(super) may_be_misordered: bool,
+    /// Whether only the death of its sender can break a download, and not so often that the node gives up.
+    pub(super) must_resume: bool,
     under_way: BTreeMap<u64, Asked>,
     ended: Arc<Mutex<Vec<(u64, Duration, Answer)>>>,
     next: u64,
@@ -98,10 +100,11 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Makes a request, if a node serves there.
+    /// Makes a request, if a node serves there. One that goes is only asked whether it is ready.
     pub fn ask(&mut self, cluster: &mut Cluster, machine: usize, key: &Key, kind: RequestKind) {
         let target = &cluster.machines[machine];
-        let Some(client) = target.client().filter(|_| target.is_serving()).cloned() else { return };
+        let (leaving, since) = target.leaving().filter(|_| kind == K::HttpReady).unzip();
+        let Some(client) = target.client().filter(|_| target.is_serving()).cloned().or(leaving) else { return };
         let Some(front) = target.front().cloned() else { return };
         let kind = wishes::possible(cluster, target.is_node, kind);
         if self.under_way.len() >= UNDER_WAY_MAX {
@@ -121,6 +124,7 @@ impl Requests {
             kind,
             began: cluster.clock.now(),
             started: target.started().unwrap_or_default(),
+            leaves_for: since.map(|since| cluster.clock.now() - since),
             cut_off: others().any(|other| !cluster.fabric.is_linked(target.address.ip(), other.address.ip())),
             holder_gone: !holders.contains(&target.name) && holders.iter().any(|name| gone(name.as_str())),
             is_cold: holders.is_empty(),
@@ -139,6 +143,9 @@ impl Requests {
         let mut request = cluster.data.request(&key, kind.is_over_http());
         if let Some((version, _)) = demand {
             request.headers_mut().insert(AT_LEAST, version);
+            if cluster.ranges {
+                request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-"));
+            }
         }
         if kind == K::Once {
             *request.method_mut() = Method::POST;
@@ -374,8 +381,14 @@ impl Requests {
             Answer::BrokenOff(error) => {
                 let version = asked.version.filter(|version| all_have(cluster, key, *version, *began));
                 s09_answers::check_broken(name, key, error, version)?;
+                let resumes = self.must_resume && version.is_some() && asked.kind == K::GetSlowly;
+                let holder = steady_holder(cluster, *machine, key, *began).filter(|_| resumes);
+                s09_answers::check_resumed(name, key, error, holder)?;
             }
-            Answer::Ready(Ok(())) => _ = self.ready.insert(*machine, *began),
+            Answer::Ready(Ok(())) => {
+                s22_honest::check_ready(name, asked.leaves_for)?;
+                self.ready.insert(*machine, *began);
+            }
             Answer::Ready(Err(why)) => {
                 let was_ready = self.ready.get(machine).is_some_and(|at| at >= started);
                 s22_honest::check_readiness(name, was_ready, why)?;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    invariants::{s06_waits, s21_answered_soon},
+    invariants::{s06_waits, s09_answers, s21_answered_soon},
     model::Violation,
 };
 
@@ -29,6 +29,12 @@ pub(super) fn transfer(cluster: &Cluster, requests: usize, Pace { bytes_per_seco
 pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: Duration) -> Result<(), Violation> {
     let (now, has_begun) = (cluster.clock.now(), asked.received.version.get().is_some());
     let has_moved = asked.received.has_moved.swap(false, Ordering::Relaxed);
+    let machine = &cluster.machines[asked.machine];
+    // Only a mirror that makes progress lets a request wait longer.
+    if pace.resumes && !has_begun && !asked.kind.is_over_http() && machine.is_well() && machine.unwell < asked.began {
+        let patience = cluster.config.request_patience;
+        s09_answers::check_deadline(machine.name.as_str(), &asked.key, now - asked.began, patience)?;
+    }
     // A download continues only from another holder.
     let holders = || (0..cluster.machines.len()).filter(|number| cluster.oracle.truth().holds(*number, &asked.key));
     let resumes = || pace.resumes && !asked.kind.is_over_http() && holders().count() > 1;

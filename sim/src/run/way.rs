@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use datad_gossip::{Client, HoldingState, MemberState, key::Key};
+use datad_gossip::{
+    Client, HoldingState, MemberState,
+    key::{Key, NodeName},
+};
 
 use crate::{
     cluster::{Cluster, Machine},
-    invariants::s21_answered_soon::Way,
+    invariants::{CALM, s21_answered_soon::Way},
 };
 
 /// A process that began, continued or failed a moment ago may not have its connections yet.
@@ -43,7 +46,15 @@ pub(super) fn way(cluster: &Cluster, asked: usize, holder: usize, key: &Key) -> 
     let known =
         asker.client().filter(serves)?.locate(key).holders.into_iter().find(|known| known.node == other.name)?;
     let linked = |one: &Machine, two: &Machine| cluster.fabric.is_linked(one.address.ip(), two.address.ip());
+    // A node may know of a newer version from an answer, though its holder died before etcd had the claim.
+    let has_newer = |(number, machine): (usize, &Machine)| {
+        machine.is_node
+            && !machine.is_well()
+            && cluster.data.version_at(number, key) > cluster.data.version_at(holder, key)
+    };
+    let is_outdated = cluster.etcd.is_some() && cluster.machines.iter().enumerate().any(has_newer);
     match (known.state, asked == holder || linked(asker, other)) {
+        (HoldingState::Ready, true) if is_outdated => return Some(Way::Stale),
         (HoldingState::Ready, true) => return Some(Way::Direct),
         (HoldingState::Stale, true) => return Some(Way::Stale),
         (HoldingState::Ready, false) => {}
@@ -52,6 +63,19 @@ pub(super) fn way(cluster: &Cluster, asked: usize, holder: usize, key: &Key) -> 
     // The version before this one passes nothing on.
     let passes_on = |relay: &&Machine| relay.is_node && settled(relay) && linked(asker, relay) && linked(relay, other);
     cluster.machines.iter().filter(|_| !cluster.upgrade).find(passes_on).map(|_| Way::Relayed)
+}
+
+/// A node that has had `key` and has run ever since `since`, as has that of machine `asked`.
+pub(super) fn steady_holder<'c>(
+    cluster: &'c Cluster,
+    asked: usize,
+    key: &Key,
+    since: Duration,
+) -> Option<&'c NodeName> {
+    let has_run = |number: usize| cluster.machines[number].is_well() && cluster.machines[number].unwell + CALM <= since;
+    let has_it = |number: &usize| has_run(*number) && cluster.oracle.truth().has_kept(*number, key, since);
+    let holder = (0..cluster.machines.len()).find(has_it).filter(|_| has_run(asked))?;
+    Some(&cluster.machines[holder].name)
 }
 
 /// Whether several nodes have `key`, all of them in this version, and had it before `since`. A damaged copy counts too: its
@@ -74,7 +98,9 @@ pub(super) fn known(cluster: &Cluster, machine: usize, key: &Key, smooth: bool) 
     let quiet = smooth && !cluster.upgrade && cluster.oracle.truth().disturbed + RECONNECT <= cluster.clock.now();
     let client = cluster.machines[machine].client().filter(|_| quiet)?;
     let holders: Vec<usize> = client.nodes_for_key(key).iter().map(|name| cluster.number(name.as_str())).collect();
-    let is_news = |holder: &usize| cluster.oracle.truth().arrived(*holder, key) + NEWS > cluster.clock.now();
+    // No news arrives while etcd is full or late. A node then repeats an answer until that expires.
+    let news = if cluster.etcd.is_some() { NEWS + cluster.limits.repeated_for } else { NEWS };
+    let is_news = |holder: &usize| cluster.oracle.truth().arrived(*holder, key) + news > cluster.clock.now();
     if !cluster.limits.repeated_for.is_zero() && holders.iter().any(is_news) {
         return None;
     }

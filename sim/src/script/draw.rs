@@ -12,8 +12,10 @@ mod lasting;
 mod loads;
 mod parts;
 mod situations;
+mod staged;
 mod subjects;
 mod surroundings;
+mod upstream;
 
 use std::time::Duration;
 
@@ -39,7 +41,7 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
     };
     let surroundings = match (subject, shape.dense) {
         // Further faults would keep the cluster from coming to rest.
-        (Some(Subject::Lasting), false) => Surroundings::Nothing,
+        (Some(Subject::Lasting), false) | (Some(Subject::Staged(_)), _) => Surroundings::Nothing,
         (_, false) => Surroundings::One,
         (None | Some(Subject::Situations | Subject::Versions), true) => Surroundings::Several,
         (_, true) => Surroundings::Clients,

@@ -127,6 +127,8 @@ pub struct Cluster {
     /// How many streams a peer may open on one connection; 0: as in a real node. quinn reserves memory for each, so
     /// hundreds of nodes need fewer. Further requests and calls between two nodes wait.
     pub streams: u32,
+    /// Whether clients that demand a version ask for a range, from the first byte on.
+    pub ranges: bool,
 }
 
 impl Default for Cluster {
@@ -142,6 +144,7 @@ impl Default for Cluster {
             upgrade: false,
             plaintext: false,
             streams: 0,
+            ranges: false,
         }
     }
 }
@@ -318,6 +321,29 @@ impl Script {
         let kinds = || self.faults.iter().map(|fault| &fault.kind);
         kinds().any(|kind| matches!(kind, FaultKind::Clock { .. }))
             && kinds().any(|kind| matches!(kind, FaultKind::Cut { .. } | FaultKind::Flap { .. }))
+    }
+
+    /// Whether the only faults are that up to three nodes crash.
+    pub(crate) fn has_few_crashes_only(&self) -> bool {
+        let is_one = |fault: &Fault| matches!(&fault.kind, FaultKind::Crash { nodes, .. } if nodes.len() == 1);
+        self.faults.len() <= 3 && self.faults.iter().all(is_one)
+    }
+
+    /// Whether refreshes wait for nothing, and no client causes further ones.
+    pub(crate) fn allows_punctual_refreshes(&self) -> bool {
+        /// The longest answer of the upstream with which refreshes do not pile up.
+        const QUICK: Duration = Duration::from_millis(500);
+        let Self { data, node, .. } = self;
+        let is_quick = data.fetch_max <= QUICK && (data.fetch_long + data.write_pause + data.remove_max).is_zero();
+        let has_limits = !node.upstreams.is_empty() || node.repair_bytes_per_second > 0 || data.disk_bytes.is_some();
+        // Other faults that are over at once leave something behind.
+        let lasts = |kind: &FaultKind| !kind.is_momentary() || matches!(kind, FaultKind::Change { .. });
+        is_quick
+            && !has_limits
+            && self.network.bytes_per_second == 0
+            && !self.cluster.upgrade
+            && self.faults.iter().all(|fault| lasts(&fault.kind))
+            && !self.requests.iter().any(|request| request.what.is_update())
     }
 
     /// The script as a file, which [`Script::parse`] reads.

@@ -13,7 +13,7 @@ use rand::{
 use super::{
     super::{Data, Fault, FaultKind, Left, Name, Request, RequestKind as K, Script},
     faults,
-    parts::ms,
+    parts::{ms, names},
 };
 
 /// The keys that are there when the fault begins, and those that clients want later.
@@ -257,8 +257,4 @@ impl Plan<'_> {
     fn fault(&mut self, at: Duration, lasts: Option<Duration>, kind: FaultKind) {
         self.script.faults.push(Fault { at, lasts, kind });
     }
-}
-
-fn names(keys: Range<usize>) -> Vec<String> {
-    keys.map(|number| format!("key/{number}")).collect()
 }

@@ -43,6 +43,11 @@ pub(super) fn ms(rng: &mut StdRng, range: Range<u64>) -> Duration {
     Duration::from_millis(rng.random_range(range))
 }
 
+/// The keys with these numbers.
+pub(super) fn names(keys: Range<usize>) -> Vec<String> {
+    keys.map(|number| format!("key/{number}")).collect()
+}
+
 /// Sizes and times inside nodes: some as usual, some at their least value, and others in between.
 pub(super) fn limits(rng: &mut StdRng) -> Limits {
     // One more limit does not change what else is drawn.

@@ -4,17 +4,14 @@
 
 use std::time::Duration;
 
-use datad_gossip::{
-    config::{NodeConfig, UpstreamLimit},
-    limits::Limits,
-};
+use datad_gossip::{config::NodeConfig, limits::Limits};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     super::{Cluster, Data, Fault, FaultKind, Left, Request, RequestKind, Script, Traffic},
     faults, gaps, lasting,
-    parts::{self, CALM_MS, Shape, expand, limits, ms, network, node},
-    situations,
+    parts::{self, CALM_MS, Shape, expand, limits, ms, names, network, node},
+    situations, staged, upstream,
 };
 
 /// Share of the scripts in which machines only go and return.
@@ -42,7 +39,7 @@ const REPEATS: f64 = 0.3;
 pub(super) enum Subject {
     /// Machines go and return, one after the other or many at once.
     Absences,
-    /// Disks fill up at the same moment, and the upstream may fail meanwhile.
+    /// Disks fill up at the same moment, and the upstream fails meanwhile, or lacks some keys.
     FullDisks,
     /// One host of the upstream hangs, while nodes have neither its keys nor those of the other one.
     HangingHost,
@@ -80,11 +77,16 @@ pub(super) enum Subject {
     Lasting,
     /// Intents repeat and undo each other, while nodes crash or are cut off.
     Repeats,
+    /// The staged script of this name.
+    Staged(&'static str),
 }
 
 /// The subject of the script of this seed, if it has one.
 pub(super) fn subject(rng: &mut StdRng, seed: u64, shape: &Shape) -> Option<Subject> {
     use Subject::{Absences, Contradictions, Detours, HangingHost, Outages, Paced, Situations};
+    if let Some(name) = staged::of(seed).filter(|_| shape.nodes >= lasting::NODES_MIN) {
+        return Some(Subject::Staged(name));
+    }
     let gives_way =
         |share| shape.nodes >= lasting::NODES_MIN && StdRng::seed_from_u64(seed.rotate_left(31)).random_bool(share);
     Some(match passing(rng, seed)? {
@@ -145,23 +147,24 @@ pub(super) fn draw(rng: &mut StdRng, subject: Subject, seed: u64, shape: &Shape)
             faults::absences(rng, &mut script);
         }
         Subject::FullDisks => full_disks(rng, &mut script),
-        Subject::HangingHost => hanging_host(rng, &mut script),
+        Subject::HangingHost => upstream::hanging_host(rng, &mut script),
         Subject::Versions => versions(rng, &mut script),
         Subject::Moves => moves(rng, &mut script),
         Subject::Detours => detours(rng, &mut script),
         Subject::Contradictions => contradictions(rng, &mut script),
         Subject::Departures => departures(rng, &mut script),
         Subject::HalfUpdated => half_updated(rng, &mut script),
-        Subject::Limits => limited(rng, &mut script),
+        Subject::Limits => upstream::limited(rng, &mut script),
         Subject::LateSeeds => late_seeds(rng, &mut script),
         Subject::OldIntents => old_intents(rng, &mut script),
-        Subject::Paced => paced(rng, &mut script),
-        Subject::LongFetches => long_fetches(rng, &mut script),
+        Subject::Paced => upstream::paced(rng, &mut script),
+        Subject::LongFetches => upstream::long_fetches(rng, &mut script),
         Subject::Missed => gaps::missed(rng, &mut script),
         Subject::Outages => gaps::outages(rng, &mut script),
         Subject::Repeats => gaps::repeats(rng, &mut script),
         Subject::Lasting => lasting::draw(rng, &mut script),
         Subject::Situations => situations::several(rng, &mut script),
+        Subject::Staged(_) => staged::draw(rng, seed, &mut script),
     }
     let lasts = script.lasts;
     script.faults.retain(|fault| fault.at < lasts);
@@ -196,41 +199,12 @@ fn full_disks(rng: &mut StdRng, script: &mut Script) {
         if rng.random_bool(0.5) {
             let kind = FaultKind::UpstreamDown {};
             script.faults.push(Fault { at: at + ms(rng, 0..5_000), lasts: Some(lasts / 2), kind });
+        } else {
+            let keys = names(0..script.data.keys).into_iter().step_by(4).collect();
+            script.faults.push(Fault { at, lasts: Some(lasts), kind: FaultKind::UpstreamLacks { keys } });
         }
         at += lasts + ms(rng, 3_000..15_000);
     }
-}
-
-fn hanging_host(rng: &mut StdRng, script: &mut Script) {
-    script.data = Data { keys: rng.random_range(20..60), placed: false, value_bytes_max: 4_000, ..script.data.clone() };
-    // Each host has its share of the updaters, and copies have theirs.
-    script.node.updaters = rng.random_range(3..=4);
-    script.node.update_timeout = Duration::from_secs(120);
-    script.node.request_patience = ms(rng, 10_000..20_000);
-    script.traffic = None;
-    // Hosts have the keys of even and of odd numbers.
-    let host = rng.random_range(0..2);
-    let keys = |host: usize| (0..script.data.keys).filter(move |number| number % 2 == host);
-    let name = |number: usize| format!("key/{number}");
-    let at = ms(rng, CALM_MS);
-    let kind = FaultKind::UpstreamHangs { keys: keys(host).map(name).collect() };
-    let fault = Fault { at, lasts: Some(script.lasts), kind };
-    let machines = script.machines();
-    // First for the keys that hang; when the cluster is calm but for that, for the others.
-    let (first, then) =
-        (keys(host).map(|number| (number, 0..8_000)), keys(1 - host).map(|number| (number, 13_000..40_000)));
-    let asked: Vec<Request> = first
-        .chain(then)
-        .map(|(number, after)| Request {
-            at: at + ms(rng, after),
-            node: machines[rng.random_range(0..machines.len())].clone(),
-            key: name(number),
-            what: RequestKind::Get,
-        })
-        .filter(|request| request.at < script.lasts)
-        .collect();
-    script.requests.extend(asked);
-    script.faults.push(fault);
 }
 
 fn versions(rng: &mut StdRng, script: &mut Script) {
@@ -376,66 +350,6 @@ fn half_updated(rng: &mut StdRng, script: &mut Script) {
     script.faults.push(Fault { at: crash, lasts, kind });
 }
 
-fn limited(rng: &mut StdRng, script: &mut Script) {
-    script.data = Data { keys: rng.random_range(8..20), placed: false, value_bytes_max: 4_000, ..script.data.clone() };
-    script.node.replicas = rng.random_range(2..=3);
-    script.traffic = None;
-    let machines = script.machines();
-    let keys: Vec<String> = (0..script.data.keys).map(|number| format!("key/{number}")).collect();
-    let at = ms(rng, CALM_MS);
-    for key in &keys {
-        for _ in 0..rng.random_range(3..8) {
-            let node = machines[rng.random_range(0..machines.len())].clone();
-            let at = at + ms(rng, 100..30_000);
-            script.requests.push(Request { at, node, key: key.clone(), what: RequestKind::Get });
-        }
-    }
-    script.requests.retain(|request| request.at < script.lasts);
-    let kind = FaultKind::UpstreamLimits { keys, after: ms(rng, 5_000..15_000) };
-    script.faults.push(Fault { at, lasts: Some(ms(rng, 5_000..35_000)), kind });
-}
-
-fn paced(rng: &mut StdRng, script: &mut Script) {
-    let mut limit = UpstreamLimit::default();
-    limit.per_second = Some(rng.random_range(1.0..3.0));
-    limit.concurrency = rng.random_bool(0.5).then(|| rng.random_range(2..=3));
-    script.node.upstreams = [(String::new(), limit)].into();
-    // Longer than the last key has to wait.
-    (script.node.request_patience, script.node.update_timeout) = (Duration::from_secs(60), Duration::from_secs(60));
-    script.node.stalled_fetch_patience = Duration::from_secs(60);
-    let fetch_max = Duration::from_millis(100);
-    let placed = false;
-    script.data =
-        Data { keys: rng.random_range(50..90), placed, value_bytes_max: 4_000, fetch_max, ..script.data.clone() };
-    script.traffic = None;
-    let machines = script.machines();
-    let at = ms(rng, CALM_MS);
-    for number in 0..script.data.keys {
-        let node = machines[rng.random_range(0..machines.len())].clone();
-        let (at, key) = (at + ms(rng, 0..300), format!("key/{number}"));
-        script.requests.push(Request { at, node, key, what: RequestKind::Get });
-    }
-}
-
-fn long_fetches(rng: &mut StdRng, script: &mut Script) {
-    let (keys, placed, fetch_max) = (rng.random_range(16..40), false, Duration::from_millis(100));
-    let fetch_long = ms(rng, 4_000..20_000);
-    script.data = Data { keys, placed, value_bytes_max: 4_000, fetch_max, fetch_long, ..script.data.clone() };
-    script.node.updaters = rng.random_range(1..=3);
-    // Longer than the last key has to wait.
-    (script.node.request_patience, script.node.update_timeout) = (Duration::from_secs(600), Duration::from_secs(120));
-    script.traffic = None;
-    let machines = script.machines();
-    let at = ms(rng, CALM_MS);
-    for number in 0..keys {
-        let node = machines[rng.random_range(0..machines.len())].clone();
-        let later = if number.is_multiple_of(2) { ms(rng, 0..1_000) } else { ms(rng, 2_000..20_000) };
-        script.requests.push(Request { at: at + later, node, key: format!("key/{number}"), what: RequestKind::Get });
-    }
-    // A fetch that makes progress is not begun anew.
-    script.expect.fetches_max = Some(keys as u64);
-}
-
 fn late_seeds(rng: &mut StdRng, script: &mut Script) {
     let nodes = faults::nodes(script);
     if nodes.len() < 3 {
@@ -475,6 +389,11 @@ fn old_intents(rng: &mut StdRng, script: &mut Script) {
         let node = machines[rng.random_range(0..machines.len())].clone();
         script.requests.push(Request { at, node, key, what });
         at += ms(rng, 500..6_000);
+    }
+    if script.data.keys.is_multiple_of(3) && script.cluster.nodes > 1 {
+        // One node misses all of that, and the others run on.
+        let (at, kind) = (Duration::from_secs(12), FaultKind::Crash { nodes: vec!["n1".into()], disk: Left::Kept });
+        return script.faults.push(Fault { at, lasts: Some(script.lasts), kind });
     }
     let mut at = ms(rng, 20_000..60_000);
     while at < script.lasts {
