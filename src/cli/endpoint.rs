@@ -220,6 +220,13 @@ async fn first_that_listens(addresses: impl Iterator<Item = SocketAddr>) -> Opti
     None
 }
 
+/// A client for the node at this URL. It goes there directly: proxies of the environment are for external hosts. Only HTTPS reads
+/// the system's certificate authorities, which takes milliseconds, and fails where there are none.
+pub(super) fn client_for(url: &str) -> reqwest::ClientBuilder {
+    let client = reqwest::Client::builder().no_proxy();
+    if url.starts_with("https:") { client } else { client.tls_certs_only([]) }
+}
+
 async fn ask(
     at: &At,
     method: Method,
@@ -228,8 +235,7 @@ async fn ask(
     token: Option<&str>,
     patience: Option<Duration>,
 ) -> anyhow::Result<Response> {
-    // Directly to the node: proxies of the environment are for external hosts.
-    let mut builder = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_TIMEOUT);
+    let mut builder = client_for(&at.text()).connect_timeout(CONNECT_TIMEOUT);
     builder = builder.redirect(reqwest::redirect::Policy::none());
     let _socket;
     let mut url = match at {

@@ -5,7 +5,7 @@
 
 use datad_gossip::{TRACES, key::NodeName};
 use opentelemetry::{KeyValue, trace::TracerProvider};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
@@ -24,7 +24,13 @@ impl Traces {
     /// The URL is not one of HTTP.
     pub(super) fn begin(collector: &Url, node: &NodeName) -> anyhow::Result<Self> {
         let endpoint = format!("{}/v1/traces", collector.as_str().trim_end_matches('/'));
-        let exporter = SpanExporter::builder().with_http().with_endpoint(endpoint).build()?;
+        let mut exporter = SpanExporter::builder().with_http().with_endpoint(endpoint);
+        if collector.scheme() == "http" {
+            // The library's own client cannot be built on a system without certificate authorities.
+            let client = reqwest::blocking::Client::builder().tls_certs_only([]);
+            exporter = exporter.with_http_client(client.timeout(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT).build()?);
+        }
+        let exporter = exporter.build()?;
         let instance = KeyValue::new("service.instance.id", node.to_string());
         let resource = Resource::builder().with_service_name(SERVICE).with_attribute(instance).build();
         Ok(Self(SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build()))

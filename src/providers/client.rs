@@ -1,6 +1,6 @@
 //! The HTTP client for origins.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 /// How long connecting to an origin may take.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,8 +15,25 @@ pub(super) fn choose_crypto() {
     }
 }
 
+/// Whether the system has no certificate authorities, as in many containers. A client that is to trust them cannot be built
+/// then, not even for plain HTTP.
+pub(super) fn lacks_authorities() -> bool {
+    static LACKS: LazyLock<bool> = LazyLock::new(|| {
+        choose_crypto();
+        let lacks = reqwest::Client::builder().build().is_err();
+        if lacks {
+            tracing::warn!(
+                "origins with HTTPS need certificate authorities: install ca-certificates, or set SSL_CERT_FILE"
+            );
+        }
+        lacks
+    });
+    *LACKS
+}
+
 /// A client with these limits, for its user to set up further.
 pub(super) fn client() -> reqwest::ClientBuilder {
     choose_crypto();
-    reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT)
+    let client = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
+    if lacks_authorities() { client.tls_certs_only([]) } else { client }
 }

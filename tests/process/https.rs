@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio::process::Command;
 
-use super::harness::{Cluster, QUICK, Serve, Upstream, eventually};
+use super::harness::{Cluster, QUICK, Serve, Upstream, eventually, get};
 
 /// An authority, and what it signs in a folder.
 struct Authority {
@@ -152,4 +152,21 @@ async fn a_certificate_names_its_subject_and_a_token_does_as_well() {
     assert_eq!(curl(&authority, &["--cert", &own, "--key", &key, &url]).await.unwrap(), "value");
     let token = fs::read_to_string(authority.path("alice")).unwrap();
     assert_eq!(curl(&authority, &["--user", &format!("any:{}", token.trim()), &url]).await.unwrap(), "value");
+}
+
+#[tokio::test]
+async fn plain_http_needs_no_certificate_authorities() {
+    let (upstream, empty) = (Upstream::start().await, tempfile::tempdir().unwrap());
+    upstream.put_file("k", b"value".to_vec(), "text/plain");
+    let none = [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", empty.path().to_str().unwrap())];
+    let options = ["--files", &upstream.files_url(), "--otlp", "http://127.0.0.1:1"];
+    let without = |node: &mut Serve| none.iter().for_each(|(name, value)| node.with_variable(name, value));
+    let cluster = Cluster::start_with(1, QUICK, &options, without).await;
+    let node = &cluster.nodes[0];
+    assert_eq!(get(node.http, "/k").await.unwrap().text(), "value");
+    assert!(node.log().contains("install ca-certificates"), "{}", node.log());
+    let at = format!("http://127.0.0.1:{}", node.http);
+    let members = Command::new(env!("CARGO_BIN_EXE_datad-gossip")).args(["members", "--at", &at]).envs(none).output();
+    let members = members.await.unwrap();
+    assert!(String::from_utf8_lossy(&members.stdout).contains("n1"), "{members:?}");
 }

@@ -8,7 +8,7 @@ use datad_gossip::api::{Clock, Member};
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::cli::endpoint::gateway_url;
+use crate::cli::endpoint::{client_for, gateway_url};
 
 const PATIENCE: Duration = Duration::from_secs(3);
 /// As nodes that gossip, see `core/membership/clocks.rs`.
@@ -16,9 +16,9 @@ const APART: Duration = Duration::from_secs(60);
 
 /// Those members whose clock is far from that of this machine, as far as their gateways answer.
 pub(super) async fn compare(members: &[Member]) -> Vec<Clock> {
-    let Ok(client) = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build() else { return Vec::new() };
     let asked = members.iter().map(async |member| {
-        let answer = client.get(format!("{}/-/healthz", gateway_url(member.http.as_deref()?))).send().await.ok()?;
+        let url = format!("{}/-/healthz", gateway_url(member.http.as_deref()?));
+        let answer = client_for(&url).timeout(PATIENCE).build().ok()?.get(url).send().await.ok()?;
         let date = httpdate::parse_http_date(answer.headers().get("date")?.to_str().ok()?).ok()?;
         let (now, seconds) = (SystemTime::now(), |apart: Duration| i64::try_from(apart.as_secs()).ok());
         let ahead = match date.duration_since(now) {

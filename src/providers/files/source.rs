@@ -36,7 +36,7 @@ use crate::{
     provider::UpdateError,
     providers::{
         Origin, OriginCredentials,
-        client::{CONNECT_TIMEOUT, READ_TIMEOUT, choose_crypto},
+        client::{CONNECT_TIMEOUT, READ_TIMEOUT, choose_crypto, lacks_authorities},
         credentials::{Secret, scrub, take_user},
         key_store::blocking,
         parts::resumable,
@@ -311,7 +311,7 @@ pub(super) fn timeouts() -> ClientOptions {
 /// Options of the `AWS_*` variables for connections, such as `AWS_ALLOW_HTTP`, which would be lost
 /// otherwise.
 pub(super) fn s3_options() -> ClientOptions {
-    let mut options = timeouts();
+    let mut options = timeouts().with_no_system_certificates(lacks_authorities());
     for (name, value) in std::env::vars() {
         let key = name.strip_prefix("AWS_").and_then(|name| name.to_ascii_lowercase().parse::<ClientConfigKey>().ok());
         if let Some(key) = key.filter(|_| !value.is_empty()) {
