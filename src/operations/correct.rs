@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use crate::{
@@ -19,6 +20,8 @@ use crate::{
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The provider refused although this node claims the key: corrects the ledger.
+///
+/// Cancel safe: a copy that counts as damaged is also claimed so.
 pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rejection) {
     if !shared.lookup.own_claim(key).is_some_and(HolderState::is_there) {
         return;
@@ -29,12 +32,21 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
         Rejection::NotHeld => shared.ports.registry.note_release(key.clone(), Why::Missing),
         Rejection::Failed(why) => {
             warn!(%key, %why, "held but unreadable; others answer until it is repaired");
-            shared.disk.integrity.note_damage(&shared.context, key).await;
-            let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
-            let state = ClaimState::failed(why, shared.context.world.unix_ms().saturating_add(pause));
-            shared.ports.balancer.put_off(key.clone(), PutOff::All, FAILURE_PAUSE);
-            shared.ports.registry.note_claim(key.clone(), state, Why::Damaged);
+            // In a task of its own. If the request ended while the disk writes, the node would refuse a copy that it claims.
+            let (done, ended) = oneshot::channel();
+            shared.context.spawn(give_up(shared.clone(), key.clone(), why.clone(), done));
+            let _ = ended.await;
         }
         _ => {}
     }
+}
+
+/// Records that the copy of `key` is damaged, and then claims so.
+async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Sender<()>) {
+    shared.disk.integrity.note_damage(&shared.context, &key).await;
+    let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
+    let state = ClaimState::failed(&why, shared.context.world.unix_ms().saturating_add(pause));
+    shared.ports.balancer.put_off(key.clone(), PutOff::All, FAILURE_PAUSE);
+    shared.ports.registry.note_claim(key, state, Why::Damaged);
+    let _ = done.send(());
 }

@@ -25,7 +25,7 @@ use super::{
     attempt::{AttemptResult, attempt_at},
     better::{Whole, is_surpassed},
     failure::Failure,
-    holders::{PAUSE, ranked, reachable, to_ask, until_reachable},
+    holders::{PAUSE, ranked, reachable, to_ask, until_reachable, waits_in_vain},
     lookout::Lookout,
     prebuffer::prebuffer,
     preview::preview,
@@ -72,8 +72,8 @@ pub(super) struct RequestAttempts {
     attempts: Attempts,
     /// How often the origin was asked for what the holders lack.
     renewals: u8,
-    /// Whether there is a second best response, and the retry budget allows no other holder to be asked for a better one.
-    budget_spent: bool,
+    /// Whether there is a second best response, and no better one can come: the retry budget is spent, or waiting is in vain.
+    settles: bool,
     /// A response to use if no other holder has a better one.
     second_best: Option<(NodeName, Response<Body>)>,
     /// Receives a message, once, when the request begins to wait for a fetch.
@@ -136,7 +136,7 @@ impl RequestAttempts {
             deadline,
             attempts,
             renewals: 0,
-            budget_spent: false,
+            settles: false,
             second_best,
             tells,
             long_wait,
@@ -161,7 +161,7 @@ impl RequestAttempts {
     async fn find_response(&mut self) -> Result<(NodeName, Response<Body>), RouteError> {
         loop {
             let holders = to_ask(&self.shared, &self.key, &self.attempts, Duration::MAX);
-            let step = if self.budget_spent { Step::End } else { self.attempts.next(holders, self.body.is_there()) };
+            let step = if self.settles { Step::End } else { self.attempts.next(holders, self.body.is_there()) };
             match step {
                 Step::Try(candidates) => {
                     let ranked = ranked(&self.shared, candidates);
@@ -216,7 +216,7 @@ impl RequestAttempts {
             Err(_) => self.second_best = None,
             Ok(_) => self.attempts = Attempts::new(self.shared.context.config.attempts, None),
         }
-        self.budget_spent = false;
+        self.settles = false;
         renewed
     }
 
@@ -324,8 +324,9 @@ impl RequestAttempts {
         let (deadline, began) = (self.deadline, Instant::now());
         let mut start = self.start_next(&mut waiting, &running);
         while !running.is_empty() || start == Start::NoCoin {
-            if running.is_empty() && self.second_best.is_some() {
-                self.budget_spent = true;
+            let is_in_vain = || waits_in_vain(&self.shared, &self.key, &self.attempts, began.elapsed());
+            if self.second_best.is_some() && (running.is_empty() || waiting.is_empty() && is_in_vain()) {
+                self.settles = true;
                 return Ok(None);
             }
             let may_hedge = self.body.can_repeat() && self.repeatable;
