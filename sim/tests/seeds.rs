@@ -7,7 +7,7 @@ use datad_sim::{
     machine::entropy,
     model::first_difference,
     run,
-    run::{blame::blame, scale::measure},
+    run::{blame::Blame, scale::measure},
     script::{
         ETCD_MEMBERS, Fault, FaultKind,
         draw::{Shape, draw},
@@ -103,8 +103,11 @@ fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
         [[fault]]\nat = \"7s\"\nkind = \"drain\"\nnodes = [\"n2\"]\n[node]\nreplicas = 1";
     let options = Options::new(1, Script::parse(text).unwrap());
     let whole = run(&options);
-    let (before, after) = blame(&options, &whole, whole.violation.as_ref().unwrap(), 1, &mut drop).between;
-    assert!((before..=after).contains(&Duration::from_secs(5)), "{before:?} to {after:?}: {}", whole.line());
+    let violation = whole.violation.as_ref().unwrap();
+    let blame = Blame { options: &options, violation, end: whole.virtual_time, tries: 1, tried: &drop };
+    let ((before, after), fault) = (blame.inevitable().between, Duration::from_secs(5));
+    assert!((before..=after).contains(&fault), "{before:?} to {after:?}: {}", whole.line());
+    assert!(blame.cause().abs_diff(fault) < Duration::from_millis(500));
 }
 
 #[test]

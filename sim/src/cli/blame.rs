@@ -1,13 +1,13 @@
-//! Shows from when on the failure of a seed was inevitable, and what happened then.
+//! Shows when the failure of a seed was caused, what happened then, and from when on it was inevitable.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use datad_sim::{
     Options, Outcome,
-    model::{Event, What as Happened},
+    model::{Event, Onset, What as Happened},
     run::{
         self,
-        blame::{Share, blame},
+        blame::{Blame, Inevitable, Share},
     },
     trace::Keep,
 };
@@ -17,10 +17,13 @@ use super::{What, status};
 
 /// The most lines of one list.
 const LINES_MAX: usize = 40;
+/// What happens this long before and after the cause is shown.
+const AROUND: Duration = Duration::from_millis(500);
 
-pub(crate) fn tell(what: &What, seed: u64, tries: u32) -> anyhow::Result<u8> {
+pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::Result<u8> {
     let options = what.options(seed)?;
-    let whole = run::run(&Options { keep: Keep::All, decisions: true, ..options.clone() });
+    let keep = if brief { Keep::Hash } else { Keep::All };
+    let whole = run::run(&Options { keep, decisions: !brief, ..options.clone() });
     println!("{}", whole.line());
     let Some(violation) = &whole.violation else {
         println!("nothing to blame: this seed does not fail");
@@ -28,26 +31,36 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32) -> anyhow::Result<u8> {
     };
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
-    let found = blame(&options, &whole, violation, tries, &mut |_: Share| bar.inc(1));
+    let blame = Blame { options: &options, violation, end: whole.virtual_time, tries, tried: &|_| bar.inc(1) };
+    let (cause, inevitable) = (blame.cause(), (!brief).then(|| blame.inevitable()));
     bar.finish_and_clear();
-    println!("How many runs fail like this if chance decides anew from a moment on, and nothing more is planned:");
-    for Share { at, failed, of } in &found.shares {
-        let bar = "#".repeat((20 * failed / of) as usize);
-        println!("  {:>8.3} s  {bar:<20}  {failed} of {of}", at.as_secs_f64());
-    }
-    let (before, after) = found.between;
-    if before.is_zero() {
-        println!("It was inevitable from the beginning: what every run does leads to it.");
-    } else {
-        println!(
-            "It could be avoided at {:.3} s, and not at {:.3} s any more.",
-            before.as_secs_f64(),
-            after.as_secs_f64()
-        );
+    let why = match violation.onset {
+        Onset::Now => "a node did then what it must not",
+        Onset::Since(_) => "nodes have failed the property since then",
+        Onset::Unknown => "since then, the failure has been inevitable",
+    };
+    println!("The cause is most likely at {:.3} s: {why}.", cause.as_secs_f64());
+    if let Some(inevitable) = inevitable {
+        let (before, after) = (cause.saturating_sub(AROUND), cause + AROUND);
+        plot(&inevitable);
         show(&whole, &violation.detail, before, after);
         violation.key().into_iter().for_each(|key| show_key(&whole, key, before, after));
     }
     Ok(status(&whole))
+}
+
+fn plot(Inevitable { shares, between: (before, after) }: &Inevitable) {
+    println!("How many runs fail like this if chance decides anew from a moment on, and nothing more is planned:");
+    for Share { at, failed, of } in shares {
+        let bar = "#".repeat((20 * failed / of) as usize);
+        println!("  {:>8.3} s  {bar:<20}  {failed} of {of}", at.as_secs_f64());
+    }
+    if before.is_zero() {
+        println!("It was inevitable from the beginning: what every run does leads to it.");
+    } else {
+        let (before, after) = (before.as_secs_f64(), after.as_secs_f64());
+        println!("It could be avoided at {before:.3} s, and not at {after:.3} s any more.");
+    }
 }
 
 /// What happened between two moments, and how things were then.
@@ -63,7 +76,7 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
             _ => {}
         }
     }
-    list("Faults at that time", faults.values().map(ToString::to_string));
+    list("Faults at the time of the cause", faults.values().map(ToString::to_string));
     list("Claims at that time", claims.iter().map(|((key, machine), state)| format!("{machine} {state} ({key})")));
     let (mut sent, mut story) = (BTreeMap::new(), Vec::new());
     for event in so_far.into_iter().filter(|event| event.at > before) {
@@ -72,12 +85,12 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
             _ => story.push(event),
         }
     }
-    list("What happened in between", story.iter().map(ToString::to_string));
+    list("What happened within half a second", story.iter().map(ToString::to_string));
     let between = whole.decisions.iter().filter(|decision| decision.at > before && decision.at <= after);
     let is_about = |key: &String| claims.is_empty() || names(detail, key);
     let decided = between.filter(|decision| decision.key.as_ref().is_none_or(is_about));
-    list("What nodes decided and sent in between", decided.map(ToString::to_string));
-    list("Datagrams in between", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
+    list("What nodes decided and sent meanwhile", decided.map(ToString::to_string));
+    list("Datagrams meanwhile", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
 }
 
 /// What nodes decided about a key around two moments. A wrong decision may lie on either side: it may do harm only with a later

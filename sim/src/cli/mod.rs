@@ -106,7 +106,7 @@ enum Command {
         #[arg(long, value_name = "F.toml")]
         output: Option<PathBuf>,
     },
-    /// Finds out from when on the failure of a seed was inevitable, and shows what happened then.
+    /// Finds out when the failure of a seed was caused and from when on it was inevitable, and shows what happened then.
     Blame {
         #[command(flatten)]
         what: What,
@@ -116,6 +116,9 @@ enum Command {
         /// Runs from each of about eight moments. With fewer, bad luck looks more like a cause.
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         tries: u32,
+        /// Only tells the moment of the cause. For most violations, that needs no further runs.
+        #[arg(long)]
+        brief: bool,
     },
     /// Measures a cluster of many nodes: how soon it forms, how soon all nodes know of a claim and of a death, and what
     /// an idle node sends. Time and memory grow with the square of the number of nodes.
@@ -309,7 +312,7 @@ pub(crate) fn main() -> ExitCode {
         }
         Command::Sweep { what, seeds, how } => sweep::sweep(&what, seeds, &how),
         Command::Shrink { what, seed, output } => shrink::shrink(&what, seed, output),
-        Command::Blame { what, seed, tries } => blame::tell(&what, seed, tries),
+        Command::Blame { what, seed, tries, brief } => blame::tell(&what, seed, tries, brief),
         Command::Scale { nodes, seed, plaintext } => scale::tell(nodes.into(), seed, plaintext),
         Command::List => Ok(list::list()),
     };

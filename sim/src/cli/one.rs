@@ -70,8 +70,8 @@ pub(crate) fn run(what: &super::What, seed: u64, outputs: &Outputs, twice: bool,
         println!("twice the same {} events", outcome.events.len());
     }
     tell(what, &options.script, &outcome);
-    if let Some(recording) = what.recording()? {
-        println!("{}", compared(recording.costs(), outcome.costs));
+    if let (Some(recording), Some(costs)) = (what.recording()?, outcome.costs) {
+        println!("{}", compared(recording.costs(), costs));
     }
     Ok(status(&outcome))
 }

@@ -21,8 +21,10 @@ pub fn check(
     config: &NodeConfig,
 ) -> Result<(), Violation> {
     let Running { key, began, .. } = fetch;
-    if now <= (*began + config.stalled_fetch_patience).max(wanted + config.request_patience) + NOTICED {
+    let due = (*began + config.stalled_fetch_patience).max(wanted + config.request_patience);
+    if now <= due + NOTICED {
         return Ok(());
     }
-    Err(Violation::safety(5, format!("{node} has been fetching {key} since {began:?}, and no request waits for it")))
+    Err(Violation::safety(5, format!("{node} has been fetching {key} since {began:?}, and no request waits for it"))
+        .since(due))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use datad_gossip::key::{Key, NodeName};
 use http::StatusCode;
 
-use crate::model::{Answer, Violation};
+use crate::model::{Answer, Onset, Violation};
 
 /// By these a client knows that it should try again.
 const TEMPORARY: [StatusCode; 3] =
@@ -24,15 +24,19 @@ pub struct Truth {
     pub may_lack: bool,
     /// Whether the cluster has no faults.
     pub is_calm: bool,
+    /// When the request began, if it has failed only after its deadline.
+    pub timed_out: Option<Duration>,
 }
 
-/// Checks an answer about `key`.
+/// Checks an answer of `name` about `key`.
 ///
 /// # Errors
 /// The answer is wrong.
-pub fn check(key: &Key, answer: &Answer, truth: Truth) -> Result<(), Violation> {
-    let Truth { was_published, may_lack, is_calm } = truth;
-    let wrong = |what: String| Err(Violation::safety(9, format!("{key}: {what}")));
+pub fn check(name: &str, key: &Key, answer: &Answer, truth: Truth) -> Result<(), Violation> {
+    let Truth { was_published, may_lack, is_calm, timed_out } = truth;
+    let onset = timed_out.map_or(Onset::Now, Onset::Since);
+    let wrong =
+        |what: String| Err(Violation { onset, ..Violation::safety(9, format!("request to {name}: {key}: {what}")) });
     match answer {
         Answer::Body(StatusCode::OK, _) | Answer::Rest(..) if was_published => Ok(()),
         Answer::Rest(first, bytes) => {
@@ -69,15 +73,22 @@ pub fn check_broken(name: &str, key: &Key, error: &str, version: Option<usize>) 
     }
 }
 
-/// Checks a request at `name` that has `waited` for the beginning of its response.
+/// Checks a request at `name` that `began` at that time, and has `waited` for the beginning of its response.
 ///
 /// # Errors
 /// That is longer than its `patience`.
-pub fn check_deadline(name: &str, key: &Key, waited: Duration, patience: Duration) -> Result<(), Violation> {
+pub fn check_deadline(
+    name: &str,
+    key: &Key,
+    began: Duration,
+    waited: Duration,
+    patience: Duration,
+) -> Result<(), Violation> {
     if waited <= patience + LATE {
         return Ok(());
     }
-    Err(Violation::safety(9, format!("{name} lets a request for {key} wait for {waited:?}, beyond {patience:?}")))
+    Err(Violation::safety(9, format!("{name} lets a request for {key} wait for {waited:?}, beyond {patience:?}"))
+        .since(began + patience))
 }
 
 /// Checks that a body of `key` broke off at `name`. `holder`: a node that could have sent the rest all the time.

@@ -22,10 +22,10 @@ const FAILURES_MAX: usize = 15;
 ///
 /// # Errors
 /// The update is tried again much too often.
-pub fn check_storm(machine: &str, key: &Key, failures: usize) -> Result<(), Violation> {
+pub fn check_storm(machine: &str, key: &Key, failures: usize, now: Duration) -> Result<(), Violation> {
     if failures > FAILURES_MAX {
         let detail = format!("{machine} tried to update {key} {failures} times in {STORM:?}");
-        return Err(Violation::safety(11, detail));
+        return Err(Violation::safety(11, detail).since(now.saturating_sub(STORM)));
     }
     Ok(())
 }
@@ -60,7 +60,9 @@ pub fn check(seen: &Snapshot, requests: usize) -> Result<(), Violation> {
 pub fn check_stalled(node: &str, key: &Key, answer: &Answer) -> Result<(), Violation> {
     const BUFFERED_BYTES: usize = 600 << 10;
     if matches!(answer, Answer::Body(_, bytes) if bytes.len() > BUFFERED_BYTES) {
-        return Err(Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")));
+        return Err(
+            Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")).belated()
+        );
     }
     Ok(())
 }

@@ -3,12 +3,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use datad_gossip::key::Key;
+use datad_gossip::{config::NodeConfig, key::Key};
 
 use crate::model::Violation;
 
 /// How long after `repair_delay` nodes may do nothing about a key that lacks copies.
 const PATIENCE: Duration = Duration::from_secs(8);
+/// With slow gossip, this many rounds instead: ten to notice a death, five for the members to settle, and some to spare.
+const ROUNDS: u32 = 25;
 
 /// The keys of which live nodes have too few copies, and since when.
 #[derive(Debug, Default)]
@@ -34,15 +36,17 @@ impl Repairs {
     ///
     /// # Errors
     /// Nodes do nothing about it.
-    pub fn check(&mut self, now: Duration, key: &Key, lacks: bool, repair_delay: Duration) -> Result<(), Violation> {
+    pub fn check(&mut self, now: Duration, key: &Key, lacks: bool, config: &NodeConfig) -> Result<(), Violation> {
         if !lacks {
             self.lacking.remove(key);
             return Ok(());
         }
         let since = *self.lacking.entry(key.clone()).or_insert(now);
-        if now < since + repair_delay + PATIENCE || now < self.busy + PATIENCE {
+        let patience = PATIENCE.max(ROUNDS * config.profile.gossip_interval);
+        if now < since + config.repair_delay + patience || now < self.busy + patience {
             return Ok(());
         }
-        Err(Violation::safety(13, format!("{key} has lacked copies since {since:?}, and no node makes one")))
+        Err(Violation::safety(13, format!("{key} has lacked copies since {since:?}, and no node makes one"))
+            .since(since))
     }
 }

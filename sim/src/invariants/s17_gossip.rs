@@ -23,7 +23,7 @@ pub fn check(seen: &Snapshot, begun: usize) -> Result<(), Violation> {
         if status.gossip_identities > most {
             let (name, identities) = (&machine.name, status.gossip_identities);
             let detail = format!("{name} gossips of {identities} identities, though there are {most} at most");
-            return Err(Violation::safety(17, detail));
+            return Err(Violation::safety(17, detail).belated());
         }
         if status.gossip_largest > MESSAGE_BYTES_MAX {
             let detail = format!("{} has sent a gossip message of {} bytes", machine.name, status.gossip_largest);

@@ -104,7 +104,8 @@ impl InPlace {
         }
         let since = absences.gone.iter().map(|(number, since)| format!("{} since {since:?}", number + 1));
         let gone = since.collect::<Vec<_>>().join(", ");
-        Err(Violation::safety(19, format!("{name} copies {key}, which was in place; away are: {gone}")))
+        let detail = format!("{name} copies {key}, which was in place; away are: {gone}");
+        Err(Violation::safety(19, detail).since(others().max().unwrap_or(*at)))
     }
 }
 

@@ -62,7 +62,7 @@ impl Remembered {
                         .unwrap_or(seen.now);
                     if seen.now >= since + WITHDRAWN {
                         let detail = format!("{} does not know any more that {other} has {key}", node.name);
-                        return Err(Violation::safety(19, detail));
+                        return Err(Violation::safety(19, detail).since(since));
                     }
                     *missing = Some(since);
                 }

@@ -18,5 +18,6 @@ pub fn check(node: &NodeName, key: &Key, at: Duration, idle: Duration) -> Result
     if idle < BEGINS {
         return Ok(());
     }
-    Err(Violation::safety(20, format!("{node} accepted a push for {key} at {at:?}, and no node asks the upstream")))
+    Err(Violation::safety(20, format!("{node} accepted a push for {key} at {at:?}, and no node asks the upstream"))
+        .since(at))
 }

@@ -51,7 +51,7 @@ pub fn check(
         return Ok(());
     }
     let detail = format!("{asked} has not answered for {key}, though it could have asked {holder} for {waited:?}");
-    Err(Violation::safety(21, detail))
+    Err(Violation::safety(21, detail).since(answerable_since))
 }
 
 /// Checks an `error` after which a request for `key` at `asked` ended, when it had waited for `took` of at most

@@ -112,7 +112,7 @@ impl Lacking {
         match known {
             Some((key, since)) if status.under_replicated == 0 => {
                 let detail = format!("{name} says that no key lacks replicas, and {key} does since {since:?}");
-                Err(Violation::safety(22, detail))
+                Err(Violation::safety(22, detail).since(*since))
             }
             _ => Ok(()),
         }

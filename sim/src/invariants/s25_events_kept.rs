@@ -16,7 +16,8 @@ pub const LAST: Duration = Duration::from_secs(3);
 pub fn check(node: &str, before: &[u64], events: &[Event]) -> Result<(), Violation> {
     match before.iter().find(|id| !events.iter().any(|event| event.id == **id)) {
         Some(id) => {
-            Err(Violation::safety(25, format!("{node} has forgotten event {id}, which was older than {LAST:?}")))
+            Err(Violation::safety(25, format!("{node} has forgotten event {id}, which was older than {LAST:?}"))
+                .belated())
         }
         None => Ok(()),
     }

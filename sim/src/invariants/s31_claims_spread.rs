@@ -9,14 +9,19 @@ use datad_gossip::{
 
 use crate::model::{NodeSeen, Snapshot, Violation};
 
-/// Since when a machine is wrong about a key of another one.
+/// What nodes know of the claims of others.
 #[derive(Debug, Default)]
-pub struct Spread(BTreeMap<Key, BTreeMap<(usize, usize), Duration>>);
+pub struct Spread {
+    /// Since when a machine is wrong about a key of another one.
+    wrong: BTreeMap<Key, BTreeMap<(usize, usize), Duration>>,
+    /// The first check since faults excused that.
+    began: Option<Duration>,
+}
 
 impl Spread {
     /// Faults excuse what nodes do not know.
     pub fn reset(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     /// Compares what the first node of each pair knows with what the second one claims.
@@ -29,8 +34,9 @@ impl Spread {
         pairs: &[(&NodeSeen, &NodeSeen)],
         patience: Duration,
     ) -> Result<(), Violation> {
+        let began = *self.began.get_or_insert(seen.now);
         for (at, key) in seen.keys.iter().enumerate() {
-            let before = self.0.remove(key).unwrap_or_default();
+            let before = self.wrong.remove(key).unwrap_or_default();
             for (node, peer) in pairs {
                 let known = copy(&node.located[at], &peer.name);
                 let wrong = if known.is_some() != copy(&peer.located[at], &peer.name).is_some() {
@@ -45,9 +51,10 @@ impl Spread {
                 if seen.now > since + patience {
                     let detail =
                         format!("{} sees {key} at {} as {known:?} since {since:?}, and {wrong}", node.name, peer.name);
-                    return Err(Violation::safety(31, detail));
+                    let violation = Violation::safety(31, detail);
+                    return Err(if since > began { violation.since(since) } else { violation.belated() });
                 }
-                self.0.entry(key.clone()).or_default().insert(pair, since);
+                self.wrong.entry(key.clone()).or_default().insert(pair, since);
             }
         }
         Ok(())

@@ -32,7 +32,7 @@ impl Heat {
         let Some(node) = seen.nodes.first().filter(|_| seen.now >= since + SOON) else { return Ok(()) };
         let Some(most) = node.located.iter().max_by_key(|located| located.owners.len()) else { return Ok(()) };
         if most.owners.len() > config.replicas + config.hot_replicas {
-            return Err(Violation::safety(32, format!("{} has the owners {:?}", most.key, most.owners)));
+            return Err(Violation::safety(32, format!("{} has the owners {:?}", most.key, most.owners)).belated());
         }
         // Only a few keys have extra replicas at a time.
         let has_room =
@@ -47,7 +47,9 @@ impl Heat {
             (0..SOON.as_secs()).all(|ago| in_second(ago) >= enough)
         };
         match self.0.iter().find(|(_, reads)| is_hot(reads)) {
-            Some((key, _)) => Err(Violation::safety(32, format!("{key} is hot, and gets no further owner"))),
+            Some((key, _)) => {
+                Err(Violation::safety(32, format!("{key} is hot, and gets no further owner")).since(seen.now - SOON))
+            }
             None => Ok(()),
         }
     }

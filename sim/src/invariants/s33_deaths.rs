@@ -23,7 +23,7 @@ pub fn check_dead(seen: &Snapshot, dead: &[Name], at: Duration, profile: &Profil
     for node in seen.nodes.iter().filter(|node| node.is_node) {
         if let Some(member) = node.view.alive().find(|member| dead.iter().any(|name| name == member.name.as_str())) {
             let detail = format!("{} takes {} for alive, which died {silent:?} ago", node.name, member.name);
-            return Err(Violation::safety(33, detail));
+            return Err(Violation::safety(33, detail).since(at));
         }
     }
     Ok(())

@@ -81,11 +81,14 @@ impl Refreshes {
         let Some(policy) = self.policy(key) else { return Ok(()) };
         let most = policy.max.unwrap_or(policy.interval).mul_f64(1.0 + policy.jitter);
         if let Some(last) = self.asked.get(key).filter(|last| now > since.max(**last) + most + LATE) {
-            return Err(Violation::safety(34, format!("{key} was refreshed at {last:?}, and not within {most:?}")));
+            return Err(
+                Violation::safety(34, format!("{key} was refreshed at {last:?}, and not within {most:?}")).since(*last)
+            );
         }
         let is_due = |at: &&Duration| since < **at && self.was_punctual(**at) && now > **at + self.drop_deleted + LATE;
         match self.deleted.get(key).filter(|_| may_go && !self.drop_deleted.is_zero()).filter(is_due) {
-            Some(at) => Err(Violation::safety(34, format!("{key} stays, and was found to be deleted at {at:?}"))),
+            Some(at) => Err(Violation::safety(34, format!("{key} stays, and was found to be deleted at {at:?}"))
+                .since(*at + self.drop_deleted)),
             None => Ok(()),
         }
     }

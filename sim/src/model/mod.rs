@@ -21,7 +21,7 @@ pub use link::Link;
 pub use moment::Moment;
 pub use request::{Intended, RequestKind, covers, of_prefix};
 pub use snapshot::{Begun, CoreSeen, MachineSeen, NodeSeen, Read, Running, Said, Snapshot};
-pub use violation::{Class, Violation};
+pub use violation::{Class, Onset, Violation};
 
 /// Name of a machine: `n1`, `n2`, ... with a provider, `c1`, `c2`, ... of clients that only
 /// consume.

@@ -24,28 +24,53 @@ pub struct Violation {
     pub property: u8,
     /// The observation.
     pub detail: String,
+    /// When nodes began to fail the property.
+    pub onset: Onset,
+}
+
+/// When nodes began to fail a property. A check with a deadline notices that only later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Onset {
+    /// At the moment of the violation: a node has just done what it must not.
+    Now,
+    /// At this virtual time, when a node had to act on something and did not.
+    Since(Duration),
+    /// At some time before, which the check does not know.
+    Unknown,
 }
 
 impl Violation {
     /// A violation of a safety property.
     pub fn safety(property: u8, detail: impl Into<String>) -> Self {
-        Self { class: Class::Safety, property, detail: detail.into() }
+        Self { class: Class::Safety, property, detail: detail.into(), onset: Onset::Now }
     }
 
     /// A violation of a liveness property.
     pub fn liveness(property: u8, detail: impl Into<String>) -> Self {
-        Self { class: Class::Liveness, property, detail: detail.into() }
+        Self { class: Class::Liveness, property, detail: detail.into(), onset: Onset::Unknown }
     }
 
     /// A violation of a property that a user's program adds.
     pub fn own(detail: impl Into<String>) -> Self {
-        Self { class: Class::Own, property: 0, detail: detail.into() }
+        Self { class: Class::Own, property: 0, detail: detail.into(), onset: Onset::Unknown }
     }
 
     /// A task has not yielded since this moment, so that time stands still.
     #[must_use]
     pub fn stuck(since: Duration) -> Self {
         Self::safety(11, format!("a task of a node has not yielded since {since:?}"))
+    }
+
+    /// The same, which began at this virtual time.
+    #[must_use]
+    pub fn since(self, at: Duration) -> Self {
+        Self { onset: Onset::Since(at), ..self }
+    }
+
+    /// The same, which began at an unknown time.
+    #[must_use]
+    pub fn belated(self) -> Self {
+        Self { onset: Onset::Unknown, ..self }
     }
 
     /// Whether the other one violates the same property.
@@ -62,7 +87,7 @@ impl Violation {
 
     /// A violation of the promise not to panic.
     pub fn crash(detail: impl Into<String>) -> Self {
-        Self { class: Class::Crash, property: 0, detail: detail.into() }
+        Self { class: Class::Crash, property: 0, detail: detail.into(), onset: Onset::Now }
     }
 }
 

@@ -343,13 +343,14 @@ impl Oracle {
         if upstream {
             let judged = truth.stays_forgotten.check(machine, &name, key, reason);
             truth.blame(judged);
-            let until = truth.told_to_wait(machine, key).filter(|_| !demanded);
-            let judged = s06_waits::check(&name, key, now, until);
+            let wait = truth.told_to_wait(machine, key).filter(|_| !demanded);
+            let judged = s06_waits::check(&name, key, now, wait);
             truth.blame(judged);
             let remembers =
                 |at: &&Duration| fetched && **at > truth.disturbed && truth.calm_for(key, **at) > Some(Duration::ZERO);
-            let until = truth.lacked.get(&(machine, key.clone())).filter(remembers).map(|at| *at + truth.not_found_ttl);
-            truth.blame(s06_waits::check(&name, key, now, until));
+            let lacked = truth.lacked.get(&(machine, key.clone())).filter(remembers).copied();
+            let wait = lacked.map(|at| at..at + truth.not_found_ttl);
+            truth.blame(s06_waits::check(&name, key, now, wait));
             let judged = truth.fetches_now(machine, now);
             truth.blame(judged);
             if reason == UpdateReason::Refresh {

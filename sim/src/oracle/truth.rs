@@ -1,6 +1,6 @@
 //! What is known of disks and updates, and the questions about it.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use datad_gossip::{
     key::{Key, NodeName},
@@ -174,11 +174,12 @@ impl Truth {
 
     /// Until when the node of this machine may not ask the upstream for the key: because that told it so, or another
     /// node that it can ask.
-    pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Duration> {
+    pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Range<Duration>> {
         let has_heard = |told: Duration| self.together_since.is_some_and(|since| told >= since + TOGETHER);
         let concerns = |(asker, wait): (usize, &Wait)| asker == machine || has_heard(wait.told);
         let about = self.waits.iter().filter(|((_, about), _)| about == key);
-        about.filter(|((asker, _), wait)| concerns((*asker, wait))).map(|(_, wait)| wait.until).max()
+        let waits = about.filter(|((asker, _), wait)| concerns((*asker, wait)));
+        waits.map(|(_, wait)| wait.told..wait.until).max_by_key(|wait| wait.end)
     }
 
     /// The updates that have begun since the last call.
@@ -259,7 +260,7 @@ impl Truth {
         failures.retain(|at| now.saturating_sub(*at) < s11_bounds::STORM);
         let failures = failures.len();
         let asked = self.updates.get(key).map_or(0, |times| recent(times, now));
-        let judged = s11_bounds::check_storm(&self.names[machine], key, failures.saturating_sub(asked));
+        let judged = s11_bounds::check_storm(&self.names[machine], key, failures.saturating_sub(asked), now);
         self.blame(judged);
     }
 

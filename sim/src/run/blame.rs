@@ -1,12 +1,17 @@
-//! From when on a failure was inevitable: what has happened by a moment is kept, and the rest is left to chance, without the
+//! When a failure was caused, and from when on it was inevitable.
+//!
+//! Most checks know the onset of their violation, which is then taken for the cause. Otherwise the cause is the later of two
+//! moments: when the check held last, and when the failure became inevitable.
+//!
+//! To find the second, what has happened by a moment is kept, and the rest is left to chance, without the
 //! faults and requests that the script had planned. If such runs break the same property for the same key, the cause lies
 //! before that moment. In the first run and every second one, the present faults end as well: a failure that needs them to go
 //! on is not inevitable yet, unless the property is about faults that last.
 
-use std::{num::NonZero, sync::Arc, thread, time::Duration};
+use std::{num::NonZero, ops::Range, sync::Arc, thread, time::Duration};
 
-use super::{Anew, Options, Outcome, run};
-use crate::model::{Class, Violation};
+use super::{Anew, Options, Watch, run};
+use crate::model::{Class, Onset, Violation};
 
 /// A violation of safety that comes this much later than the one to explain is another one.
 const HORIZON: Duration = Duration::from_secs(5);
@@ -34,45 +39,86 @@ impl Share {
 
 /// When a failure became inevitable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blame {
+pub struct Inevitable {
     /// Some moments, in order.
     pub shares: Vec<Share>,
     /// It could still be avoided at the first moment, and not at the second one.
     pub between: (Duration, Duration),
 }
 
-/// Finds out when the failure of `whole`, a run with these options, became inevitable. Makes `tries` runs from each of
-/// up to ten moments, and tells `tried` of each moment.
-#[must_use]
-pub fn blame(
-    options: &Options,
-    whole: &Outcome,
-    violation: &Violation,
-    tries: u32,
-    tried: &mut dyn FnMut(Share),
-) -> Blame {
-    let horizon = if violation.class == Class::Liveness { Duration::MAX } else { whole.virtual_time + HORIZON };
-    let mut options = options.clone();
-    options.own.always.push(("the run is before its horizon".into(), Arc::new(move |seen| seen.now < horizon)));
-    let may_heal = violation.class != Class::Safety || !DURING_FAULTS.contains(&violation.property);
-    let fails = |at, seed: u64| {
-        let outcome = run(&Options {
-            anew: Some(Anew { at, seed, heals: may_heal && seed.is_multiple_of(2) }),
-            ..options.clone()
-        });
-        let is_same = |found: Violation| found.is_like(violation) && found.key() == violation.key();
-        outcome.virtual_time < horizon && outcome.violation.is_some_and(is_same)
-    };
-    // Most violations of safety follow their cause at once, and the causes of others lie within the script.
-    let hint = match violation.class {
-        Class::Liveness => options.script.lasts,
-        _ => whole.virtual_time.saturating_sub(2 * EXACT),
-    };
-    search(whole.virtual_time, hint, &mut |at| {
-        let share = Share { at, failed: failures(tries, &|seed| fails(at, seed.into())), of: tries };
-        tried(share);
+/// A run that has failed, and how to examine it.
+pub struct Blame<'a> {
+    /// The options of the run.
+    pub options: &'a Options,
+    /// What it has violated.
+    pub violation: &'a Violation,
+    /// When it has ended.
+    pub end: Duration,
+    /// The runs from each moment that is tried.
+    pub tries: u32,
+    /// Is told of each such moment.
+    pub tried: &'a dyn Fn(Share),
+}
+
+impl Blame<'_> {
+    /// The moment at which a node most likely did wrong. Makes runs only if the violation does not tell its onset.
+    #[must_use]
+    pub fn cause(&self) -> Duration {
+        match self.violation.onset {
+            Onset::Now => self.end,
+            Onset::Since(onset) => onset,
+            Onset::Unknown => {
+                let held = self.held_last();
+                let found = search(held..self.end, &[held + EXACT, self.hint()], &mut |at| self.share(at));
+                (found.between.0 + found.between.1) / 2
+            }
+        }
+    }
+
+    /// Finds out when the failure became inevitable, with runs from up to ten moments.
+    #[must_use]
+    pub fn inevitable(&self) -> Inevitable {
+        search(Duration::ZERO..self.end, &[self.hint()], &mut |at| self.share(at))
+    }
+
+    /// Most violations of safety follow their cause at once, and the causes of others lie within the script.
+    fn hint(&self) -> Duration {
+        match self.violation.class {
+            Class::Liveness => self.options.script.lasts,
+            _ => self.end.saturating_sub(2 * EXACT),
+        }
+    }
+
+    /// When the check of liveness that has failed held last; zero if that is unknown.
+    fn held_last(&self) -> Duration {
+        if self.violation.class != Class::Liveness {
+            return Duration::ZERO;
+        }
+        let watch = Watch { key: self.violation.key().map(Into::into), ..Watch::default() };
+        let watched = run(&Options { watch: Some(watch), ..self.options.clone() });
+        match watched.violation.map(|violation| violation.onset) {
+            Some(Onset::Since(held)) if held < self.end => held,
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Makes the runs from one moment on.
+    fn share(&self, at: Duration) -> Share {
+        let Self { violation, end, tries, .. } = *self;
+        let horizon = if violation.class == Class::Liveness { Duration::MAX } else { end + HORIZON };
+        let mut options = self.options.clone();
+        options.own.always.push(("the run is before its horizon".into(), Arc::new(move |seen| seen.now < horizon)));
+        let may_heal = violation.class != Class::Safety || !DURING_FAULTS.contains(&violation.property);
+        let fails = |seed: u32| {
+            let anew = Anew { at, seed: seed.into(), heals: may_heal && seed.is_multiple_of(2) };
+            let outcome = run(&Options { anew: Some(anew), ..options.clone() });
+            let is_same = |found: Violation| found.is_like(violation) && found.key() == violation.key();
+            outcome.virtual_time < horizon && outcome.violation.is_some_and(is_same)
+        };
+        let share = Share { at, failed: failures(tries, &fails), of: tries };
+        (self.tried)(share);
         share
-    })
+    }
 }
 
 /// For how many of this number of seeds a run fails.
@@ -86,16 +132,17 @@ fn failures(of: u32, fails: &(impl Fn(u32) -> bool + Sync)) -> u32 {
     })
 }
 
-/// Bisects the moments up to `end`, when the run has failed, and begins with `hint`. `share` makes runs from a moment on.
-fn search(end: Duration, hint: Duration, share: &mut dyn FnMut(Duration) -> Share) -> Blame {
-    let (mut shares, mut before, mut after) = (Vec::new(), Duration::ZERO, end);
+/// Bisects `moments`, at whose end the run has failed, and begins with `hints`. `share` makes runs from a moment on.
+fn search(moments: Range<Duration>, hints: &[Duration], share: &mut dyn FnMut(Duration) -> Share) -> Inevitable {
+    let (mut shares, mut before, mut after) = (Vec::new(), moments.start, moments.end);
     while after > before + EXACT {
-        let middle = share(if shares.is_empty() && hint < end { hint } else { (before + after) / 2 });
+        let hint = hints.iter().find(|hint| before < **hint && **hint < after);
+        let middle = share(hint.copied().unwrap_or((before + after) / 2));
         *if middle.is_inevitable() { &mut after } else { &mut before } = middle.at;
         shares.push(middle);
     }
     shares.sort_by_key(|share| share.at);
-    Blame { shares, between: (before, after) }
+    Inevitable { shares, between: (before, after) }
 }
 
 #[cfg(test)]
@@ -106,7 +153,7 @@ mod tests {
     fn the_moment_is_found_at_which_a_failure_becomes_inevitable() {
         for (cause_ms, end_ms) in [(0, 10_000), (7_300, 60_000), (59_900, 60_000), (31_000, 200_000)] {
             let (cause, mut runs) = (Duration::from_millis(cause_ms), 0);
-            let found = search(Duration::from_millis(end_ms), Duration::from_secs(59), &mut |at| {
+            let found = search(Duration::ZERO..Duration::from_millis(end_ms), &[Duration::from_secs(59)], &mut |at| {
                 let of = 8;
                 runs += of;
                 // It also fails by another chance, now and then.

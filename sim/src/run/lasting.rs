@@ -92,7 +92,7 @@ impl Run {
             let lacks = copies > 0 && copies < truth.wanted(key) && has_room && !truth.forgotten.contains_key(key);
             let pauses = truth.copy_failed.get(key).is_some_and(|at| seen.now < *at + BACK_OFF);
             let is_underway = truth.running().iter().any(|update| update.key == *key);
-            self.checks.repairs.check(seen.now, key, lacks && !pauses && !is_underway, node.repair_delay)?;
+            self.checks.repairs.check(seen.now, key, lacks && !pauses && !is_underway, node)?;
         }
         Ok(())
     }

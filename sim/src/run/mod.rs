@@ -19,6 +19,7 @@ mod faults;
 mod front;
 pub mod history;
 mod lasting;
+mod liveness;
 pub mod own;
 mod policies;
 mod promises;
@@ -69,16 +70,15 @@ use crate::{
         upstream::Upstream,
     },
     invariants::{
-        CALM, l12_agreement, l12_forgotten, l12_intents, l12_removed, l13_replicas, l14_new_requests, l15_idle,
-        l20_one_version, l20_refreshed, l24_sound, l25_events, l28_watched, l29_listed, s01_no_going_back::NoGoingBack,
-        s03_same_owners::SameOwners, s04_few_move::FewMove, s10_no_strangers, s11_bounds, s13_repairs_go_on::Repairs,
-        s17_gossip, s19_nothing_copied::InPlace, s19_remembered::Remembered, s21_answered_soon::BYTES_PER_SECOND,
+        CALM, l14_new_requests, l15_idle, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners,
+        s04_few_move::FewMove, s10_no_strangers, s11_bounds, s13_repairs_go_on::Repairs, s17_gossip,
+        s19_nothing_copied::InPlace, s19_remembered::Remembered, s21_answered_soon::BYTES_PER_SECOND,
         s22_honest::Lacking, s26_departures::Departures, s31_claims_spread::Spread,
     },
     machine::{decisions, disk::SimDisk, entropy, etcd::Etcd, fabric, panics},
-    model::{Clock, CoreSeen, Decision, Event, RequestKind, Violation, What},
+    model::{Clock, Decision, Event, RequestKind, Violation, What},
     oracle::{self, Oracle, probes::Probes},
-    script::{self, ETCD_MEMBERS, FaultKind, Script, branch::Coverage, recorded::Costs},
+    script::{self, ETCD_MEMBERS, Script, branch::Coverage, recorded::Costs},
     trace::{Keep, Trace},
 };
 
@@ -96,6 +96,8 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(400);
 const PAIRS_MAX: usize = 1_500;
 /// The time between two requests for the status of nodes.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// A run that follows only some keys has this many times fewer checks and requests for the status, until its script ends.
+const SPARSE: u32 = 20;
 /// How long an idle cluster is watched.
 const IDLE: Duration = Duration::from_secs(4);
 
@@ -116,6 +118,8 @@ pub struct Options {
     pub leak: bool,
     /// The moment from which on chance decides anew.
     pub anew: Option<Anew>,
+    /// Makes a violation of liveness tell when its check held last.
+    pub watch: Option<Watch>,
     /// Whether to keep the decisions of the nodes, in place of logging them.
     pub decisions: bool,
     /// The situations of earlier runs, if this one is to branch at rare ones. The script must not be scaled.
@@ -133,6 +137,15 @@ pub struct Anew {
     pub heals: bool,
 }
 
+/// Follows the checks of liveness through a whole run.
+#[derive(Debug, Clone, Default)]
+pub struct Watch {
+    /// The only key that counts, if there is one.
+    key: Option<String>,
+    /// When each check held last.
+    held: BTreeMap<usize, Duration>,
+}
+
 impl Options {
     /// A run of this script.
     #[must_use]
@@ -145,6 +158,7 @@ impl Options {
             report: false,
             leak: false,
             anew: None,
+            watch: None,
             decisions: false,
             coverage: None,
         }
@@ -193,8 +207,8 @@ pub struct Outcome {
     pub states: Vec<Change>,
     /// What clients wrote and read.
     pub history: Vec<Operation>,
-    /// What happened until the end of the script, before everything is healed.
-    pub costs: Costs,
+    /// What happened until the end of the script, before everything is healed; `None` if the run ended earlier.
+    pub costs: Option<Costs>,
     /// The decisions of the nodes, if they were kept.
     pub decisions: Vec<Decision>,
     /// The script that repeats a run with branches.
@@ -277,7 +291,7 @@ fn judge(mut run: Run) -> Outcome {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
         None => trace.note("ok"),
     }
-    let core = violation.is_none().then(|| run.core(Duration::ZERO));
+    let core = violation.is_none().then(|| run.core(Duration::ZERO, &run.keys));
     let Run { cluster, keys, requests, .. } = &run;
     let history = history::collect(cluster, keys, &requests.reads, core.as_ref(), &requests.intents);
     let truth = run.cluster.oracle.truth();
@@ -333,6 +347,7 @@ struct Run {
     rng: StdRng,
     leak: bool,
     anew: Option<Anew>,
+    watch: Option<Watch>,
     branching: Option<Branching>,
     /// When links, disks or processes were last degraded without being gone.
     rough_until: Duration,
@@ -343,7 +358,7 @@ struct Run {
     next_check: Duration,
     next_status: Duration,
     next_key: usize,
-    costs: Costs,
+    costs: Option<Costs>,
 }
 
 #[derive(Default)]
@@ -416,6 +431,7 @@ impl Run {
             rng: rng(options.seed, 4),
             leak: options.leak,
             anew: options.anew,
+            watch: options.watch.clone(),
             branching: options.coverage.clone().map(Branching::new),
             rough_until: Duration::ZERO,
             absences_since: None,
@@ -423,7 +439,7 @@ impl Run {
             next_check: Duration::ZERO,
             next_status: Duration::ZERO,
             next_key: 0,
-            costs: Costs::default(),
+            costs: None,
             script: Arc::new(script),
         }
     }
@@ -435,7 +451,7 @@ impl Run {
             }
         }
         self.turmoil()?;
-        self.costs = self.costs_so_far();
+        self.costs = Some(self.costs_so_far());
         self.cluster.trace.note("heal the core");
         self.cluster.end_workload();
         self.faults.heal(&mut self.cluster);
@@ -500,11 +516,17 @@ impl Run {
                 break;
             }
             if until == self.next_check {
-                self.next_check += CHECK_INTERVAL;
+                self.next_check += CHECK_INTERVAL * self.sparseness();
                 self.look()?;
             }
         }
         Ok(())
+    }
+
+    /// By which factor checks are less frequent now. In a long recording they would take most of the time.
+    fn sparseness(&self) -> u32 {
+        let is_far_from_end = self.cluster.clock.now() + SPARSE * STATUS_INTERVAL < self.script.lasts;
+        if self.script.data.followed.is_some() && is_far_from_end { SPARSE } else { 1 }
     }
 
     /// From now on, chance follows from another seed.
@@ -522,7 +544,7 @@ impl Run {
         self.faults.tend(&mut self.cluster, &mut self.rng);
         self.cluster.read_changes();
         if self.next_status <= now {
-            self.next_status = now + STATUS_INTERVAL;
+            self.next_status = now + STATUS_INTERVAL * self.sparseness();
             self.cluster.ask_status();
         }
         let joined = |machine: &cluster::Machine| machine.is_off() || (machine.is_well() && machine.is_serving());
@@ -550,6 +572,7 @@ impl Run {
         if let Some(states) = &mut self.states {
             states.look(&self.cluster, &self.keys);
         }
+        self.watch();
         self.safety()
     }
 
@@ -660,93 +683,6 @@ impl Run {
         }
     }
 
-    fn liveness(&self, since: Duration) -> Result<(), Violation> {
-        let core = self.core(since);
-        l12_agreement::check(&core)?;
-        l12_intents::check(&core, &self.requests.intents)?;
-        let truth = self.cluster.oracle.truth();
-        let born = |name: &NodeName, key: &Key| {
-            truth.born(self.cluster.number(name.as_str()), key).filter(|_| !self.checks.has_outdated)
-        };
-        l12_forgotten::check(&core, &self.requests.intents, born)?;
-        drop(truth);
-        // The version before this one hears neither of removals nor of versions.
-        if !self.script.cluster.upgrade {
-            l12_removed::check(&core, &self.removed())?;
-            l20_one_version::check(&core)?;
-            if !self.script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { .. })) {
-                self.requests.none_went_back(&self.cluster, &core)?;
-            }
-        }
-        l20_refreshed::check(self.to_refresh(&core).into_iter(), self.healed)?;
-        l13_replicas::check(&core, self.script.node.disk_low)?;
-        if self.script.node.scrub_interval < HEALING / 2 {
-            l24_sound::check(&core)?;
-        }
-        l25_events::check(&core)?;
-        l28_watched::check(&core)?;
-        l29_listed::check(&core)?;
-        l15_idle::check_backlogs(&core)?;
-        l13_replicas::check_number(&core, &self.cluster.config, self.cluster.pin_replicas)
-    }
-
-    /// The observations of the machines that have to be healthy in the end. Status from before
-    /// `since` does not count.
-    fn core(&self, since: Duration) -> CoreSeen {
-        let cluster = &self.cluster;
-        // Old answers do not count either.
-        let since = since.max(cluster.clock.now().saturating_sub(2 * STATUS_INTERVAL));
-        let core = self.script.core();
-        let numbers: Vec<usize> = (0..cluster.machines.len())
-            .filter(|number| core.contains(cluster.machines[*number].name.as_str()))
-            .collect();
-        let machines = || numbers.iter().map(|number| &cluster.machines[*number]);
-        let mut nodes: Vec<NodeName> =
-            machines().filter(|machine| machine.is_node).map(|machine| machine.name.clone()).collect();
-        nodes.sort();
-        let truth = cluster.oracle.truth();
-        let believed = |key: &Key| {
-            let holders = numbers.iter().filter(|number| truth.is_believed(**number, key));
-            holders.map(|number| cluster.machines[*number].name.clone()).collect()
-        };
-        let lost = |key: &Key| {
-            let is_damaged = |number: usize| !truth.holds(number, key) && cluster.data.finds(number, key);
-            let losers = numbers.iter().filter(|number| truth.vanished(**number, key) || is_damaged(**number));
-            losers.map(|number| cluster.machines[*number].name.clone()).collect()
-        };
-        let versions = |key: &Key| {
-            let holders = numbers.iter().filter(|number| truth.is_believed(**number, key));
-            holders.filter_map(|number| cluster.data.version_at(*number, key)).collect()
-        };
-        let serves = |number: &&usize| cluster.machines[**number].is_serving();
-        // Actors of keys live on without work.
-        let tasks = |number: &usize| {
-            let machine = &cluster.machines[*number];
-            (machine.name.clone(), machine.tasks().saturating_sub(self.requests.counters.actors_at(*number)))
-        };
-        CoreSeen {
-            names: machines().map(|machine| machine.name.clone()).collect(),
-            nodes,
-            keys: self.keys.clone(),
-            seen: numbers.iter().filter(serves).filter_map(|number| cluster.node(*number, &self.keys)).collect(),
-            said: machines().map(|machine| (machine.name.clone(), machine.said(since))).collect(),
-            told: machines()
-                .filter_map(|machine| Some((machine.name.clone(), machine.client()?.past_events())))
-                .collect(),
-            read: machines().filter_map(|machine| Some((machine.name.clone(), machine.read()?.clone()))).collect(),
-            listed: machines().filter_map(|machine| Some((machine.name.clone(), machine.listed(since)?))).collect(),
-            holders: self.keys.iter().map(believed).collect(),
-            lost: self.keys.iter().map(lost).collect(),
-            versions: self.keys.iter().map(versions).collect(),
-            running: truth.running().iter().filter(|running| numbers.contains(&running.machine)).count(),
-            tasks: numbers.iter().map(tasks).collect(),
-            disks_lost: machines().filter_map(|machine| Some((machine.name.clone(), machine.disk_lost?))).collect(),
-            has_etcd: cluster.etcd.is_some(),
-            is_mixed: cluster.upgrade,
-            clocks_are_right: !cluster.machines.iter().any(|machine| machine.was_skewed),
-        }
-    }
-
     /// Asks every node of the core for every key that the upstream has.
     fn new_requests(&mut self) -> Result<(), Violation> {
         let core = self.script.core();
@@ -800,7 +736,7 @@ impl Run {
         let before = self.cluster.fabric.counts().sent;
         self.advance(self.cluster.clock.now() + IDLE)?;
         let sent = self.cluster.fabric.counts().sent - before;
-        let core = self.core(Duration::ZERO);
+        let core = self.core(Duration::ZERO, &self.keys);
         let running = self.cluster.up().count().max(1);
         l15_idle::check_level(&core, sent as f64 / IDLE.as_secs_f64() / running as f64)
     }
@@ -816,7 +752,9 @@ impl Run {
             (12, "removed members", removed, expect.removed_min),
         ] {
             if let Some(fewest) = fewest.filter(|fewest| count < *fewest) {
-                return Err(Violation::safety(property, format!("{count} {what}, expected {fewest} at least")));
+                return Err(
+                    Violation::safety(property, format!("{count} {what}, expected {fewest} at least")).belated()
+                );
             }
         }
         let counts = [
@@ -829,7 +767,7 @@ impl Run {
         let detail = |(_, what, count, most): &(u8, &str, u64, Option<u64>)| {
             format!("{count} {what}, expected {} at most", most.unwrap_or_default())
         };
-        Err(Violation::safety(*property, broken.map(detail).collect::<Vec<_>>().join("; ")))
+        Err(Violation::safety(*property, broken.map(detail).collect::<Vec<_>>().join("; ")).belated())
     }
 }
 

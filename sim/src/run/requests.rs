@@ -117,7 +117,7 @@ impl Requests {
         let demand = wishes::demanded(cluster, key, kind, self.best.get(key));
         let holders = client.nodes_for_key(key);
         let others = || cluster.machines.iter().filter(|other| other.is_well());
-        let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key);
+        let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key).map(|wait| wait.end);
         let asked = Asked {
             machine,
             key: key.clone(),
@@ -363,8 +363,8 @@ impl Requests {
         if awaits && is_calm && cluster.data.changed_since(key).is_none() {
             s20_updated::check_lacking(&name, key, answer)?;
         }
-        s09_answers::check(key, answer, s09_answers::Truth { was_published, may_lack, is_calm })
-            .map_err(|violation| Violation { detail: format!("request to {name}: {}", violation.detail), ..violation })
+        let timed_out = (!good && took >= cluster.config.request_patience).then_some(*began);
+        s09_answers::check(&name, key, answer, s09_answers::Truth { was_published, may_lack, is_calm, timed_out })
     }
 
     /// Notes what a node says that it is or will do, and checks it against what it said before.

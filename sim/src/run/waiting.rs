@@ -33,7 +33,7 @@ pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: 
     // Only a mirror that makes progress lets a request wait longer.
     if pace.resumes && !has_begun && !asked.kind.is_over_http() && machine.is_well() && machine.unwell < asked.began {
         let patience = cluster.config.request_patience;
-        s09_answers::check_deadline(machine.name.as_str(), &asked.key, now - asked.began, patience)?;
+        s09_answers::check_deadline(machine.name.as_str(), &asked.key, asked.began, now - asked.began, patience)?;
     }
     // A download continues only from another holder.
     let holders = || (0..cluster.machines.len()).filter(|number| cluster.oracle.truth().holds(*number, &asked.key));

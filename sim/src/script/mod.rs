@@ -168,8 +168,8 @@ pub struct Data {
     /// How many keys those are, the first ones; all of them if not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<usize>,
-    /// How many keys the periodic checks follow, with their claims in the trace; all of them if not set. Few make a long
-    /// run fast. Answers, updates, removals and the final state are checked for all keys.
+    /// How many keys the periodic checks follow, with their claims in the trace; all of them if not set. If set, these checks are
+    /// also rare, which makes a long run fast. Answers, updates, removals and the final state are checked for all keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub followed: Option<usize>,
     /// What the values of the first keys are like, instead of what is drawn.

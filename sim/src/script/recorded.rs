@@ -30,6 +30,8 @@ const USUAL_BYTES: u64 = 1_000;
 const LONG: u64 = 600_000;
 /// How many keys those are.
 const FOLLOWED: usize = 8;
+/// The latency of its links. Machines take turns in steps of this length, so shorter ones make idle hours expensive.
+const LONG_LATENCY: Duration = Duration::from_millis(10);
 
 /// What else is asked: what if...?
 #[derive(Debug, Clone, Default)]
@@ -141,7 +143,7 @@ impl Recording {
             kind: FaultKind::Change { keys: vec![keys[key].clone()] },
         };
         faults.extend(self.refreshes().iter().map(changed));
-        let script = Script {
+        let mut script = Script {
             name: self.name.clone(),
             about: "What a cluster did.".into(),
             lasts: at(self.ended_ms) + REST,
@@ -152,6 +154,9 @@ impl Recording {
             requests,
             ..Script::default()
         };
+        if self.ended_ms > LONG {
+            script.network.latency = LONG_LATENCY;
+        }
         script.check()?;
         Ok(script)
     }
