@@ -120,9 +120,11 @@ fn note_changes(events: &Events, old: &View, new: &View) {
         if member.serves_other && !before.is_some_and(|before| before.serves_other) {
             warn!(member = %member.name, "it serves another kind of data; neither node keeps keys of the other");
         }
-        if member.name != *new.me()
-            && before.map(|before| (before.state, before.incarnation)) != Some((member.state, member.incarnation))
-        {
+        // A new start is news only when it counts as alive.
+        let is_news = before.is_none_or(|before| {
+            before.state != member.state || before.incarnation != member.incarnation && member.state.is_alive()
+        });
+        if member.name != *new.me() && is_news {
             let (name, state) = (member.name.clone(), member.state);
             events.note(&What::Member { name, state, was: before.map(|before| before.state) });
         } else if before.is_some_and(|before| before.accepting != member.accepting) {

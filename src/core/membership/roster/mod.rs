@@ -191,9 +191,12 @@ impl Roster {
     }
 
     fn take_in(&mut self, now: Duration, seen: Observation) {
+        let was_away = self.entries.get(&seen.name).is_some_and(|known| known.member.state == MemberState::Away);
         let state = match (seen.facts.state, seen.alive) {
             (AdvertisedState::Left, _) => MemberState::Left,
             (AdvertisedState::Away, _) => self.away_or_dead(now, &seen.name),
+            // Its next start counts as alive only after several signs of life.
+            (_, false) if was_away => self.away_or_dead(now, &seen.name),
             (_, false) => MemberState::Dead,
             (AdvertisedState::Leaving, true) => MemberState::Leaving,
             (AdvertisedState::Joining, true) => MemberState::Joining,

@@ -38,6 +38,20 @@ fn a_member_is_on_the_ring_when_it_serves() {
 }
 
 #[test]
+fn a_member_that_restarts_as_announced_is_dead_only_if_its_next_start_stays_silent() {
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    let mut observe = |seconds, incarnation, alive, state| {
+        let seen = vec![seen("a", 1, true, AdvertisedState::Serving), seen("b", incarnation, alive, state)];
+        roster.observe(at(seconds), seen);
+        roster.view().member(&name("b")).unwrap().state
+    };
+    observe(0, 1, true, AdvertisedState::Serving);
+    assert_eq!(observe(10, 1, true, AdvertisedState::Away), MemberState::Away);
+    let silent = [15, 74, 75].map(|seconds| observe(seconds, 2, false, AdvertisedState::Joining));
+    assert_eq!(silent, [MemberState::Away, MemberState::Away, MemberState::Dead]);
+}
+
+#[test]
 fn the_dead_keep_their_place_until_the_repair_delay_is_over() {
     let mut roster = Roster::new(name("a"), DELAY, BRAKE);
     let b = |alive| vec![seen("a", 1, true, AdvertisedState::Serving), seen("b", 1, alive, AdvertisedState::Serving)];
