@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::regain::regain;
 use crate::{
     core::{
         balancer::PutOff,
@@ -41,9 +42,14 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
     }
 }
 
-/// Records that the copy of `key` is damaged, and then claims so.
+/// Records that the copy of `key` is damaged, and then claims so. Sees to it that the cluster does not lose its version.
 async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Sender<()>) {
-    shared.disk.integrity.note_damage(&shared.context, &key).await;
+    let claimed = shared.ports.registry.versions(key.clone(), vec![shared.context.name.clone()]);
+    let (is_news, claimed) = tokio::join!(shared.disk.integrity.note_damage(&shared.context, &key), claimed);
+    let lost = claimed.unwrap_or_default().copied;
+    if is_news && lost.is_known() {
+        shared.context.spawn(regain(shared.clone(), key.clone(), lost));
+    }
     let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
     let state = ClaimState::failed(&why, shared.context.world.unix_ms().saturating_add(pause));
     shared.ports.balancer.put_off(key.clone(), PutOff::All, FAILURE_PAUSE);

@@ -18,6 +18,7 @@
 //! | `pages` | all known keys, page by page |
 //! | `scan` | the local data is read and registered |
 //! | `scrub`, `served` | damage to the local data is found |
+//! | `regain` | the version of a damaged copy comes back from the origin |
 //! | `publish` | a new view of the members becomes the current one |
 //! | `vouch` | another node will keep what this one gives up |
 //! | `last_copy` | the origin still has what only this node has |
@@ -38,6 +39,7 @@ pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
 mod rate_limited;
+mod regain;
 pub(crate) mod renew;
 pub(crate) mod scan;
 pub(crate) mod scrub;

@@ -66,14 +66,15 @@ impl Integrity {
         keys.iter().for_each(|key| damaged.set(key, now));
     }
 
-    /// Records that the copy of `key` here is damaged, also for the next start.
-    pub(crate) async fn note_damage(&self, context: &Context, key: &Key) {
+    /// Records that the copy of `key` here is damaged, also for the next start. Returns whether that was unknown.
+    pub(crate) async fn note_damage(&self, context: &Context, key: &Key) -> bool {
         if self.is_damaged(key) {
-            return;
+            return false;
         }
         self.damaged().set(key, context.uptime());
         self.found.fetch_add(1, Ordering::Relaxed);
         self.write(context).await;
+        true
     }
 
     /// Records that the copy of `key` is new, or gone.

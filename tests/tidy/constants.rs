@@ -56,6 +56,7 @@ const FIXED: [(&str, &[&str]); 7] = [
             "operations/scan VERSIONS_AT_ONCE SCAN_BATCH_WAIT SCAN_RETRY SCAN_NEWS",
             "operations/scrub HEAL_INTERVAL LOOK_INTERVAL RECORD_INTERVAL",
             "operations/rate_limited LOOK_AGAIN",
+            "operations/regain PAUSE_MIN PAUSE_MAX",
             "operations/renew PAUSE",
             "operations/send/early MOMENT PAUSE PAUSE_MAX",
             "operations/send/holders PAUSE",

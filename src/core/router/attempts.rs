@@ -16,6 +16,7 @@
 use std::time::Duration;
 
 use crate::{
+    core::registry::HolderState,
     key::NodeName,
     route_error::{Attempt, AttemptError},
 };
@@ -188,6 +189,12 @@ impl Attempts {
         self.tried.contains(node) && !self.failed.iter().any(|attempt| attempt.node == *node)
     }
 
+    /// Whether some of `holders` are awaited, and none of these has the key any more.
+    pub(crate) fn awaits_only_those_without(&self, holders: &[(NodeName, HolderState)]) -> bool {
+        let mut awaited = holders.iter().filter(|(name, _)| self.awaits(name)).peekable();
+        awaited.peek().is_some() && awaited.all(|(_, state)| !state.has_it())
+    }
+
     /// `node` is being asked.
     pub(crate) fn started(&mut self, node: NodeName) {
         self.tried.push(node);
@@ -283,6 +290,17 @@ mod tests {
 
     fn unreachable() -> AttemptError {
         AttemptError::Unreachable("gone".into())
+    }
+
+    #[test]
+    fn waiting_is_in_vain_only_when_all_awaited_nodes_have_given_up_their_copies() {
+        let holders = [(name(1), HolderState::Failed), (name(2), HolderState::Ready)];
+        let mut attempts = Attempts::new(3, None);
+        assert!(!attempts.awaits_only_those_without(&holders), "none is awaited");
+        (1..=2).for_each(|number| attempts.started(name(number)));
+        assert!(!attempts.awaits_only_those_without(&holders));
+        attempts.failed(name(2), unreachable());
+        assert!(attempts.awaits_only_those_without(&holders));
     }
 
     #[test]

@@ -33,9 +33,7 @@ pub(super) fn to_ask(shared: &Shared, key: &Key, attempts: &Attempts, waited: Du
 /// Whether the nodes that have not answered for the time `waited` have given up their copies of `key` meanwhile. A node whose
 /// disk hangs does so, but answers the requests that it has got before only at their deadline.
 pub(super) fn waits_in_vain(shared: &Shared, key: &Key, attempts: &Attempts, waited: Duration) -> bool {
-    let mut awaited = shared.lookup.live_holders(key);
-    awaited.retain(|(name, _)| attempts.awaits(name));
-    waited >= NEWEST_PATIENCE && !awaited.is_empty() && awaited.iter().all(|(_, state)| !state.has_it())
+    waited >= NEWEST_PATIENCE && attempts.awaits_only_those_without(&shared.lookup.live_holders(key))
 }
 
 /// Sorts nodes into the order in which to ask them: this node first.
