@@ -107,7 +107,7 @@ fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
     let blame = Blame { options: &options, violation, end: whole.virtual_time, tries: 1, tried: &drop };
     let ((before, after), fault) = (blame.inevitable().between, Duration::from_secs(5));
     assert!((before..=after).contains(&fault), "{before:?} to {after:?}: {}", whole.line());
-    assert!(blame.cause().abs_diff(fault) < Duration::from_millis(500));
+    assert!(blame.cause(None).abs_diff(fault) < Duration::from_millis(500));
 }
 
 #[test]

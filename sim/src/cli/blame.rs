@@ -32,7 +32,8 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
     let blame = Blame { options: &options, violation, end: whole.virtual_time, tries, tried: &|_| bar.inc(1) };
-    let (cause, inevitable) = (blame.cause(), (!brief).then(|| blame.inevitable()));
+    let inevitable = (!brief).then(|| blame.inevitable());
+    let cause = blame.cause(inevitable.as_ref());
     bar.finish_and_clear();
     let why = match violation.onset {
         Onset::Now => "a node did then what it must not",

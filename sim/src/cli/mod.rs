@@ -31,6 +31,7 @@ use datad_sim::{
         scenarios,
     },
 };
+use signal_hook::{consts::SIGPIPE, flag};
 
 pub(crate) const CRASH: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
@@ -301,6 +302,8 @@ fn status(outcome: &Outcome) -> u8 {
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
     let cli = Cli::parse();
+    // A reader that has seen enough, such as `head`, ends the program without a panic.
+    let _ = flag::register_conditional_default(SIGPIPE, Arc::new(true.into()));
     // Nodes log the faults that hit them; that is shown only on request.
     let quiet = tracing_subscriber::filter::LevelFilter::OFF.into();
     let filter = tracing_subscriber::EnvFilter::builder().with_default_directive(quiet).from_env_lossy();

@@ -61,7 +61,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(60);
 /// A node that could not start is started again after this time, as service managers do.
 const RESTART: Duration = Duration::from_secs(2);
 /// The time within which an HTTP client has to send or read 16 KiB.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const CLIENT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The secret that lets clients of the HTTP interface change something.
 pub const ADMIN_TOKEN: &str = "a token";

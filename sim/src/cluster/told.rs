@@ -1,6 +1,9 @@
 //! What a node told of its events before it was killed.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use datad_gossip::Event;
 
@@ -17,14 +20,17 @@ const SLOW: Duration = Duration::from_millis(200);
 /// How long a node waits at most before it writes again after its disk has failed.
 const RESUMES: Duration = Duration::from_secs(11);
 
+/// The numbers of events, and when each was first seen.
+type Numbers = BTreeMap<u64, Duration>;
+
 /// The last events of a node, second by second.
 #[derive(Debug, Default)]
 pub(super) struct Told {
-    seen: VecDeque<(Duration, Vec<u64>)>,
+    seen: VecDeque<(Duration, Numbers)>,
     /// When its disk had trouble last.
     trouble: Option<Duration>,
     /// What it has to know after it was killed.
-    kept: Vec<u64>,
+    kept: Numbers,
 }
 
 impl Told {
@@ -41,7 +47,8 @@ impl Told {
         if self.seen.back().is_some_and(|(at, _)| now > *at + LAST / 2) {
             self.seen.clear();
         }
-        let last = events.iter().rev().take(COMPARED).map(|event| event.id).collect();
+        let first_seen = |id| self.seen.back().and_then(|(_, before)| before.get(&id).copied()).unwrap_or(now);
+        let last = events.iter().rev().take(COMPARED).map(|event| (event.id, first_seen(event.id))).collect();
         self.seen.push_back((now, last));
         while self.seen.get(1).is_some_and(|(at, _)| *at + LAST <= now) {
             self.seen.pop_front();

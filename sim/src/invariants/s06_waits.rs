@@ -1,21 +1,21 @@
 //! 6: a node that the upstream told to wait does not ask for the key before that time is over,
 //! unless a client demands an update.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use datad_gossip::key::Key;
 
 use crate::model::Violation;
 
-/// Checks a fetch of `key` by `node` at `now`. `wait`: from when the upstream said so until it wants to be asked again.
+/// Checks a fetch of `key` by `node` at `now`. `until`: when the upstream wants to be asked again.
 ///
 /// # Errors
 /// It is too early.
-pub fn check(node: &str, key: &Key, now: Duration, wait: Option<Range<Duration>>) -> Result<(), Violation> {
-    match wait.filter(|wait| now < wait.end) {
-        Some(Range { start: told, end: until }) => {
+pub fn check(node: &str, key: &Key, now: Duration, until: Option<Duration>) -> Result<(), Violation> {
+    match until.filter(|until| now < *until) {
+        Some(until) => {
             let detail = format!("{node} fetches {key}, though the upstream told it to wait until {until:?}");
-            Err(Violation::safety(6, detail).since(told))
+            Err(Violation::safety(6, detail).belated())
         }
         None => Ok(()),
     }

@@ -24,7 +24,7 @@ pub struct Truth {
     pub may_lack: bool,
     /// Whether the cluster has no faults.
     pub is_calm: bool,
-    /// When the request began, if it has failed only after its deadline.
+    /// When the request began, if it has got no answer until its deadline.
     pub timed_out: Option<Duration>,
 }
 

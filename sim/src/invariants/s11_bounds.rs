@@ -42,7 +42,7 @@ pub fn check(seen: &Snapshot, requests: usize) -> Result<(), Violation> {
     for machine in seen.machines.iter().filter(|machine| machine.is_well).filter(has_caught_up) {
         if machine.tasks > most {
             let detail = format!("{} runs {} tasks, more than {most}", machine.name, machine.tasks);
-            return Err(Violation::safety(11, detail));
+            return Err(Violation::safety(11, detail).belated());
         }
         let Some((_, status)) = &machine.status else { continue };
         if status.connections > 2 * machines.min(MACHINES_MAX) {
@@ -53,15 +53,15 @@ pub fn check(seen: &Snapshot, requests: usize) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks what a client got that read nothing for longer than a node puts up with.
+/// Checks what a client got that read nothing for longer than a node puts up with. `due`: when the node's patience ended.
 ///
 /// # Errors
 /// It got more than the buffers on the way hold.
-pub fn check_stalled(node: &str, key: &Key, answer: &Answer) -> Result<(), Violation> {
+pub fn check_stalled(node: &str, key: &Key, answer: &Answer, due: Duration) -> Result<(), Violation> {
     const BUFFERED_BYTES: usize = 600 << 10;
     if matches!(answer, Answer::Body(_, bytes) if bytes.len() > BUFFERED_BYTES) {
         return Err(
-            Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")).belated()
+            Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")).since(due)
         );
     }
     Ok(())

@@ -14,11 +14,13 @@ use crate::model::Violation;
 const SOON: Duration = Duration::from_millis(1_200);
 /// How soon through another member: the node first has to notice that its own link is cut.
 const RELAYED: Duration = Duration::from_secs(6);
+/// How long a node usually takes to notice that.
+const CUT_NOTICED: Duration = Duration::from_secs(4);
 /// The least rate of a link that has just come up and that many answers share, in bytes per second.
 pub const BYTES_PER_SECOND: u64 = 1_000_000;
 
 /// A request may end this much before its deadline.
-const EARLY: Duration = Duration::from_secs(1);
+pub const EARLY: Duration = Duration::from_secs(1);
 
 /// How a node reaches a holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +53,8 @@ pub fn check(
         return Ok(());
     }
     let detail = format!("{asked} has not answered for {key}, though it could have asked {holder} for {waited:?}");
-    Err(Violation::safety(21, detail).since(answerable_since))
+    let due = answerable_since + if way == Way::Relayed { CUT_NOTICED } else { Duration::ZERO };
+    Err(Violation::safety(21, detail).since(due))
 }
 
 /// Checks an `error` after which a request for `key` at `asked` ended, when it had waited for `took` of at most

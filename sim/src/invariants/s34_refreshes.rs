@@ -60,6 +60,12 @@ impl Refreshes {
         !self.drop_deleted.is_zero() && now + MOMENT >= since + self.drop_deleted
     }
 
+    /// When a refresh first found that the upstream lacks a key, if it still does.
+    #[must_use]
+    pub fn deleted_since(&self, key: &Key) -> Option<Duration> {
+        self.deleted.get(key).copied()
+    }
+
     /// Checks a refresh that `node` begins at `now`.
     ///
     /// # Errors

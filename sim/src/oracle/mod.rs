@@ -102,6 +102,8 @@ pub struct Truth {
     dropped: BTreeMap<(usize, Key), Duration>,
     /// Keys that a fault removed, and that the running node does not know about.
     vanished: BTreeSet<(usize, Key)>,
+    /// When a node first checked such a key.
+    damage_checked: BTreeMap<(usize, Key), Duration>,
     /// Keys that a fault put on a disk without the knowledge of the running node.
     appeared: BTreeSet<(usize, Key)>,
     /// When the upstream last confirmed to a machine that it has a key.
@@ -199,6 +201,7 @@ impl Oracle {
             lost: BTreeMap::new(),
             dropped: BTreeMap::new(),
             vanished: BTreeSet::new(),
+            damage_checked: BTreeMap::new(),
             appeared: BTreeSet::new(),
             vouched: BTreeMap::new(),
             waits: BTreeMap::new(),
@@ -349,7 +352,7 @@ impl Oracle {
             let remembers =
                 |at: &&Duration| fetched && **at > truth.disturbed && truth.calm_for(key, **at) > Some(Duration::ZERO);
             let lacked = truth.lacked.get(&(machine, key.clone())).filter(remembers).copied();
-            let wait = lacked.map(|at| at..at + truth.not_found_ttl);
+            let wait = lacked.map(|at| at + truth.not_found_ttl);
             truth.blame(s06_waits::check(&name, key, now, wait));
             let judged = truth.fetches_now(machine, now);
             truth.blame(judged);

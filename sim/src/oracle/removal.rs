@@ -51,7 +51,9 @@ impl Oracle {
         let is_due =
             truth.forgotten.get(key).is_some_and(|at| truth.recorded.get(&place) != Some(at) || !is_newer(*at));
         if was_held && !is_due {
-            truth.blame(judged);
+            // A node that takes a key for deleted decides then that it will go.
+            let decided = truth.refreshes.deleted_since(key).filter(|_| !was_full).unwrap_or(now);
+            truth.blame(judged.map_err(|too_few| too_few.since(decided)));
             truth.probes.hit(if held < truth.wanted(key) { "given up for room" } else { "trim" });
         }
         truth.counts.dropped += 1;

@@ -1,6 +1,6 @@
 //! What is known of disks and updates, and the questions about it.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use datad_gossip::{
     key::{Key, NodeName},
@@ -174,12 +174,12 @@ impl Truth {
 
     /// Until when the node of this machine may not ask the upstream for the key: because that told it so, or another
     /// node that it can ask.
-    pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Range<Duration>> {
+    pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Duration> {
         let has_heard = |told: Duration| self.together_since.is_some_and(|since| told >= since + TOGETHER);
         let concerns = |(asker, wait): (usize, &Wait)| asker == machine || has_heard(wait.told);
         let about = self.waits.iter().filter(|((_, about), _)| about == key);
         let waits = about.filter(|((asker, _), wait)| concerns((*asker, wait)));
-        waits.map(|(_, wait)| wait.told..wait.until).max_by_key(|wait| wait.end)
+        waits.map(|(_, wait)| wait.until).max()
     }
 
     /// The updates that have begun since the last call.
@@ -267,6 +267,7 @@ impl Truth {
     pub(super) fn has(&mut self, machine: usize, key: &Key) {
         let place = (machine, key.clone());
         self.vanished.remove(&place);
+        self.damage_checked.remove(&place);
         self.appeared.remove(&place);
         self.ever.insert(place.clone());
         self.arrived.insert(place.clone(), self.clock.now());
@@ -286,6 +287,23 @@ impl Truth {
     #[must_use]
     pub fn held_by(&self, machine: usize) -> usize {
         self.held.iter().filter(|(holder, _)| *holder == machine).count()
+    }
+
+    /// When the node of this machine last began to drop the key.
+    pub(crate) fn dropped_at(&self, machine: usize, key: &Key) -> Option<Duration> {
+        self.dropped.get(&(machine, key.clone())).copied()
+    }
+
+    /// The node of this machine has checked its copy of the key.
+    pub(super) fn note_check(&mut self, machine: usize, key: &Key) {
+        if self.vanished(machine, key) {
+            self.damage_checked.entry((machine, key.clone())).or_insert(self.clock.now());
+        }
+    }
+
+    /// When the node of this machine first checked its copy of the key after a fault had damaged it.
+    pub(crate) fn damage_checked(&self, machine: usize, key: &Key) -> Option<Duration> {
+        self.damage_checked.get(&(machine, key.clone())).copied()
     }
 
     /// When a node last began to drop a key.

@@ -101,7 +101,9 @@ impl Provider for Watched {
     }
 
     async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
-        self.inner.verify(key, reading).await
+        let verdict = self.inner.verify(key, reading).await;
+        self.oracle.truth().note_check(self.machine, key);
+        verdict
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {

@@ -61,16 +61,18 @@ pub struct Blame<'a> {
 }
 
 impl Blame<'_> {
-    /// The moment at which a node most likely did wrong. Makes runs only if the violation does not tell its onset.
+    /// The moment at which a node most likely did wrong. Makes runs only if the violation does not tell its onset, and
+    /// fewer of them if `inevitable` is known.
     #[must_use]
-    pub fn cause(&self) -> Duration {
+    pub fn cause(&self, inevitable: Option<&Inevitable>) -> Duration {
         match self.violation.onset {
             Onset::Now => self.end,
             Onset::Since(onset) => onset,
             Onset::Unknown => {
                 let held = self.held_last();
-                let found = search(held..self.end, &[held + EXACT, self.hint()], &mut |at| self.share(at));
-                (found.between.0 + found.between.1) / 2
+                let sought = || search(held..self.end, &[held + EXACT, self.hint()], &mut |at| self.share(at)).between;
+                let (before, after) = inevitable.map_or_else(sought, |known| known.between);
+                held.max((before + after) / 2)
             }
         }
     }

@@ -30,7 +30,8 @@ impl Claims {
                     let holds = truth.holds(node.machine, key);
                     // A node that starts does not see that a value is damaged.
                     let unseen = vanished || !holds && cluster.data.finds(node.machine, key);
-                    s02_ready_is_there::check(&node.name, key, holds, unseen)?;
+                    let gone = || truth.dropped_at(node.machine, key).unwrap_or(seen.now);
+                    s02_ready_is_there::check(&node.name, key, holds, unseen).map_err(|wrong| wrong.since(gone()))?;
                 }
                 let state = match holding {
                     None => "absent",

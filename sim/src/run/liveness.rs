@@ -59,7 +59,10 @@ impl Run {
         verdicts.push(l20_refreshed::check(self.to_refresh(core).into_iter(), self.healed));
         verdicts.push(l13_replicas::check(core, self.script.node.disk_low));
         if self.script.node.scrub_interval < HEALING / 2 {
-            verdicts.push(l24_sound::check(core));
+            let checked = |name: &NodeName, key: &Key| {
+                self.cluster.oracle.truth().damage_checked(self.cluster.number(name.as_str()), key)
+            };
+            verdicts.push(l24_sound::check(core, checked));
         }
         verdicts.extend([
             l25_events::check(core),

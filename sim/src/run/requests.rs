@@ -25,11 +25,11 @@ use super::{
     wishes,
 };
 use crate::{
-    cluster::Cluster,
+    cluster::{CLIENT_PATIENCE, Cluster},
     data::builtin::{NUMBER, WRONG_PATH},
     invariants::{
         CALM, s09_answers, s11_bounds, s20_updated,
-        s21_answered_soon::{self, Way},
+        s21_answered_soon::{self, EARLY, Way},
         s22_honest, s23_not_older, s27_once,
         s32_hot_keys::Heat,
     },
@@ -117,7 +117,7 @@ impl Requests {
         let demand = wishes::demanded(cluster, key, kind, self.best.get(key));
         let holders = client.nodes_for_key(key);
         let others = || cluster.machines.iter().filter(|other| other.is_well());
-        let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key).map(|wait| wait.end);
+        let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key);
         let asked = Asked {
             machine,
             key: key.clone(),
@@ -345,7 +345,7 @@ impl Requests {
             s21_answered_soon::check_end(&name, key, error, took, cluster.config.request_patience)?;
         }
         if asked.kind == K::HttpStalled && !disturbed {
-            s11_bounds::check_stalled(&name, key, answer)?;
+            s11_bounds::check_stalled(&name, key, answer, *began + CLIENT_PATIENCE)?;
         }
         wishes::judge_intent(cluster, asked, answer, &self.intents, disturbed)?;
         wishes::judge_update(cluster, asked, answer, &mut self.updated)?;
@@ -363,7 +363,8 @@ impl Requests {
         if awaits && is_calm && cluster.data.changed_since(key).is_none() {
             s20_updated::check_lacking(&name, key, answer)?;
         }
-        let timed_out = (!good && took >= cluster.config.request_patience).then_some(*began);
+        let timed_out =
+            (!good && !answer.is_not_found() && took + EARLY >= cluster.config.request_patience).then_some(*began);
         s09_answers::check(&name, key, answer, s09_answers::Truth { was_published, may_lack, is_calm, timed_out })
     }
 
@@ -439,7 +440,7 @@ impl Requests {
             && let Some((_, version)) = asked.known
         {
             let (name, holder) = (&cluster.machines[*machine].name, &cluster.machines[holder].name);
-            s23_not_older::check_known(name.as_ref(), key, version, now, holder)?;
+            s23_not_older::check_known(name.as_ref(), key, version, now, holder).map_err(|old| old.since(*began))?;
         }
         self.read.insert((*machine, key.clone()), (at, now));
         Ok(())
