@@ -72,6 +72,8 @@ impl Work {
         match (planned, self) {
             (Self::Ensure { origin: a }, Self::Ensure { origin: b }) => Self::Ensure { origin: a.max(b) },
             // A copy that is here meanwhile, or comes from some peer, may be old.
+            (afresh @ Self::Ensure { origin: Origin::Afresh }, _)
+            | (_, afresh @ Self::Ensure { origin: Origin::Afresh }) => afresh,
             (Self::Ensure { .. }, wanted @ Self::Refresh { .. }) | (Self::Remove, wanted) => wanted,
             // Each caller names a node that was brought up to date a moment before, the later one after the earlier one.
             (Self::Refresh { from: planned }, Self::Refresh { from }) if !planned.is_empty() => Self::Refresh { from },
@@ -388,10 +390,14 @@ impl<W> Flight<W> {
     }
 
     /// Whether this flight began too early for `work`. One that fetches does not remove what it finds if
-    /// it fails.
+    /// it fails. Those who wait for a removal get any copy afterwards, which is not enough for an update.
     fn has_missed(&self, work: &Work) -> bool {
-        let joins = matches!(work, Work::Ensure { origin: Origin::Never | Origin::Heeding });
-        self.running && !joins && self.work != Work::Remove
+        let joins = match work {
+            Work::Ensure { origin } => *origin != Origin::Afresh,
+            Work::Refresh { .. } => false,
+            Work::Remove => self.work == Work::Remove,
+        };
+        self.running && !joins
     }
 
     fn join(&mut self, work: Work, reason: UpdateReason, waiter: Option<W>) -> (Admission, Option<W>) {

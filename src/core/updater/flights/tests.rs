@@ -223,6 +223,30 @@ fn a_removal_that_is_requested_during_a_fetch_follows_it() {
 }
 
 #[test]
+fn an_update_gets_its_answer_from_a_later_request_to_the_origin_whatever_else_is_to_be_done() {
+    let updates = [Work::Ensure { origin: Origin::Afresh }, Work::Refresh { from: Vec::new() }];
+    let renewal = Work::Refresh { from: vec![crate::key::NodeName::new("peer").unwrap()] };
+    let all = [&updates[..], &[ENSURE, Work::Ensure { origin: Origin::Never }, renewal, Work::Remove]].concat();
+    let orders = all.iter().flat_map(|before| all.iter().map(move |after| (before, after)));
+    for ((before, after), runs) in orders.flat_map(|order| [(order, false), (order, true)]) {
+        for update in &updates {
+            let (mut flights, key) = (Flights::new(10), key("a"));
+            flights.admit(NOW, &key, before.clone(), UpdateReason::Repair, None);
+            if runs {
+                flights.start_next(&key);
+            }
+            flights.admit(NOW, &key, update.clone(), UpdateReason::Refresh, Some(1));
+            flights.admit(NOW, &key, after.clone(), UpdateReason::Repair, None);
+            if runs {
+                assert_eq!(flights.finish_flight(&key).0, [0; 0], "{update:?} has joined {before:?}");
+            }
+            let (work, _) = flights.start_next(&key).unwrap();
+            assert!(updates.contains(&work), "{before:?}, {update:?} and {after:?} become {work:?}");
+        }
+    }
+}
+
+#[test]
 fn memory_of_failures_is_bounded() {
     let mut flights = Flights::<u32>::new(10);
     for number in 0..MEMORIES_MAX + 10 {
