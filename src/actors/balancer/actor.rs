@@ -37,8 +37,8 @@ use super::{
 use crate::{
     core::{
         balancer::{
-            Action, BackOffs, Blockers, Candidate, DiskPressure, EvictionBackoff, EvictionReason, PlanInput,
-            PlannedAction, PutOff, Queue, Relays, Shortages, Urgency, giver, planned_action,
+            Action, BackOffs, Blockers, Candidate, DiskPressure, DiskWatermarks, EvictionBackoff, EvictionReason,
+            PlanInput, PlannedAction, PutOff, Queue, Relays, Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -117,8 +117,8 @@ pub(crate) struct State {
 struct Relief {
     looking: bool,
     next_look: Duration,
-    /// Whether free space was low at the last check.
-    tight: bool,
+    /// The free space at the last check.
+    room: Option<DiskWatermarks>,
     pace: EvictionBackoff,
     /// Whether a task is looking for keys to give up, or asking their origins about them.
     finding: bool,
@@ -343,8 +343,8 @@ impl State {
         let (now, room) = (self.parts.context.uptime(), self.parts.disk.watermarks());
         self.relief.looking = false;
         self.relief.next_look = now + LOOK_INTERVAL;
-        let was_tight = std::mem::replace(&mut self.relief.tight, room.pressure() != DiskPressure::Low);
-        if was_tight && !self.relief.tight {
+        let before = self.relief.room.replace(room).unwrap_or_else(|| DiskWatermarks::new(&self.parts.context.config));
+        if room.is_relieved_since(&before) {
             // Checks again keys that were not copied because the disk was full.
             self.start_sweep();
         }

@@ -46,11 +46,13 @@ pub(crate) struct DiskWatermarks {
     high: f64,
     pressure: DiskPressure,
     seen: Option<Capacity>,
+    /// How many measurements have found space scarce.
+    shortages: u64,
 }
 
 impl DiskWatermarks {
     pub(crate) fn new(config: &NodeConfig) -> Self {
-        Self { low: config.disk_low, high: config.disk_high, pressure: DiskPressure::Low, seen: None }
+        Self { low: config.disk_low, high: config.disk_high, pressure: DiskPressure::Low, seen: None, shortages: 0 }
     }
 
     /// Stores the provider's measurement. `refused`: an update has just found the disk full, so
@@ -67,6 +69,14 @@ impl DiskWatermarks {
         } else {
             DiskPressure::High
         };
+        self.shortages += u64::from(self.pressure != DiskPressure::Low);
+    }
+
+    /// Whether there is space for everything now, and was not at some time since `before`. Updates measure, too, so a
+    /// shortage may begin and end between two looks of the caller.
+    pub(crate) fn is_relieved_since(&self, before: &Self) -> bool {
+        self.pressure == DiskPressure::Low
+            && (before.pressure != DiskPressure::Low || self.shortages > before.shortages)
     }
 
     pub(crate) fn pressure(&self) -> DiskPressure {
@@ -161,6 +171,17 @@ mod tests {
         });
         use DiskPressure::{Full, High, Low};
         assert_eq!(levels, [Low, High, High, Full, Full, Full, Full, Low, High]);
+    }
+
+    #[test]
+    fn the_end_of_a_shortage_is_noticed_however_short_that_was() {
+        let mut room = room();
+        let looks = [&[70][..], &[85], &[70], &[70], &[85, 70]].map(|measured| {
+            let before = room;
+            measured.iter().for_each(|used| room.observe(percent(*used), false));
+            room.is_relieved_since(&before)
+        });
+        assert_eq!(looks, [false, false, true, false, true]);
     }
 
     #[test]
