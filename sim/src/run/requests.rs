@@ -190,7 +190,7 @@ impl Requests {
             }
             if let (RequestKind::Pin, Answer::Recorded { confirmed, .. }) = (asked.kind, &answer) {
                 let known_by: BTreeSet<usize> = confirmed.iter().map(|name| cluster.number(name.as_str())).collect();
-                let pinned = cluster.data.keys().into_iter().filter(|key| covers(&asked.key, key));
+                let pinned = cluster.data.keys().into_iter().filter(|key| wishes::pins(&asked, key, &self.intents));
                 cluster.oracle.truth().pinned.extend(pinned.map(|key| (key, known_by.clone())));
             }
             if let (RequestKind::Forget, Answer::Recorded { confirmed, .. }) = (asked.kind, &answer) {
@@ -376,7 +376,7 @@ impl Requests {
         asked: &Asked,
         answer: &Answer,
     ) -> Result<(), Violation> {
-        let Asked { machine, key, began, started, .. } = asked;
+        let Asked { machine, key, began, .. } = asked;
         match answer {
             Answer::Accepted => self.pushes.accepted(*machine, key, *began),
             Answer::BrokenOff(error) => {
@@ -391,7 +391,8 @@ impl Requests {
                 self.ready.insert(*machine, *began);
             }
             Answer::Ready(Err(why)) => {
-                let was_ready = self.ready.get(machine).is_some_and(|at| at >= started);
+                // A node whose registry has failed joins anew.
+                let was_ready = self.ready.get(machine).is_some_and(|at| *at > cluster.machines[*machine].begun);
                 s22_honest::check_readiness(name, was_ready, why)?;
             }
             _ => {}

@@ -12,7 +12,7 @@ use super::{asked::Asked, caller::patience, way::RECONNECT};
 use crate::{
     cluster::Cluster,
     invariants::{s12_holds_at_once, s12_written, s18_all_named, s20_updated},
-    model::{Answer, Intended, RequestKind, RequestKind as K, Violation},
+    model::{Answer, Intended, RequestKind, RequestKind as K, Violation, covers},
 };
 
 /// How long after the time for which nodes remember an absence they may take to find out that it is over.
@@ -121,4 +121,11 @@ pub(super) fn judge_intent(
         s12_holds_at_once::check(name, key, last, *holds, others)?;
     }
     Ok(())
+}
+
+/// Whether `key` is sure to be pinned after the acknowledgement of `pin`. An unpin or a forget at the same time may win.
+pub(super) fn pins(pin: &Asked, key: &Key, intents: &[Intended]) -> bool {
+    let overlaps = |other: &Intended| other.ended.as_ref().is_none_or(|(at, _)| *at >= pin.began);
+    let may_win = |other: &Intended| other.kind != K::Pin && covers(&other.key, key) && overlaps(other);
+    covers(&pin.key, key) && !intents.iter().any(may_win)
 }
