@@ -10,14 +10,10 @@ const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Longer files, with the reasons.
-const LONG_FILES: [(&str, &str); 3] = [
-    (
-        "src/actors/balancer/actor.rs",
-        "one state: what is dirty, queued, vouched for and given up depends on each other",
-    ),
-    ("sim/src/cluster/mod.rs", "machines, their power and what is seen of them"),
-    ("sim/src/run/mod.rs", "one run from its first event to its verdict"),
-];
+const LONG_FILES: [(&str, &str); 1] = [(
+    "src/actors/balancer/actor.rs",
+    "one state: what is dirty, queued, vouched for and given up depends on each other",
+)];
 
 /// Longer functions, with the reasons.
 const LONG_FUNCTIONS: [(&str, &str); 2] = [

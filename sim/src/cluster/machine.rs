@@ -52,6 +52,8 @@ pub struct Machine {
     pub met: bool,
     /// When its process last began, or an actor of it last failed.
     pub begun: Duration,
+    /// When its registry or its membership last failed. Its node then joins anew.
+    pub rejoined: Duration,
     /// Whether it has joined: some machines come later.
     pub(super) joined: bool,
     /// The number of faults that keep it without power.

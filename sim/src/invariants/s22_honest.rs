@@ -55,7 +55,7 @@ pub fn check_room(
     }
 }
 
-/// Checks why `name` is not ready. `was_ready`: it was, since it started or one of its actors failed.
+/// Checks why `name` is not ready. `was_ready`: it was, since it last began to join.
 ///
 /// # Errors
 /// It waits for others, as if it had never met them.

@@ -307,8 +307,8 @@ impl Faults {
                 cluster.oracle.truth().probes.hit("crash between two steps");
                 (active.crashed, self.changed, self.harmed) = (true, now, now);
             }
-            if let FaultKind::LoseRequest { node, .. } = &active.fault.kind {
-                cluster.may_fail(cluster.number(node));
+            if let FaultKind::LoseRequest { node, actor } = &active.fault.kind {
+                cluster.may_fail(cluster.number(node), *actor);
             }
             if let Some(stranger) = &mut active.stranger {
                 stranger.process.run(now);

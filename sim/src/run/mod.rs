@@ -15,17 +15,21 @@ mod branching;
 mod caller;
 mod claims;
 mod counters;
+mod data;
 mod faults;
 mod front;
 pub mod history;
 mod lasting;
 mod liveness;
+mod options;
 pub mod own;
 mod policies;
 mod promises;
 pub mod pushes;
+mod recovery;
 pub mod report;
 pub mod requests;
+mod safety;
 pub mod scale;
 pub mod smallest;
 pub mod states;
@@ -35,199 +39,44 @@ mod way;
 mod wishes;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     io::Read,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant as RealInstant},
 };
 
-use datad_gossip::{
-    key::{Key, NodeName},
-    placement::{Ring, RingOptions},
-};
+use datad_gossip::key::Key;
 use rand::{Rng, rngs::StdRng};
 use tracing::subscriber::{NoSubscriber, with_default};
 
+pub use self::options::{Anew, Options, Outcome, Watch};
 use self::{
-    branching::Branching,
-    claims::Claims,
-    faults::Faults,
-    history::Operation,
-    own::Own,
-    report::{Report, Reporter},
-    requests::Requests,
-    states::{Change, States},
-    thread::on_fresh_thread,
-    way::Pace,
+    branching::Branching, claims::Claims, faults::Faults, own::Own, report::Reporter, requests::Requests,
+    states::States, thread::on_fresh_thread,
 };
 use crate::{
     cluster::{self, Cluster, Parts, rng},
-    data::{
-        Data,
-        builtin::{Builtin, Habits},
-        custom::Custom,
-        git::Mirrors,
-        upstream::Upstream,
-    },
+    data::{Data, custom::Custom},
     invariants::{
-        CALM, l14_new_requests, l15_idle, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners,
-        s04_few_move::FewMove, s10_no_strangers, s11_bounds, s13_repairs_go_on::Repairs, s17_gossip,
-        s19_nothing_copied::InPlace, s19_remembered::Remembered, s21_answered_soon::BYTES_PER_SECOND,
-        s22_honest::Lacking, s26_departures::Departures, s31_claims_spread::Spread,
+        CALM, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners, s04_few_move::FewMove,
+        s13_repairs_go_on::Repairs, s19_nothing_copied::InPlace, s19_remembered::Remembered, s22_honest::Lacking,
+        s26_departures::Departures, s31_claims_spread::Spread,
     },
     machine::{decisions, disk::SimDisk, entropy, etcd::Etcd, fabric, panics},
-    model::{Clock, Decision, Event, RequestKind, Violation, What},
-    oracle::{self, Oracle, probes::Probes},
-    script::{self, ETCD_MEMBERS, Script, branch::Coverage, recorded::Costs},
+    model::{Clock, Violation, What},
+    oracle::{self, Oracle},
+    script::{self, ETCD_MEMBERS, Script, recorded::Costs},
     trace::{Keep, Trace},
 };
 
 /// How long the core has to be healthy again after the last fault.
 const HEALING: Duration = Duration::from_secs(90);
-/// Added to the time after which the upstream wants to be asked again.
-const HEEDING: Duration = Duration::from_secs(1);
-/// How long slow writes go on, and connections adapt, after disks and links are as usual again.
-const AFTERMATH: Duration = Duration::from_secs(5);
 /// The time between two checks of everything.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two checks of the recovery.
-const RECOVERY_INTERVAL: Duration = Duration::from_millis(400);
-/// Pairs of a node and a key that are compared in one check; with more of them, checks take turns.
-const PAIRS_MAX: usize = 1_500;
 /// The time between two requests for the status of nodes.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// A run that follows only some keys has this many times fewer checks and requests for the status, until its script ends.
 const SPARSE: u32 = 20;
-/// How long an idle cluster is watched.
-const IDLE: Duration = Duration::from_secs(4);
-
-/// What to run.
-#[derive(Clone)]
-pub struct Options {
-    /// Everything that is not in the script follows from it.
-    pub seed: u64,
-    /// The script.
-    pub script: Arc<Script>,
-    /// What to keep of the trace.
-    pub keep: Keep,
-    /// What a user's program adds.
-    pub own: Own,
-    /// Whether to count what moves and how long repairs take.
-    pub report: bool,
-    /// Lets the operating system decide something, to test that it is noticed.
-    pub leak: bool,
-    /// The moment from which on chance decides anew.
-    pub anew: Option<Anew>,
-    /// Makes a violation of liveness tell when its check held last.
-    pub watch: Option<Watch>,
-    /// Whether to keep the decisions of the nodes, in place of logging them.
-    pub decisions: bool,
-    /// The situations of earlier runs, if this one is to branch at rare ones. The script must not be scaled.
-    pub coverage: Option<Arc<Mutex<Coverage>>>,
-}
-
-/// From this moment on, the script plans nothing more, and chance follows from another seed.
-#[derive(Debug, Clone, Copy)]
-pub struct Anew {
-    /// The moment.
-    pub at: Duration,
-    /// The seed.
-    pub seed: u64,
-    /// Whether the faults that have begun end at this moment, instead of when they were to.
-    pub heals: bool,
-}
-
-/// Follows the checks of liveness through a whole run.
-#[derive(Debug, Clone, Default)]
-pub struct Watch {
-    /// The only key that counts, if there is one.
-    key: Option<String>,
-    /// When each check held last.
-    held: BTreeMap<usize, Duration>,
-}
-
-impl Options {
-    /// A run of this script.
-    #[must_use]
-    pub fn new(seed: u64, script: impl Into<Arc<Script>>) -> Self {
-        Self {
-            seed,
-            script: script.into(),
-            keep: Keep::Hash,
-            own: Own::default(),
-            report: false,
-            leak: false,
-            anew: None,
-            watch: None,
-            decisions: false,
-            coverage: None,
-        }
-    }
-
-    /// The run that the command line makes of this seed: mostly five machines for a minute.
-    #[must_use]
-    pub fn random(seed: u64) -> Self {
-        let drawn = || script::draw::draw(seed, &script::draw::Shape::default());
-        Self::new(seed, script::scenarios::revisited(seed).unwrap_or_else(drawn))
-    }
-}
-
-/// How a run ended.
-#[derive(Debug, Clone, Default)]
-pub struct Outcome {
-    /// Its seed.
-    pub seed: u64,
-    /// The name of its script.
-    pub scenario: String,
-    /// The property that did not hold, if there is one.
-    pub violation: Option<Violation>,
-    /// Hash of everything that happened.
-    pub hash: u64,
-    /// The events, if they were kept.
-    pub events: Vec<Event>,
-    /// Simulated time.
-    pub virtual_time: Duration,
-    /// Real time.
-    pub wall_time: Duration,
-    /// Faults by kind.
-    pub faults: BTreeMap<&'static str, u64>,
-    /// The probes that fired.
-    pub probes: Probes,
-    /// The own conditions that were true at some time.
-    pub reached: BTreeSet<String>,
-    /// The results of requests.
-    pub requests: requests::Counts,
-    /// The counts of updates.
-    pub updates: oracle::Counts,
-    /// The fates of datagrams.
-    pub datagrams: fabric::Counts,
-    /// What moved and how long it took, if that was requested.
-    pub report: Option<Report>,
-    /// What machines and keys were like, if the events were kept.
-    pub states: Vec<Change>,
-    /// What clients wrote and read.
-    pub history: Vec<Operation>,
-    /// What happened until the end of the script, before everything is healed; `None` if the run ended earlier.
-    pub costs: Option<Costs>,
-    /// The decisions of the nodes, if they were kept.
-    pub decisions: Vec<Decision>,
-    /// The script that repeats a run with branches.
-    pub branched: Option<Arc<Script>>,
-}
-
-impl Outcome {
-    /// The line that describes a run: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
-    /// HASH`.
-    #[must_use]
-    pub fn line(&self) -> String {
-        let verdict = self.violation.as_ref().map_or_else(|| "ok".to_owned(), |found| format!("VIOLATION {found}"));
-        let Self { seed, scenario, virtual_time, wall_time, hash, .. } = self;
-        let (virtual_s, wall_s) = (virtual_time.as_secs_f64(), wall_time.as_secs_f64());
-        format!(
-            "seed {seed} scenario {scenario}: {verdict} virtual {virtual_s:.3}s wall {wall_s:.2}s trace {hash:016x}"
-        )
-    }
-}
 
 /// Libraries that draw once for the whole process do so in the first run, whose result is
 /// discarded.
@@ -392,7 +241,7 @@ impl Run {
         let oracle = Oracle::new(&script, clock.clone(), trace.clone());
         let data: Box<dyn Data> = match &options.own.data {
             Some(own) => Box::new(Custom::new(own.clone(), disks[..script.cluster.nodes].to_vec())),
-            None => builtin(&script, options.seed, &disks, clock),
+            None => data::builtin(&script, options.seed, &disks, clock),
         };
         let mut requests = Requests::default();
         requests.may_be_misordered = script.may_misorder_versions();
@@ -575,200 +424,6 @@ impl Run {
         self.watch();
         self.safety()
     }
-
-    fn safety(&mut self) -> Result<(), Violation> {
-        self.requests.judge(&self.cluster)?;
-        self.requests.pushes.check(&self.cluster)?;
-        let now = self.cluster.clock.now();
-        let is_formed = self.cluster.oracle.truth().calm_since.is_some_and(|since| now >= since + CALM);
-        self.requests.counters.check(is_formed, self.script.is_orderly())?;
-        for _ in 0..self.requests.counters.take_moved() {
-            self.cluster.oracle.truth().probes.hit("actor moved");
-        }
-        self.rough_until = if self.faults.is_smooth() { self.rough_until } else { now };
-        // A holder that stops in the middle of a value keeps its beginning back for a while, too.
-        let reads_well = self.script.data.read_pause.is_zero();
-        let rate = Some(self.script.network.bytes_per_second).filter(|rate| *rate > 0).unwrap_or(u64::MAX);
-        let pace = Pace {
-            smooth: reads_well && now >= self.rough_until + AFTERMATH,
-            resumes: !self.script.data.git && self.own.data.is_none(),
-            pause: self.script.data.answer_pause,
-            bytes_per_second: rate.min(BYTES_PER_SECOND),
-        };
-        self.requests.judge_waiting(&self.cluster, pace)?;
-        if let Some(violation) = self.cluster.oracle.violation() {
-            return Err(violation);
-        }
-        let keys = self.some_keys();
-        let seen = self.cluster.snapshot(keys);
-        let truth = self.cluster.oracle.truth();
-        self.checks.no_going_back.check(&seen, |name, key| truth.had(self.cluster.number(name.as_str()), key))?;
-        drop(truth);
-        self.checks.claims.look(&seen, &self.cluster)?;
-        self.nothing_copied(&seen)?;
-        self.honest(&seen)?;
-        self.despite_faults(&seen)?;
-        self.repairs_go_on(&seen)?;
-        self.policies(&seen)?;
-        self.departures(&seen)?;
-        self.note_outdated(&seen);
-        self.remembered(&seen)?;
-        self.checks.same_owners.check(&seen, &self.keys)?;
-        self.checks.few_move.check(&seen, &self.keys)?;
-        self.own.look(&seen, &mut self.reached)?;
-        s10_no_strangers::check(&seen)?;
-        s11_bounds::check(&seen, self.requests.under_way())?;
-        s17_gossip::check(&seen, self.cluster.begun_since(now.saturating_sub(s17_gossip::TOLD_FOR)))
-    }
-
-    /// The keys to compare this time: all that the run follows, or the next part if that would take too long.
-    fn some_keys(&mut self) -> Vec<Key> {
-        let followed = self.script.data.followed.unwrap_or(usize::MAX).clamp(1, self.keys.len());
-        let count = (PAIRS_MAX / self.cluster.machines.len()).clamp(1, followed);
-        let keys = self.keys[..followed].iter().cycle().skip(self.next_key).take(count).cloned().collect();
-        self.next_key = (self.next_key + count) % followed;
-        keys
-    }
-
-    /// Checks whether a healthy node is suspected as dead; for the probe.
-    fn suspicions(&self) {
-        for (_, machine, client) in self.cluster.up() {
-            for member in client.view().members() {
-                if member.state != datad_gossip::MemberState::Dead {
-                    continue;
-                }
-                let suspect = &self.cluster.machines[self.cluster.number(member.name.as_str())];
-                let linked = self.cluster.fabric.is_linked(machine.address.ip(), suspect.address.ip());
-                if suspect.is_well() && suspect.is_serving() && !linked {
-                    self.cluster.oracle.truth().probes.hit("false suspicion");
-                }
-            }
-        }
-    }
-
-    fn finish_requests(&mut self) -> Result<(), Violation> {
-        let deadline = self.cluster.clock.now() + caller::longest(&self.cluster) + self.requests.transfer;
-        while self.requests.under_way() > 0 && self.cluster.clock.now() < deadline {
-            self.advance(self.cluster.clock.now() + CHECK_INTERVAL)?;
-            self.drop_outside();
-        }
-        match self.requests.under_way() {
-            0 => Ok(()),
-            left => Err(Violation::liveness(14, format!("{left} requests have not ended"))),
-        }
-    }
-
-    /// Forgets requests at machines that are broken for good.
-    fn drop_outside(&mut self) {
-        let core = self.script.core();
-        self.requests.retain(|machine| core.contains(self.cluster.machines[machine].name.as_str()));
-    }
-
-    /// Waits until all properties hold. Nodes that are still to be restarted get their time first.
-    fn recover(&mut self) -> Result<(), Violation> {
-        let began = self.cluster.clock.now();
-        let (mut healing, mut to_restart) = (began, self.faults.to_restart());
-        loop {
-            match self.liveness(began) {
-                Ok(()) => return Ok(()),
-                Err(violation) if self.cluster.clock.now() >= healing + HEALING => return Err(violation),
-                Err(_) => {
-                    self.cluster.ask_listings();
-                    self.advance(self.cluster.clock.now() + RECOVERY_INTERVAL)?;
-                }
-            }
-            if self.faults.to_restart() != to_restart {
-                (healing, to_restart) = (self.cluster.clock.now(), self.faults.to_restart());
-            }
-        }
-    }
-
-    /// Asks every node of the core for every key that the upstream has.
-    fn new_requests(&mut self) -> Result<(), Violation> {
-        let core = self.script.core();
-        let machines: Vec<usize> = core.iter().map(|name| self.cluster.number(name)).collect();
-        let is_limited = self.script.cluster.client_new_keys > 0;
-        for key in self.keys.clone() {
-            // Nodes heed the time after which the upstream wants to be asked again, also when it would answer earlier.
-            while self.cluster.data.may_hang(&key, HEEDING) {
-                self.advance(self.cluster.clock.now() + HEEDING)?;
-            }
-            self.free_only_updaters()?;
-            let before = self.requests.counts;
-            for &machine in &machines {
-                let kind = if machine % 2 == 0 && !is_limited { RequestKind::Http1 } else { RequestKind::Get };
-                self.requests.ask(&mut self.cluster, machine, &key, kind);
-                if self.has_program {
-                    self.requests.ask(&mut self.cluster, machine, &key, RequestKind::Message);
-                    self.requests.ask(&mut self.cluster, machine, &key, RequestKind::Actor);
-                }
-            }
-            let asked = self.requests.counts.asked - before.asked;
-            if asked < machines.len() as u64 {
-                return Err(Violation::liveness(14, format!("only {asked} of {core:?} take requests")));
-            }
-            self.requests.expect_all(l14_new_requests::check);
-            self.finish_requests()?;
-        }
-        Ok(())
-    }
-
-    /// Waits for copies with a limited rate where nodes have one updater: these cannot leave one to requests.
-    fn free_only_updaters(&mut self) -> Result<(), Violation> {
-        let (node, core) = (&self.script.node, self.script.core());
-        let may_block = node.updaters == 1 && node.repair_bytes_per_second > 0;
-        let is_busy = |cluster: &Cluster| {
-            let truth = cluster.oracle.truth();
-            truth
-                .running()
-                .iter()
-                .any(|update| !update.upstream && core.contains(cluster.machines[update.machine].name.as_str()))
-        };
-        let deadline = self.cluster.clock.now() + HEALING;
-        while may_block && is_busy(&self.cluster) && self.cluster.clock.now() < deadline {
-            self.advance(self.cluster.clock.now() + CHECK_INTERVAL)?;
-        }
-        Ok(())
-    }
-
-    /// Watches a cluster without work.
-    fn idle(&mut self) -> Result<(), Violation> {
-        let before = self.cluster.fabric.counts().sent;
-        self.advance(self.cluster.clock.now() + IDLE)?;
-        let sent = self.cluster.fabric.counts().sent - before;
-        let core = self.core(Duration::ZERO, &self.keys);
-        let running = self.cluster.up().count().max(1);
-        l15_idle::check_level(&core, sent as f64 / IDLE.as_secs_f64() / running as f64)
-    }
-
-    fn expected(&self) -> Result<(), Violation> {
-        let (expect, updates) = (self.script.expect, self.cluster.oracle.truth().counts);
-        let is_removed = |machine: &&cluster::Machine| {
-            machine.removed.lock().expect("nothing panics while it holds this lock").is_some()
-        };
-        let removed = self.cluster.machines.iter().filter(is_removed).count() as u64;
-        for (property, what, count, fewest) in [
-            (7, "only copies given up", updates.evicted, expect.given_up_min),
-            (12, "removed members", removed, expect.removed_min),
-        ] {
-            if let Some(fewest) = fewest.filter(|fewest| count < *fewest) {
-                return Err(
-                    Violation::safety(property, format!("{count} {what}, expected {fewest} at least")).belated()
-                );
-            }
-        }
-        let counts = [
-            (9, "requests that failed", self.requests.counts.failed, expect.failed_max),
-            (6, "requests to the upstream", updates.fetches, expect.fetches_max),
-            (13, "copies from node to node", updates.copies, expect.copies_max),
-        ];
-        let mut broken = counts.iter().filter(|(.., count, most)| most.is_some_and(|most| *count > most)).peekable();
-        let Some((property, ..)) = broken.peek().copied() else { return Ok(()) };
-        let detail = |(_, what, count, most): &(u8, &str, u64, Option<u64>)| {
-            format!("{count} {what}, expected {} at most", most.unwrap_or_default())
-        };
-        Err(Violation::safety(*property, broken.map(detail).collect::<Vec<_>>().join("; ")).belated())
-    }
 }
 
 fn schedule(script: &Script) -> VecDeque<(Duration, Due)> {
@@ -783,46 +438,6 @@ fn schedule(script: &Script) -> VecDeque<(Duration, Due)> {
     due.retain(|(at, _)| *at <= script.lasts);
     due.sort_by_key(|(at, _)| *at);
     due.into()
-}
-
-/// The data of an upstream, already on the owners' disks if the script sets that.
-fn builtin(script: &Script, seed: u64, disks: &[SimDisk], clock: &Clock) -> Box<dyn Data> {
-    let keys: Vec<Key> =
-        (0..script.data.keys).map(|number| Key::new(format!("key/{number}")).expect("a valid key")).collect();
-    let script::Data { disk_bytes, vouches, fetch_long, scan_pause, read_pause, answer_pause, remove_max, .. } =
-        script.data;
-    let upstream = Upstream::new(rng(seed, 5).next_u64(), &keys, &script.data, clock.clone());
-    if script.data.git {
-        let mirrors = Mirrors::new(upstream, disks.to_vec(), clock.clone());
-        owned(script, &keys, |machine, key| mirrors.place(machine, key));
-        return Box::new(mirrors);
-    }
-    let builtin = Builtin::new(upstream, disks.to_vec(), disk_bytes).with(Habits {
-        vouches,
-        fetch_long,
-        scan_pause,
-        read_pause,
-        answer_pause,
-        remove_max,
-    });
-    owned(script, &keys, |machine, key| builtin.place(machine, key));
-    Box::new(builtin)
-}
-
-/// Puts each key on the disks of its owners, if the script sets that.
-fn owned(script: &Script, keys: &[Key], place: impl Fn(usize, &Key)) {
-    if !script.data.placed {
-        return;
-    }
-    let present = (1..=script.cluster.nodes - script.cluster.later).map(|number| format!("n{number}"));
-    let members = present.map(|name| (NodeName::new(name).expect("a valid name"), script.node.weight));
-    let ring = Ring::build(members, RingOptions::default());
-    for key in keys.iter().take(script.data.held.unwrap_or(keys.len())) {
-        for owner in ring.owners(key, script.node.replicas) {
-            let number: usize = owner.as_str()[1..].parse().expect("names are a letter and a number");
-            place(number - 1, key);
-        }
-    }
 }
 
 /// Something that the seed does not decide.

@@ -391,8 +391,8 @@ impl Requests {
                 self.ready.insert(*machine, *began);
             }
             Answer::Ready(Err(why)) => {
-                // A node whose registry has failed joins anew.
-                let was_ready = self.ready.get(machine).is_some_and(|at| *at > cluster.machines[*machine].begun);
+                let joins_since = asked.started.max(cluster.machines[*machine].rejoined);
+                let was_ready = self.ready.get(machine).is_some_and(|at| *at > joins_since);
                 s22_honest::check_readiness(name, was_ready, why)?;
             }
             _ => {}

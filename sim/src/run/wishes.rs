@@ -124,6 +124,7 @@ pub(super) fn judge_intent(
 }
 
 /// Whether `key` is sure to be pinned after the acknowledgement of `pin`. An unpin or a forget at the same time may win.
+/// So may one that was never answered: it can come back from the disk of a node whose clock is ahead.
 pub(super) fn pins(pin: &Asked, key: &Key, intents: &[Intended]) -> bool {
     let overlaps = |other: &Intended| other.ended.as_ref().is_none_or(|(at, _)| *at >= pin.began);
     let may_win = |other: &Intended| other.kind != K::Pin && covers(&other.key, key) && overlaps(other);

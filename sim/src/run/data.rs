@@ -1,0 +1,60 @@
+//! The data that a script describes.
+
+use datad_gossip::{
+    key::{Key, NodeName},
+    placement::{Ring, RingOptions},
+};
+use rand::Rng;
+
+use crate::{
+    cluster::rng,
+    data::{
+        Data,
+        builtin::{Builtin, Habits},
+        git::Mirrors,
+        upstream::Upstream,
+    },
+    machine::disk::SimDisk,
+    model::Clock,
+    script::{self, Script},
+};
+
+/// The data of an upstream, already on the owners' disks if the script sets that.
+pub(super) fn builtin(script: &Script, seed: u64, disks: &[SimDisk], clock: &Clock) -> Box<dyn Data> {
+    let keys: Vec<Key> =
+        (0..script.data.keys).map(|number| Key::new(format!("key/{number}")).expect("a valid key")).collect();
+    let script::Data { disk_bytes, vouches, fetch_long, scan_pause, read_pause, answer_pause, remove_max, .. } =
+        script.data;
+    let upstream = Upstream::new(rng(seed, 5).next_u64(), &keys, &script.data, clock.clone());
+    if script.data.git {
+        let mirrors = Mirrors::new(upstream, disks.to_vec(), clock.clone());
+        owned(script, &keys, |machine, key| mirrors.place(machine, key));
+        return Box::new(mirrors);
+    }
+    let builtin = Builtin::new(upstream, disks.to_vec(), disk_bytes).with(Habits {
+        vouches,
+        fetch_long,
+        scan_pause,
+        read_pause,
+        answer_pause,
+        remove_max,
+    });
+    owned(script, &keys, |machine, key| builtin.place(machine, key));
+    Box::new(builtin)
+}
+
+/// Puts each key on the disks of its owners, if the script sets that.
+fn owned(script: &Script, keys: &[Key], place: impl Fn(usize, &Key)) {
+    if !script.data.placed {
+        return;
+    }
+    let present = (1..=script.cluster.nodes - script.cluster.later).map(|number| format!("n{number}"));
+    let members = present.map(|name| (NodeName::new(name).expect("a valid name"), script.node.weight));
+    let ring = Ring::build(members, RingOptions::default());
+    for key in keys.iter().take(script.data.held.unwrap_or(keys.len())) {
+        for owner in ring.owners(key, script.node.replicas) {
+            let number: usize = owner.as_str()[1..].parse().expect("names are a letter and a number");
+            place(number - 1, key);
+        }
+    }
+}
