@@ -94,10 +94,9 @@ impl Events {
         // While the log is locked, so that events arrive in their order.
         self.hear(event.clone());
         drop(known);
-        let because = event.because.as_ref().map(|cause| format!(", because {}", cause.text)).unwrap_or_default();
         match what.is_trouble() {
-            true => warn!("{}{because}", event.sentence()),
-            false => info!("{}{because}", event.sentence()),
+            true => warn!("{}", event.with_cause()),
+            false => info!("{}", event.with_cause()),
         }
     }
 

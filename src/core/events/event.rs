@@ -55,6 +55,14 @@ impl Event {
         format!("{} {}", subject.unwrap_or(self.node.as_str()), self.text)
     }
 
+    /// The sentence, followed by its cause. The sentence of a forgotten key tells its cause by itself.
+    pub(crate) fn with_cause(&self) -> String {
+        match self.because.as_ref().filter(|_| self.event != "forgotten") {
+            Some(cause) => format!("{}, because {}", self.sentence(), cause.text),
+            None => self.sentence(),
+        }
+    }
+
     /// Whether the node has the key after this event; `None` if the event does not tell. The last event that does tells
     /// the present.
     #[must_use]
@@ -86,6 +94,7 @@ mod tests {
         let event: Event = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&event).unwrap(), golden);
         assert_eq!(event.sentence(), "a/b was copied here");
+        assert_eq!(event.with_cause(), "a/b was copied here, because n1 is dead");
         let later = r#"{"id":8,"node":"n3","at_ms":5,"event":"painted","text":"was painted","colour":"red"}"#;
         assert_eq!(serde_json::from_str::<Event>(later).unwrap().sentence(), "n3 was painted");
     }

@@ -166,6 +166,7 @@ mod tests {
         assert_eq!(because(&mut log, &[name("n1")]), Some((63_000, "a/b is pinned to 3 nodes".into())));
         log.add(&me, 64_000, &intended(Intent::Forget), &[]);
         let forgotten = log.add(&me, 64_001, &What::Lost(key.clone(), Why::Forgotten), &[]).unwrap();
+        assert_eq!(forgotten.with_cause(), "a/b was removed, because it is to be forgotten");
         assert_eq!(forgotten.because.unwrap().text, "a/b is to be forgotten");
         let late = log.add(&me, 64_001 + 2 * CAUSES_FOR_MS, &What::Lost(key.clone(), Why::Surplus), &[]).unwrap();
         assert_eq!(late.because, None, "that was long ago");
