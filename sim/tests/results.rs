@@ -1,6 +1,7 @@
-//! What the command line writes about runs: the results of a sweep, which it can continue, and the costs of a run.
+//! What the command line writes about runs: the results of a sweep, which it can continue, the costs of a run, and the
+//! cause of a failure.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, io, os::unix::process::ExitStatusExt, path::Path, process::Command};
 
 fn run(directory: &Path, arguments: &str) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_datad-sim"))
@@ -75,4 +76,28 @@ fn a_cluster_of_terabytes_runs_at_a_scale_and_is_reported_in_its_real_sizes() {
         serde_json::from_str(&fs::read_to_string(place.path().join("cost.json")).unwrap()).unwrap();
     assert!(cost["bytes"].as_u64().unwrap() > 1_000_000_000_000, "{}", cost["bytes"]);
     assert!(cost["curve"].as_array().unwrap().len() >= 5);
+}
+
+#[test]
+fn blame_plots_when_a_failure_became_inevitable_and_names_the_fault_and_the_messages_of_that_moment() {
+    let place = tempfile::tempdir().unwrap();
+    let script = "lasts = \"8s\"\n[cluster]\nnodes = 3\nlater = 1\n[node]\nreplicas = 2\n\
+        [data]\nkeys = 6\nmissing = 0\nplaced = true\n[expect]\ncopies_max = 0\n\
+        [[fault]]\nat = \"4s\"\nkind = \"join\"\nnodes = [\"n3\"]\n";
+    fs::write(place.path().join("join.toml"), script).unwrap();
+    let (status, said) = run(place.path(), "blame --scenario join.toml --seed 1 --tries 1");
+    assert_eq!(status, 3, "{said}");
+    let cause = said.split_once("most likely at ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<f64>().ok());
+    assert!(cause.is_some_and(|cause| (cause - 4.0).abs() < 0.5), "{said}");
+    for part in ["0 of 1", "1 of 1", "the cause:\n  4.000s fault 0 join", "n1 connected peer=n3"] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+}
+
+#[test]
+fn a_reader_that_has_gone_ends_the_program_without_a_word() {
+    let (reader, writer) = io::pipe().unwrap();
+    drop(reader);
+    let output = Command::new(env!("CARGO_BIN_EXE_datad-sim")).arg("list").stdout(writer).output().unwrap();
+    assert_eq!((output.status.signal(), &*output.stderr), (Some(libc::SIGPIPE), &b""[..]));
 }
