@@ -22,7 +22,10 @@ use datad_gossip::{
     provider::{UpdateContext, UpdateError, UpdateReason},
 };
 
-use self::{probes::Probes, wait::Wait};
+use self::{
+    probes::Probes,
+    wait::{Busy, Wait},
+};
 use crate::{
     data::Data,
     invariants::{
@@ -110,6 +113,8 @@ pub struct Truth {
     vouched: BTreeMap<(usize, Key), Duration>,
     /// What the upstream told machines that asked too often.
     waits: BTreeMap<(usize, Key), Wait>,
+    /// When each machine last ran updates.
+    busy: BTreeMap<usize, Busy>,
     /// Keys whose pin was acknowledged, without a request since to unpin or to forget them, and the
     /// machines that know the pin.
     pub pinned: BTreeMap<Key, BTreeSet<usize>>,
@@ -205,6 +210,7 @@ impl Oracle {
             appeared: BTreeSet::new(),
             vouched: BTreeMap::new(),
             waits: BTreeMap::new(),
+            busy: BTreeMap::new(),
             pinned: BTreeMap::new(),
             has_workload: false,
             wanted: BTreeMap::new(),
@@ -375,6 +381,9 @@ impl Oracle {
         truth.next_id += 1;
         // The node may have found a key that appeared on its disk.
         let is_new = !truth.is_believed(machine, key) && !truth.holds(machine, key);
+        if truth.running.iter().all(|update| update.machine != machine) {
+            truth.busy.entry(machine).or_default().resume(now);
+        }
         truth.running.push(Running { key: key.clone(), machine, upstream, is_new, by_itself, began: now, id });
         if let Some(since) = truth.linked_since {
             let judged = s05_gentle_copies::check(
@@ -394,6 +403,7 @@ impl Oracle {
         let (truth, id) = (&mut *self.truth(), guard.id);
         let Some(running) = truth.running.iter().find(|running| running.id == id).cloned() else { return };
         let Running { key, machine, upstream, by_itself, began, .. } = running;
+        truth.busy.entry(machine).or_default().until = truth.clock.now();
         match outcome {
             Ok(()) => {
                 if !upstream && !truth.holds(machine, &key) {

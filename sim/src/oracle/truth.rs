@@ -175,8 +175,8 @@ impl Truth {
     /// Until when the node of this machine may not ask the upstream for the key: because that told it so, or another
     /// node that it can ask.
     pub(crate) fn told_to_wait(&self, machine: usize, key: &Key) -> Option<Duration> {
-        let has_heard = |told: Duration| self.together_since.is_some_and(|since| told >= since + TOGETHER);
-        let concerns = |(asker, wait): (usize, &Wait)| asker == machine || has_heard(wait.told);
+        let has_heard = |queued: Duration| self.together_since.is_some_and(|since| queued >= since + TOGETHER);
+        let concerns = |(asker, wait): (usize, &Wait)| asker == machine || has_heard(wait.queued);
         let about = self.waits.iter().filter(|((_, about), _)| about == key);
         let waits = about.filter(|((asker, _), wait)| concerns((*asker, wait)));
         waits.map(|(_, wait)| wait.until).max()
@@ -228,8 +228,8 @@ impl Truth {
             self.copy_failed.insert(key.clone(), self.clock.now());
         }
         if let UpdateError::Later { after, .. } = error {
-            let now = self.clock.now();
-            self.waits.insert((machine, key.clone()), Wait { told: now, until: now + *after });
+            let queued = self.busy.entry(machine).or_default().since;
+            self.waits.insert((machine, key.clone()), Wait { queued, until: self.clock.now() + *after });
             self.probes.hit("told to wait");
         }
         if error.to_string().contains("No space left") {
