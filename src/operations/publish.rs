@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::{
     core::{
-        events::What,
+        events::{What, of_member},
         membership::{ClockDifference, Load, MemberState, SettingDifference, View},
     },
     key::{Key, NodeName},
@@ -120,11 +120,8 @@ fn note_changes(events: &Events, old: &View, new: &View) {
         if member.serves_other && !before.is_some_and(|before| before.serves_other) {
             warn!(member = %member.name, "it serves another kind of data; neither node keeps keys of the other");
         }
-        let is_news =
-            before.is_none_or(|before| is_news((before.state, before.incarnation), (member.state, member.incarnation)));
-        if member.name != *new.me() && is_news {
-            let (name, state) = (member.name.clone(), member.state);
-            events.note(&What::Member { name, state, was: before.map(|before| before.state) });
+        if let Some(what) = of_member(before, member).filter(|_| member.name != *new.me()) {
+            events.note(&what);
         } else if before.is_some_and(|before| before.accepting != member.accepting) {
             info!(member = %member.name, accepting = member.accepting, "member changed whether it takes new keys");
         }
@@ -133,30 +130,5 @@ fn note_changes(events: &Events, old: &View, new: &View) {
         let lost = new.brake().map(|brake| format!("{} of {} members are gone at once", brake.lost, brake.members));
         let expected = new.members().all(|member| member.state != MemberState::Dead);
         events.note(&What::Held { back: lost, expected });
-    }
-}
-
-/// Whether a member's change of state and incarnation is an event. A new start is one only when it counts as alive.
-fn is_news((was, before): (MemberState, u64), (state, incarnation): (MemberState, u64)) -> bool {
-    was != state || before != incarnation && state.is_alive()
-}
-
-#[cfg(test)]
-mod tests {
-    use MemberState::{Dead, Joining, Serving};
-
-    use super::*;
-
-    #[test]
-    fn a_crash_is_one_death_even_if_the_next_start_is_heard_of_before_it_counts_as_alive() {
-        assert!(is_news((Serving, 1), (Dead, 1)));
-        assert!(!is_news((Dead, 1), (Dead, 2)));
-        assert!(is_news((Dead, 2), (Joining, 2)));
-    }
-
-    #[test]
-    fn a_restart_is_news_even_if_no_death_was_noticed() {
-        assert!(is_news((Serving, 1), (Serving, 2)));
-        assert!(!is_news((Serving, 2), (Serving, 2)));
     }
 }

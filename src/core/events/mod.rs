@@ -4,7 +4,7 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `event` | an event as programs read it, and as it is on disk and on its way between nodes |
-//! | `what` | what can happen, and what a change of this node's claims tells |
+//! | `what` | what can happen, and what a change of a member or of this node's claims tells |
 //! | `log` | the last events of this node, and which of them caused a new one |
 //! | `feed` | the last events of all nodes, for those who watch |
 
@@ -17,5 +17,5 @@ pub use self::event::{Cause, Event};
 pub(crate) use self::{
     feed::{Feed, LastRead, Part},
     log::EventLog,
-    what::{What, Why, of_claim},
+    what::{What, Why, of_claim, of_member},
 };

@@ -1,9 +1,9 @@
-//! What can happen, and what a change of this node's claims tells.
+//! What can happen, and what a change of a member or of this node's claims tells.
 
 use crate::{
     core::{
         catalog::Intent,
-        membership::MemberState,
+        membership::{Member, MemberState},
         registry::{ClaimState, HolderState},
     },
     key::{Key, NodeName},
@@ -82,6 +82,19 @@ pub(crate) fn of_claim(key: &Key, before: Option<HolderState>, after: Option<&Cl
         Some(ClaimState::Failed(failure)) => Some(What::Failed(key.clone(), failure.reason().to_owned())),
         Some(ClaimState::Fetching) | None => had.then(|| What::Lost(key.clone(), why)),
     }
+}
+
+/// What it tells that another member changes from `before` to `after`, if that is worth an event.
+pub(crate) fn of_member(before: Option<&Member>, after: &Member) -> Option<What> {
+    let life = |member: &Member| (member.state, member.incarnation);
+    let was = before.map(|before| before.state);
+    let changed = before.is_none_or(|before| is_news(life(before), life(after)));
+    changed.then(|| What::Member { name: after.name.clone(), state: after.state, was })
+}
+
+/// Whether a member's change of state and incarnation is an event. A new start is one only when it counts as alive.
+fn is_news((was, before): (MemberState, u64), (state, incarnation): (MemberState, u64)) -> bool {
+    was != state || before != incarnation && state.is_alive()
 }
 
 impl What {
@@ -226,7 +239,22 @@ fn member_text(state: MemberState, was: Option<MemberState>) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use MemberState::{Dead, Joining, Serving};
+
     use super::*;
+
+    #[test]
+    fn a_crash_is_one_death_even_if_the_next_start_is_heard_of_before_it_counts_as_alive() {
+        assert!(is_news((Serving, 1), (Dead, 1)));
+        assert!(!is_news((Dead, 1), (Dead, 2)));
+        assert!(is_news((Dead, 2), (Joining, 2)));
+    }
+
+    #[test]
+    fn a_restart_is_news_even_if_no_death_was_noticed() {
+        assert!(is_news((Serving, 1), (Serving, 2)));
+        assert!(!is_news((Serving, 2), (Serving, 2)));
+    }
 
     #[test]
     fn a_claim_tells_when_a_copy_comes_and_goes_and_nothing_in_between() {
