@@ -1,6 +1,6 @@
 //! Which of two responses to one request a client gets.
 
-use http::Response;
+use http::{Response, header, request::Parts};
 
 use crate::provider::{Body, version_in};
 
@@ -13,4 +13,9 @@ pub(super) fn is_surpassed(response: &Response<Body>, other: &Response<Body>) ->
     let are_whole = [response, other].iter().all(|one| one.extensions().get::<Whole>().is_some());
     let versions = version_in(response.headers()).zip(version_in(other.headers()));
     are_whole && versions.is_some_and(|(here, there)| here.is_older_than(there))
+}
+
+/// Whether `response` is of the same bytes as the response whose rest `request` asks for.
+pub(super) fn has_same_bytes(request: &Parts, response: &Response<Body>) -> bool {
+    response.headers().get(header::ETAG) == request.headers.get(header::IF_RANGE)
 }

@@ -23,7 +23,7 @@ use tracing::debug;
 use super::{
     answered::{AnsweredBy, Found},
     attempt::{AttemptResult, attempt_at},
-    better::{Whole, is_surpassed},
+    better::{Whole, has_same_bytes, is_surpassed},
     failure::Failure,
     holders::{PAUSE, ranked, reachable, to_ask, until_reachable, waits_in_vain},
     lookout::Lookout,
@@ -403,16 +403,17 @@ impl RequestAttempts {
     }
 
     /// `response`, marked as incomplete if it is older than what a client of this node got last, or than what another
-    /// holder has sent for this request.
+    /// holder has sent for this request. The rest of a response may have any age, but no other bytes than its beginning.
     fn judged(&self, mut response: Response<Body>) -> Response<Body> {
         if !self.repeatable || response.headers().contains_key(SECOND_OPINION) {
             return response;
         }
         response.extensions_mut().insert(Whole);
         let was_newer = |here| self.shared.routing.seen.is_older(&self.key, here);
-        if version_in(response.headers()).is_some_and(was_newer)
-            || self.second_best.as_ref().is_some_and(|(_, best)| is_surpassed(&response, best))
-        {
+        let is_old = version_in(response.headers()).is_some_and(was_newer)
+            || self.second_best.as_ref().is_some_and(|(_, best)| is_surpassed(&response, best));
+        let is_second_best = if self.is_rest { !has_same_bytes(&self.parts, &response) } else { is_old };
+        if is_second_best {
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
         }
         response
@@ -450,19 +451,16 @@ impl RequestAttempts {
 
     fn conclude(self, node: NodeName, mut response: Response<Body>) -> Response<Body> {
         let is_old = response.headers_mut().remove(SECOND_OPINION).is_some();
-        if let Some(version) = version_in(response.headers()) {
-            self.shared.routing.seen.note(&self.key, version, self.repeatable);
-        }
         let found = Found::of(is_old, self.attempts.has_ensured());
         let answered = AnsweredBy { node: node.clone(), found };
-        // The caller resumes the rest if need be; if the rest resumed itself too, there would be no
-        // end.
-        let mut response = if self.is_rest {
-            response
-        } else {
+        // The caller passes a rest on only if it fits the beginning, and resumes it if need be.
+        if !self.is_rest {
+            if let Some(version) = version_in(response.headers()) {
+                self.shared.routing.seen.note(&self.key, version, self.repeatable);
+            }
             let lookout = Lookout::after(&self.shared, &self.key, &node);
-            Resumable::wrap(&self.parts, response, refetch(self.shared, self.key, node), lookout)
-        };
+            response = Resumable::wrap(&self.parts, response, refetch(self.shared, self.key, node), lookout);
+        }
         response.extensions_mut().insert(answered);
         response
     }

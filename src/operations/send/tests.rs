@@ -18,7 +18,7 @@ use crate::{
     key::{Key, NodeName},
     net::identity::{ClusterKey, Credentials},
     node::Node,
-    operations::send::{route, text_of},
+    operations::send::{route, run::refetch, text_of},
     provider::{self, Body, Provider, ProviderError, SECOND_OPINION, ServeError, UpdateContext, UpdateError, VERSION},
 };
 
@@ -122,8 +122,31 @@ impl Provider for Holder {
     }
 
     async fn serve(&self, _key: &Key, _request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        Ok(Response::builder().header(&self.1, self.2).body(provider::full(self.0)).unwrap())
+        let response = Response::builder().header(&self.1, self.2).header(header::ETAG, format!("{:?}", self.0));
+        Ok(response.body(provider::full(self.0)).unwrap())
     }
+}
+
+/// Nodes that all hold `key`. A client of the first one has got the version `seen`.
+async fn holding(key: &Key, holders: [Holder; 3], seen: &str) -> Vec<Node> {
+    let secret = Credentials::ClusterKey(ClusterKey::generate());
+    let mut config = NodeConfig { replicas: 3, profile: Profile::local(), ..NodeConfig::default() };
+    config.listen = "127.0.0.1:0".parse().unwrap();
+    let mut nodes: Vec<Node> = Vec::new();
+    for (number, holder) in holders.into_iter().enumerate() {
+        config.seeds = nodes.iter().map(|node| node.address().to_string()).collect();
+        let node = Node::builder(NodeName::new(format!("n{number}")).unwrap()).config(config.clone());
+        let node = node.provider(Arc::new(holder)).credentials(secret.clone());
+        nodes.push(node.start().await.unwrap());
+    }
+    let all_hold_it = async {
+        while nodes[0].client().nodes_for_key(key).len() < 3 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, all_hold_it).await.unwrap();
+    nodes[0].shared().routing.seen.note(key, seen.parse().unwrap(), true);
+    nodes
 }
 
 #[tokio::test]
@@ -137,29 +160,30 @@ async fn other_holders_are_asked_before_an_incomplete_or_older_response_is_passe
         ([OLD, OLD, OLD], NEW.2, "old"),
         ([NEW, OLD, OLD], old_but_later, "new"),
     ] {
-        let secret = Credentials::ClusterKey(ClusterKey::generate());
-        let mut config = NodeConfig { replicas: 3, profile: Profile::local(), ..NodeConfig::default() };
-        config.listen = "127.0.0.1:0".parse().unwrap();
-        let mut nodes: Vec<Node> = Vec::new();
-        for (number, holder) in holders.into_iter().enumerate() {
-            config.seeds = nodes.iter().map(|node| node.address().to_string()).collect();
-            let node = Node::builder(NodeName::new(format!("n{number}")).unwrap()).config(config.clone());
-            let node = node.provider(Arc::new(holder)).credentials(secret.clone());
-            nodes.push(node.start().await.unwrap());
-        }
-        let (client, key) = (nodes[0].client(), Key::new("k").unwrap());
-        let all_hold_it = async {
-            while client.nodes_for_key(&key).len() < 3 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, all_hold_it).await.unwrap();
-        // A client of this node has got this version already.
-        nodes[0].shared().routing.seen.note(&key, seen.parse().unwrap(), true);
+        let key = Key::new("k").unwrap();
+        let nodes = holding(&key, holders, seen).await;
         let request = Request::get("/k").body(provider::empty()).unwrap();
         let response = route(nodes[0].shared(), &key, request).await.unwrap();
         assert!(!response.headers().contains_key(SECOND_OPINION));
         assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
+    }
+}
+
+#[tokio::test]
+async fn the_rest_of_a_response_comes_from_a_holder_of_the_same_bytes_and_lets_no_later_response_be_older() {
+    for (holders, seen, begun, expected) in [
+        ([OLD, OLD, NEW], OLD.2, "new", "new"),
+        ([OLD, NEW, NEW], NEW.2, "old", "old"),
+        ([OLD, OLD, OLD], NEW.2, "new", "old"),
+    ] {
+        let key = Key::new("k").unwrap();
+        let nodes = holding(&key, holders, seen).await;
+        let shared = nodes[0].shared();
+        let request = Request::get("/k").header(header::IF_RANGE, format!("{begun:?}")).body(provider::empty());
+        let mut rest = refetch(shared.clone(), key.clone(), NodeName::new("n1").unwrap());
+        let response = rest(request.unwrap()).await.unwrap();
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
+        assert_eq!(shared.routing.seen.is_older(&key, OLD.2.parse().unwrap()), seen == NEW.2);
     }
 }
 
