@@ -60,6 +60,7 @@ async fn with_state(
 async fn walks(context: Arc<Context>, disk: Arc<DiskState>, provider: Arc<dyn Provider>, registry: Mailbox<Request>) {
     loop {
         disk.scan_found.store(0, Ordering::Release);
+        disk.removed_in_scan().clear();
         let walk = std::panic::AssertUnwindSafe(walk(&context, &disk, &*provider, &registry)).catch_unwind();
         match walk.await {
             Ok(true) => break,
@@ -68,6 +69,7 @@ async fn walks(context: Arc<Context>, disk: Arc<DiskState>, provider: Arc<dyn Pr
         }
         tokio::time::sleep(SCAN_RETRY).await;
     }
+    disk.removed_in_scan().clear();
     registry.scan_ended();
 }
 
@@ -81,6 +83,8 @@ async fn walk(context: &Context, disk: &DiskState, provider: &dyn Provider, regi
         let keys: Vec<(Key, ClaimState)> = batch
             .into_iter()
             .filter_map(|item| item.inspect_err(|error| warn!(%error, "an entry of the local data is unusable")).ok())
+            // An update that brings such a key back claims it by itself.
+            .filter(|(key, _)| !disk.removed_in_scan().contains(key))
             .collect();
         let found = disk.scan_found.fetch_add(keys.len(), Ordering::AcqRel) + keys.len();
         if registry.found(keys).await.is_err() {

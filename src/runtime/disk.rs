@@ -1,8 +1,11 @@
 //! The state of this node's disk: the free space, and the progress of the scan of the local data.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, AtomicUsize},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
 use super::{context::Context, events::Events, integrity::Integrity};
@@ -11,6 +14,7 @@ use crate::{
         balancer::{DiskPressure, DiskWatermarks, Doubts},
         events::What,
     },
+    key::Key,
     provider::Capacity,
     util::timers::Timers,
 };
@@ -35,6 +39,8 @@ pub(crate) struct DiskState {
     pub(crate) scanned: AtomicBool,
     /// Keys that the scan of the local data has found so far.
     pub(crate) scan_found: AtomicUsize,
+    /// Keys whose data was removed since the scan began. The provider may still list them.
+    removed_in_scan: Mutex<BTreeSet<Key>>,
 }
 
 impl DiskState {
@@ -47,6 +53,7 @@ impl DiskState {
             integrity: Integrity::default(),
             scanned: AtomicBool::new(false),
             scan_found: AtomicUsize::new(0),
+            removed_in_scan: Mutex::default(),
             context,
             events,
         }
@@ -60,6 +67,19 @@ impl DiskState {
     /// Only copies that are about to be removed, and until when their origin's confirmation holds.
     pub(crate) fn confirmed(&self) -> MutexGuard<'_, Timers> {
         self.confirmed.lock().expect("no panic under this lock")
+    }
+
+    /// Keys whose data was removed since the scan began.
+    pub(crate) fn removed_in_scan(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+        self.removed_in_scan.lock().expect("no panic under this lock")
+    }
+
+    /// Records that the provider has removed the data of `key`.
+    pub(crate) async fn note_removal(&self, key: &Key) {
+        if !self.scanned.load(Ordering::Acquire) {
+            self.removed_in_scan().insert(key.clone());
+        }
+        self.integrity.note_end(&self.context, key).await;
     }
 
     /// Stores a measurement of the free space. Returns whether it changes that this node takes new keys.

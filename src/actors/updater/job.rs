@@ -230,13 +230,16 @@ fn ended(error: Option<&UpdateError>) -> Ended {
 async fn stopped(parts: &Parts, key: &Key, unreadable: bool, stop: Stop, error: Option<UpdateError>) -> Outcome {
     match stop {
         Stop::Declined => Outcome::Declined,
-        Stop::NoRoom if parts.disk.accepts() => {
-            Outcome::Failed(UpdateError::NoRoom("this node takes no new keys".into()))
-        }
-        Stop::NoRoom => Outcome::Failed(UpdateError::NoRoom("the disk of this node is full".into())),
+        Stop::NoRoom => Outcome::Failed(no_room(parts)),
         Stop::NowhereReady => nobody_has_it(parts, key, unreadable).await,
         Stop::Failed => Outcome::Failed(error.unwrap_or_else(|| UpdateError::Failed("no update was made".into()))),
     }
+}
+
+/// The error of a node that takes no new keys.
+fn no_room(parts: &Parts) -> UpdateError {
+    let why = if parts.disk.accepts() { "this node takes no new keys" } else { "the disk of this node is full" };
+    UpdateError::NoRoom(why.into())
 }
 
 /// No copy is left, which is not a failure of this node: if all owners claimed a failure after a
@@ -301,7 +304,7 @@ async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outco
     }
     match provider.remove(key).await {
         Ok(()) => {
-            parts.disk.integrity.note_end(&parts.context, key).await;
+            parts.disk.note_removal(key).await;
             Outcome::Removed
         }
         Err(error) => {
@@ -330,7 +333,7 @@ async fn carry_out_forget(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key
         warn!(%key, %error, "cannot remove a copy with a pending forget");
         return false;
     }
-    parts.disk.integrity.note_end(&parts.context, key).await;
+    parts.disk.note_removal(key).await;
     parts.catalog.executed(key.clone(), stamp).await.is_ok()
 }
 
@@ -338,13 +341,16 @@ async fn carry_out_forget(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key
 /// that was cut off until now gets the forget first, and then exports no copy that is older.
 ///
 /// # Errors
-/// No peer is left.
+/// No peer is left, or this node lacks the key and has stopped taking new ones while it waited for the peers.
 async fn without_forgotten(parts: &Parts, key: &Key, peers: Vec<NodeName>) -> Result<Vec<NodeName>, UpdateError> {
     if peers.is_empty() || !parts.lookup.policy.standing(key).forgotten {
         return Ok(peers);
     }
     let Ok(Some(record)) = parts.catalog.forget_of(key.clone()).await else { return Ok(peers) };
     let answers = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &record))).await;
+    if !takes_keys(parts) && !parts.lookup.own_claim(key).is_some_and(HolderState::is_there) {
+        return Err(no_room(parts));
+    }
     let told = peers.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| peer.clone());
     let told: Vec<NodeName> = told.collect();
     match answers.into_iter().find_map(Result::err).filter(|_| told.is_empty()) {
