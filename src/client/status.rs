@@ -12,6 +12,7 @@ use crate::{
     core::{
         balancer::Short,
         membership::{MassFailure, Member, MemberState},
+        registry::HolderState,
     },
     key::{Key, NodeName},
     operations::drain,
@@ -47,6 +48,10 @@ impl Client {
         let integrity = &self.shared.disk.integrity;
         let (damaged, damage_found) = integrity.counts();
         let known = summary.caught_up && summary.published && trouble.is_none();
+        let updates = self.updates();
+        // A refresh may also bring a key whose fetch has failed, and claims no fetch.
+        let is_held = |key: &Key| self.shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
+        let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
         Status {
             node: self.shared.context.name.clone(),
             members: self.shared.lookup.view.load().alive().count(),
@@ -56,7 +61,7 @@ impl Client {
             lacking: self.shortages_seen_here("", SHORTAGES_SHOWN).await,
             hot: self.shared.lookup.view.load().extra_replicas().len(),
             fetching: summary.fetching,
-            updates: self.updates(),
+            updates,
             draining: drain::progress(&self.shared),
             repairs_waiting: balance.waiting,
             repairs_running: balance.running,
@@ -67,7 +72,7 @@ impl Client {
             avoided: peers.avoided(self.shared.context.uptime()),
             hedge_after_ms: u64::try_from(hedge_after.as_millis()).unwrap_or(u64::MAX),
             waiting_for: self.waiting_for(balance.most_asked),
-            converged: known && joined && scanned && balance.idle && summary.fetching == 0 && summary.stale == 0,
+            converged: known && joined && scanned && balance.idle && !moves_keys && summary.stale == 0,
             scanning: (!scanned).then(|| self.shared.disk.scan_found.load(std::sync::atomic::Ordering::Acquire)),
             connections: self.shared.peers.net.connections(),
             gossip_messages,
