@@ -57,7 +57,7 @@ receives!(Message: Asked(Request));
 parts! {
     /// What the refresher uses of the node.
     pub(crate) struct Parts {
-        takes: context, lookup;
+        takes: context, lookup, routing;
         asks: registry;
     }
 }
@@ -188,7 +188,13 @@ impl State {
                 continue;
             }
             let holders = self.parts.lookup.holders_by_preference(&key);
-            if holders.first() == Some(&self.parts.context.name) {
+            if holders.first() != Some(&self.parts.context.name) {
+                continue;
+            }
+            if self.parts.routing.underway.is_running(&key) {
+                // That update may make this one needless. If it is a copy, its source looks outdated until its claim arrives.
+                self.schedule.hasten(&key, now + TICK);
+            } else {
                 self.refresh(key, holders);
             }
         }
