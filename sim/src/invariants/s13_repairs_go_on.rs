@@ -18,12 +18,21 @@ pub struct Repairs {
     lacking: BTreeMap<Key, Duration>,
     /// When a node last did something about any key.
     busy: Duration,
+    /// The number of live nodes.
+    live: usize,
 }
 
 impl Repairs {
     /// Faults excuse that copies lack.
     pub fn reset(&mut self) {
         self.lacking.clear();
+    }
+
+    /// This many nodes are live. One that goes may be the one that had to make a copy, and the next waits for `repair_delay`.
+    pub fn note_live(&mut self, live: usize) {
+        if live < std::mem::replace(&mut self.live, live) {
+            self.reset();
+        }
     }
 
     /// An update runs at `now`.

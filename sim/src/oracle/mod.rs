@@ -30,7 +30,7 @@ use crate::{
     data::Data,
     invariants::{
         s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s06_waits, s11_bounds,
-        s12_stays_forgotten::Forgotten, s34_refreshes::Refreshes,
+        s12_stays_forgotten::Forgotten, s23_not_older::Order, s34_refreshes::Refreshes,
     },
     model::{Begun, Clock, Name, Running, Violation, What},
     script::{FaultKind, Script},
@@ -80,6 +80,8 @@ pub struct Truth {
     draining: BTreeMap<usize, Duration>,
     /// When the upstream was asked for the keys that nodes hold.
     pub refreshes: Refreshes,
+    /// The order that nodes give to what they fetch.
+    pub order: Order,
     running: Vec<Running>,
     next_id: u64,
     /// For each key, the number of the next update when a node last sent the key to another one.
@@ -192,6 +194,7 @@ impl Oracle {
             relieved: BTreeMap::new(),
             draining: BTreeMap::new(),
             refreshes: Refreshes::new(node),
+            order: Order::default(),
             running: Vec::new(),
             next_id: 0,
             exported: BTreeMap::new(),
@@ -337,11 +340,14 @@ impl Oracle {
         let (upstream, reason) = (context.peers().is_empty(), context.reason());
         let truth = &mut *self.truth();
         let now = truth.clock.now();
+        if truth.running.iter().all(|update| update.machine != machine) {
+            truth.busy.entry(machine).or_default().resume(now);
+        }
         let judged = s05_one_update::check(&truth.running, machine, key, truth.updaters).and_then(|()| {
             if !upstream {
                 return Ok(());
             }
-            s06_one_fetch::check(&truth.running, machine, key, truth.calm_for(key, now))
+            s06_one_fetch::check(&truth.running, machine, key, truth.calm_for(key, truth.chosen(machine, key)))
         });
         truth.blame(judged);
         truth.blame(truth.may_take(machine, key));
@@ -365,6 +371,7 @@ impl Oracle {
             if reason == UpdateReason::Refresh {
                 truth.blame(truth.refreshes.check_begin(&name, key, now));
             }
+            truth.order.note(key, context.version(truth.next_id.to_be_bytes()));
             truth.counts.fetches += 1;
             let others = truth.running.iter().any(|other| other.upstream && other.key == *key);
             if others {
@@ -381,9 +388,6 @@ impl Oracle {
         truth.next_id += 1;
         // The node may have found a key that appeared on its disk.
         let is_new = !truth.is_believed(machine, key) && !truth.holds(machine, key);
-        if truth.running.iter().all(|update| update.machine != machine) {
-            truth.busy.entry(machine).or_default().resume(now);
-        }
         truth.running.push(Running { key: key.clone(), machine, upstream, is_new, by_itself, began: now, id });
         if let Some(since) = truth.linked_since {
             let judged = s05_gentle_copies::check(

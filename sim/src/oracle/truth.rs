@@ -27,6 +27,15 @@ impl Truth {
         self.calm_since.map(|since| now.saturating_sub(since.max(forgotten)))
     }
 
+    /// The earliest time at which this machine, or one that fetches the key, may have been chosen to ask the upstream. A node that
+    /// lacks the key looks for other fetches when its own begins. A holder is chosen before its refresh waits in the queue.
+    pub(super) fn chosen(&self, machine: usize, key: &Key) -> Duration {
+        let fetching = self.running.iter().filter(|other| other.upstream && other.key == *key);
+        let holders = fetching.map(|other| other.machine).chain([machine]).filter(|one| self.holds(*one, key));
+        let queued = holders.filter_map(|holder| self.busy.get(&holder)).map(|busy| busy.since);
+        queued.min().unwrap_or(self.clock.now())
+    }
+
     /// Whether the key is on this machine's disk.
     #[must_use]
     pub fn holds(&self, machine: usize, key: &Key) -> bool {

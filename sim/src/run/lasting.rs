@@ -73,6 +73,7 @@ impl Run {
         let is_due = truth.steady_since.is_some() || truth.linked_since.is_some() && truth.evicting.iter().all(is_full);
         // Copies also wait for disk space, and for their turn where their rate is limited.
         let may_wait = self.script.data.disk_bytes.is_some() || node.repair_bytes_per_second > 0;
+        self.checks.repairs.note_live(here.len());
         if !is_due || is_mass || may_wait {
             self.checks.repairs.reset();
             return Ok(());

@@ -61,7 +61,12 @@ impl Run {
                 truth.born(self.cluster.number(name.as_str()), &begun.key).is_some_and(|born| born < begun.at)
             };
             let holder = holder.filter(had);
-            in_place.check_fetch(&begun, holder)?;
+            // A node goes on asking for the version of a damaged copy long after it has replaced that with an older one.
+            let may_regain = |name: &&NodeName| {
+                let (data, holder) = (&self.cluster.data, self.cluster.number(name.as_str()));
+                self.faults.has_harmed_disks && data.version_at(holder, &begun.key) < data.version(&begun.key)
+            };
+            in_place.check_fetch(&begun, holder.filter(|name| !may_regain(name)))?;
             // Cut off from the holder, a node does not know it.
             s06_copies::check(
                 &begun,
@@ -70,6 +75,15 @@ impl Run {
             let started = self.cluster.machines[begun.machine].started().unwrap_or_default();
             in_place.check(&begun, started, absences, &self.cluster.config)?;
         }
+        drop(truth);
+        self.note_in_place(seen, joined);
+        Ok(())
+    }
+
+    /// Notes the keys that are on their owners among the `joined` nodes, and nowhere else, if the cluster is calm.
+    fn note_in_place(&mut self, seen: &Snapshot, joined: usize) {
+        let truth = self.cluster.oracle.truth();
+        let nodes = || self.cluster.machines.iter().enumerate().filter(|(_, machine)| machine.is_node);
         // Copies that were planned long ago may wait behind updates and removals.
         let is_idle = truth.running().is_empty()
             && truth.last_drop().is_none_or(|at| seen.now >= at + self.script.data.remove_max);
@@ -87,11 +101,10 @@ impl Run {
                 let stays =
                     truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM) && !self.requests.is_pinning(key);
                 if stays && is_whole && !seen.nodes.is_empty() && seen.nodes.iter().all(on_owners) {
-                    in_place.note(key);
+                    self.checks.in_place.note(key);
                 }
             }
         }
-        Ok(())
     }
 
     /// Checks that restarts of others make no node forget where copies are.

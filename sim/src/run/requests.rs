@@ -425,8 +425,9 @@ impl Requests {
             self.best.insert(key.clone(), (name, now));
         }
         // Where a request must not be repeated, no other node can be asked for a newer version.
-        let may_ask_others = asked.kind != RequestKind::Once;
-        let before = self.read.get(&(*machine, key.clone())).filter(|(ended, _)| ended < began && may_ask_others);
+        let is_misordered = self.may_be_misordered && cluster.oracle.truth().order.is_broken(key);
+        let finds_newer = asked.kind != RequestKind::Once && !is_misordered;
+        let before = self.read.get(&(*machine, key.clone())).filter(|(ended, _)| ended < began && finds_newer);
         if let Some((_, before)) = before {
             let still = asked.newest.filter(|newest| self.newest(cluster, *machine, key) == Some(*newest));
             let holder = still.map(|newest| &cluster.machines[newest].name);
@@ -435,7 +436,7 @@ impl Requests {
         let still = |(holder, version)| {
             known(cluster, *machine, key, self.is_smooth).filter(|now| now.0 == holder && now.1 >= version)
         };
-        if may_ask_others
+        if finds_newer
             && at < *began + NEWEST_PATIENCE
             && let Some((holder, _)) = asked.known.and_then(still)
             && let Some((_, version)) = asked.known

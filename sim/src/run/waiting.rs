@@ -35,8 +35,9 @@ pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: 
         let patience = cluster.config.request_patience;
         s09_answers::check_deadline(machine.name.as_str(), &asked.key, asked.began, now - asked.began, patience)?;
     }
-    // A download continues only from another holder.
-    let holders = || (0..cluster.machines.len()).filter(|number| cluster.oracle.truth().holds(*number, &asked.key));
+    // A download continues only from another holder, and not from one that does not know of its copy.
+    let can_serve = |number: &usize| cluster.oracle.truth().can_serve(*number, &asked.key);
+    let holders = || (0..cluster.machines.len()).filter(can_serve);
     let resumes = || pace.resumes && !asked.kind.is_over_http() && holders().count() > 1;
     if !pace.smooth || has_moved || has_begun && !resumes() {
         asked.answerable = None;
