@@ -175,7 +175,8 @@ impl<A: KeyActor> Host<A> {
         }
     }
 
-    /// Starts the instance of `key`, unless it runs. `left`: what another node has sent of the one before it.
+    /// Starts the instance of `key`, unless it runs or no longer belongs here. `left`: what another node has sent of the one
+    /// before it.
     async fn start(&self, shared: &Arc<Shared>, key: &Key, left: Option<Left>) -> Result<(), BoxError> {
         let slot = self.slot(key);
         let mut slot = slot.write().await;
@@ -186,7 +187,14 @@ impl<A: KeyActor> Host<A> {
         let known = left.into_iter().chain(slot.left.take()).max_by_key(|left| left.fence);
         let before = match known {
             Some(left) => left,
-            None => self.take_from_others(shared, key).await,
+            None => match self.take_from_others(shared, key).await {
+                left if self.is_place(shared, &shared.lookup.view.load(), key) => left,
+                // The place has changed meanwhile, and the new one may be starting an instance, too.
+                left => {
+                    slot.left = Some(left).filter(|left| left.memory.is_some());
+                    return Ok(());
+                }
+            },
         };
         let memory = before.memory.clone().map(serde_json::from_value).transpose().map_err(|error| {
             format!("what the instance of another version of the program has left cannot be read: {error}")
