@@ -164,7 +164,9 @@ fn ready_holders(shared: &Shared, key: &Key, apart_from: &mut Vec<NodeName>) -> 
 
 async fn until_ready(shared: &Shared, key: &Key, apart_from: &mut Vec<NodeName>) {
     while ready_holders(shared, key, apart_from).is_empty() {
-        tokio::time::sleep(shared.context.config.profile.hedge_after).await;
+        // A holder that has refused may withdraw its claim and make a new one within a moment.
+        let pause = if apart_from.is_empty() { shared.context.config.profile.hedge_after } else { RETRY / 4 };
+        tokio::time::sleep(pause).await;
     }
 }
 
