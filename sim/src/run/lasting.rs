@@ -44,7 +44,7 @@ impl Run {
     }
 
     /// How long a node takes to read a disk with all keys.
-    fn longest_scan(&self) -> Duration {
+    pub(super) fn longest_scan(&self) -> Duration {
         self.script.data.scan_pause * self.keys.len() as u32
     }
 

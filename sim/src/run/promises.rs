@@ -196,7 +196,12 @@ impl Run {
             let has_it = |(number, machine): &(usize, &cluster::Machine)| {
                 machine.started().is_some() && !truth.forgotten.contains_key(key) && truth.is_believed(*number, key)
             };
-            let copies = self.cluster.machines.iter().enumerate().filter(has_it).count();
+            // No node knows of a copy that a scan has not reached.
+            let is_known = |(_, machine): &(usize, &cluster::Machine)| {
+                machine.started().is_some_and(|started| seen.now >= started + self.longest_scan())
+            };
+            let holders = || self.cluster.machines.iter().enumerate().filter(has_it);
+            let copies = if holders().any(|holder| is_known(&holder)) { holders().count() } else { 0 };
             self.checks.lacking.note(seen.now, key, copies, truth.wanted(key));
         }
         let well = |(_, machine): &(usize, &cluster::Machine)| machine.is_node && machine.is_well();
