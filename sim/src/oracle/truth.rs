@@ -342,6 +342,11 @@ impl Truth {
         self.relieved.get(&machine).copied().filter(|_| !self.full.contains_key(&machine))
     }
 
+    /// Whether the node of this machine has taken no new keys at some moment `since` then.
+    pub(crate) fn was_full(&self, machine: usize, since: Duration) -> bool {
+        self.full.contains_key(&machine) || self.relieved.get(&machine).is_some_and(|at| *at >= since)
+    }
+
     /// Whether no node takes new keys.
     #[must_use]
     pub fn all_are_full(&self) -> bool {

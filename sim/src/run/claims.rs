@@ -15,6 +15,11 @@ use crate::{
 pub(super) struct Claims(BTreeMap<(usize, Key), &'static str>);
 
 impl Claims {
+    /// Whether the node of this machine claimed to have the key at the last check.
+    pub(super) fn is_ready(&self, machine: usize, key: &Key) -> bool {
+        self.0.get(&(machine, key.clone())) == Some(&"ready")
+    }
+
     /// Compares every node's claims with its data, and records the changes.
     ///
     /// # Errors

@@ -90,7 +90,9 @@ impl Run {
         nodes.sort();
         let truth = cluster.oracle.truth();
         let believed = |key: &Key| {
-            let holders = numbers.iter().filter(|number| truth.is_believed(**number, key));
+            // A node never claims a key that vanishes before its scan reaches it.
+            let is_unknown = |number: usize| truth.vanished(number, key) && !self.checks.claims.is_ready(number, key);
+            let holders = numbers.iter().filter(|number| truth.is_believed(**number, key) && !is_unknown(**number));
             holders.map(|number| cluster.machines[*number].name.clone()).collect()
         };
         let lost = |key: &Key| {

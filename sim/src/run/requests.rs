@@ -353,7 +353,7 @@ impl Requests {
         self.judge_promise(cluster, &name, asked, answer)?;
         let truth = cluster.oracle.truth();
         let is_calm = !disturbed
-            && !truth.all_are_full()
+            && !waiting::lacked_room(cluster, &truth, *began)
             // A node with a short queue may refuse requests without any fault.
             && cluster.config.update_queue >= UNDER_WAY_MAX
             && truth.steady_since.is_some_and(|since| *began >= since + CALM)

@@ -10,6 +10,7 @@ use crate::{
     cluster::Cluster,
     invariants::{s06_waits, s09_answers, s21_answered_soon},
     model::Violation,
+    oracle::Truth,
 };
 
 /// How long a node takes to notice that a download stalls.
@@ -23,6 +24,12 @@ pub(super) fn transfer(cluster: &Cluster, requests: usize, Pace { bytes_per_seco
     let copies =
         if bytes_per_second < s21_answered_soon::BYTES_PER_SECOND { cluster.config.replicas as u64 } else { 1 };
     Duration::from_millis(requests as u64 * cluster.value_bytes_max * copies * 1_000 / bytes_per_second)
+}
+
+/// Whether a request that `began` then may have waited for space: each node that runs has been full meanwhile.
+pub(super) fn lacked_room(cluster: &Cluster, truth: &Truth, began: Duration) -> bool {
+    let mut live = cluster.machines.iter().enumerate().filter(|(_, machine)| machine.is_node && machine.is_well());
+    live.all(|(number, _)| truth.was_full(number, began))
 }
 
 /// Checks a read in progress: it does not wait long while a holder could answer.
