@@ -7,7 +7,7 @@ use std::{
 
 use datad_gossip::{config::NodeConfig, key::Key};
 
-use crate::model::{Snapshot, Violation};
+use crate::model::{Snapshot, Violation, of_prefix};
 
 /// A key that was hot for this long has another owner.
 const SOON: Duration = Duration::from_secs(13);
@@ -31,8 +31,9 @@ impl Heat {
     pub fn check(&self, seen: &Snapshot, config: &NodeConfig, since: Duration) -> Result<(), Violation> {
         let Some(node) = seen.nodes.first().filter(|_| seen.now >= since + SOON) else { return Ok(()) };
         let Some(most) = node.located.iter().max_by_key(|located| located.owners.len()) else { return Ok(()) };
-        if most.owners.len() > config.replicas + config.hot_replicas {
-            return Err(Violation::safety(32, format!("{} has the owners {:?}", most.key, most.owners)).belated());
+        let usual = |key| of_prefix(&config.prefix_replicas, key).copied().unwrap_or(config.replicas);
+        if let Some(it) = node.located.iter().find(|it| it.owners.len() > usual(&it.key) + config.hot_replicas) {
+            return Err(Violation::safety(32, format!("{} has the owners {:?}", it.key, it.owners)).belated());
         }
         // Only a few keys have extra replicas at a time.
         let has_room =
