@@ -104,7 +104,8 @@ fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
     let options = Options::new(1, Script::parse(text).unwrap());
     let whole = run(&options);
     let violation = whole.violation.as_ref().unwrap();
-    let blame = Blame { options: &options, violation, end: whole.virtual_time, tries: 1, tried: &drop };
+    let blame =
+        Blame { options: &options, violation, story: &whole.events, end: whole.virtual_time, tries: 1, tried: &drop };
     let ((before, after), fault) = (blame.inevitable().between, Duration::from_secs(5));
     assert!((before..=after).contains(&fault), "{before:?} to {after:?}: {}", whole.line());
     assert!(blame.cause(None).abs_diff(fault) < Duration::from_millis(500));

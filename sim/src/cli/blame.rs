@@ -22,7 +22,7 @@ const AROUND: Duration = Duration::from_millis(500);
 
 pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::Result<u8> {
     let options = what.options(seed)?;
-    let keep = if brief { Keep::Hash } else { Keep::All };
+    let keep = if brief { Keep::Story } else { Keep::All };
     let whole = run::run(&Options { keep, decisions: !brief, ..options.clone() });
     println!("{}", whole.line());
     let Some(violation) = &whole.violation else {
@@ -31,7 +31,14 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
     };
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
-    let blame = Blame { options: &options, violation, end: whole.virtual_time, tries, tried: &|_| bar.inc(1) };
+    let blame = Blame {
+        options: &options,
+        violation,
+        story: &whole.events,
+        end: whole.virtual_time,
+        tries,
+        tried: &|_| bar.inc(1),
+    };
     let inevitable = (!brief).then(|| blame.inevitable());
     let cause = blame.cause(inevitable.as_ref());
     bar.finish_and_clear();

@@ -25,7 +25,7 @@ pub fn check(
             if let Some(born) = born(name, &forget.key).filter(|born| *born < forget.began) {
                 let (key, began) = (&forget.key, forget.began);
                 let detail = format!("{name} has a copy of {key} from {born:?}, and it was forgotten at {began:?}");
-                return Err(Violation::liveness(12, detail));
+                return Err(Violation::liveness(12, detail).since(began));
             }
         }
     }

@@ -2,7 +2,7 @@
 //! its owners, and nowhere else. An owner with little space need not have a key that is on enough other
 //! disks, which then keep it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use datad_gossip::{
     Status,
@@ -10,13 +10,13 @@ use datad_gossip::{
     key::{Key, NodeName},
 };
 
-use crate::model::{CoreSeen, NodeSeen, Violation, of_prefix};
+use crate::model::{CoreSeen, NodeSeen, Onset, Violation, of_prefix};
 
-/// Compares data, claims and owners of every key.
+/// Compares data, claims and owners of every key. `last_wait` tells when the upstream last wanted to be asked again.
 ///
 /// # Errors
 /// A replica is missing, or surplus.
-pub fn check(core: &CoreSeen, disk_low: f64) -> Result<(), Violation> {
+pub fn check(core: &CoreSeen, disk_low: f64, last_wait: impl Fn(&Key) -> Option<Duration>) -> Result<(), Violation> {
     let missing = |detail: String| Err(Violation::liveness(13, detail));
     let is_tight = |status: &Status| status.disk.is_some_and(|disk| disk.share() >= disk_low);
     let tight: BTreeSet<&NodeName> =
@@ -35,7 +35,9 @@ pub fn check(core: &CoreSeen, disk_low: f64) -> Result<(), Violation> {
             let in_its_place = owners == *have
                 || (have.len() >= owners.len() && owners.difference(have).all(|owner| tight.contains(owner)));
             if (!have.is_empty() || pinned.contains(key)) && !in_its_place {
-                return missing(format!("{key}: owned by {owners:?}, but on {have:?}"));
+                let onset = last_wait(key).filter(|_| have.is_empty()).map_or(Onset::Unknown, Onset::Since);
+                let detail = format!("{key}: owned by {owners:?}, but on {have:?}");
+                return Err(Violation { onset, ..Violation::liveness(13, detail) });
             }
         }
     }
@@ -52,12 +54,16 @@ pub fn check_number(core: &CoreSeen, config: &NodeConfig, in_pins: Option<usize>
     let named: BTreeSet<&Key> = core.words()?.flat_map(|(.., pins)| pins).map(|pin| &pin.key).collect();
     for located in core.seen.iter().filter(has_room).flat_map(|node| &node.located) {
         let in_pins = in_pins.map(|count| count + usize::from(!named.contains(&located.key)));
-        let replicas = of_prefix(&config.prefix_replicas, &located.key).copied().unwrap_or(config.replicas);
+        let by_prefix = of_prefix(&config.prefix_replicas, &located.key).copied();
+        let replicas = by_prefix.unwrap_or(config.replicas);
         // A pin without a number keeps the one that the setting had then.
         let Some(wanted) = (if located.pinned { in_pins } else { Some(replicas) }) else { continue };
         if located.owners.len() != wanted.min(core.nodes.len()) {
             let detail = format!("{} needs {wanted} replicas, and has the owners {:?}", located.key, located.owners);
-            return Err(Violation::liveness(13, detail));
+            // The numbers of prefixes never change in a run.
+            let onset =
+                if by_prefix.is_some() && !located.pinned { Onset::Since(Duration::ZERO) } else { Onset::Unknown };
+            return Err(Violation { onset, ..Violation::liveness(13, detail) });
         }
     }
     Ok(())

@@ -24,14 +24,21 @@ pub fn check(machine: &str, key: &Key, full_for: Option<Duration>, has_it: bool)
     }
 }
 
-/// The same for a node that has been draining for `drains_for`.
+/// The same for a node that has been draining `since` then.
 ///
 /// # Errors
 /// The key is new there.
-pub fn check_drain(machine: &str, key: &Key, drains_for: Option<Duration>, has_it: bool) -> Result<(), Violation> {
-    match drains_for.filter(|drains_for| *drains_for > GRACE && !has_it) {
+pub fn check_drain(
+    machine: &str,
+    key: &Key,
+    since: Option<Duration>,
+    now: Duration,
+    has_it: bool,
+) -> Result<(), Violation> {
+    match since.filter(|since| now > *since + GRACE && !has_it) {
         Some(since) => {
-            Err(Violation::safety(8, format!("{machine} takes {key}, although it has drained for {since:?}")))
+            let detail = format!("{machine} takes {key}, although it has drained since {since:?}");
+            Err(Violation::safety(8, detail).since(since + GRACE))
         }
         None => Ok(()),
     }

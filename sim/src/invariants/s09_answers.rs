@@ -24,8 +24,8 @@ pub struct Truth {
     pub may_lack: bool,
     /// Whether the cluster has no faults.
     pub is_calm: bool,
-    /// When the request began, if it has got no answer until its deadline.
-    pub timed_out: Option<Duration>,
+    /// When nodes began to fail the request, if they have.
+    pub onset: Onset,
 }
 
 /// Checks an answer of `name` about `key`.
@@ -33,8 +33,7 @@ pub struct Truth {
 /// # Errors
 /// The answer is wrong.
 pub fn check(name: &str, key: &Key, answer: &Answer, truth: Truth) -> Result<(), Violation> {
-    let Truth { was_published, may_lack, is_calm, timed_out } = truth;
-    let onset = timed_out.map_or(Onset::Now, Onset::Since);
+    let Truth { was_published, may_lack, is_calm, onset } = truth;
     let wrong =
         |what: String| Err(Violation { onset, ..Violation::safety(9, format!("request to {name}: {key}: {what}")) });
     match answer {

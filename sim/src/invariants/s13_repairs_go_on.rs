@@ -20,6 +20,10 @@ pub struct Repairs {
     busy: Duration,
     /// The number of live nodes.
     live: usize,
+    /// Whether so many are away that it is a mass failure.
+    is_mass: bool,
+    /// When that number last changed, if that has ended a mass failure. Nodes then wait `repair_delay` for the others.
+    mass_ended: Option<Duration>,
 }
 
 impl Repairs {
@@ -29,7 +33,10 @@ impl Repairs {
     }
 
     /// This many nodes are live. One that goes may be the one that had to make a copy, and the next waits for `repair_delay`.
-    pub fn note_live(&mut self, live: usize) {
+    pub fn note_live(&mut self, now: Duration, live: usize, is_mass: bool) {
+        if live != self.live {
+            self.mass_ended = (std::mem::replace(&mut self.is_mass, is_mass) && !is_mass).then_some(now);
+        }
         if live < std::mem::replace(&mut self.live, live) {
             self.reset();
         }
@@ -55,7 +62,7 @@ impl Repairs {
         if now < since + config.repair_delay + patience || now < self.busy + patience {
             return Ok(());
         }
-        Err(Violation::safety(13, format!("{key} has lacked copies since {since:?}, and no node makes one"))
-            .since(since))
+        let due = self.mass_ended.map_or(since, |ended| since.max(ended + config.repair_delay));
+        Err(Violation::safety(13, format!("{key} has lacked copies since {since:?}, and no node makes one")).since(due))
     }
 }

@@ -18,12 +18,14 @@ use crate::model::{Begun, Violation, covers};
 const NEWS: Duration = Duration::from_secs(5);
 
 /// Checks an update that has begun. `may_distrust`: a disk has failed, so that a node may replace a good copy.
+/// `scanned`: when the node started, if its scan should have found the key.
 ///
 /// # Errors
 /// It fetches a key that is there.
-pub fn check_own(begun: &Begun, may_distrust: bool) -> Result<(), Violation> {
+pub fn check_own(begun: &Begun, may_distrust: bool, scanned: Option<Duration>) -> Result<(), Violation> {
     if begun.fetched && begun.is_needless && !may_distrust {
-        return Err(Violation::safety(19, format!("{} fetches {}, which is on its disk", begun.name, begun.key)));
+        let detail = format!("{} fetches {}, which is on its disk", begun.name, begun.key);
+        return Err(Violation::safety(19, detail).since(scanned.unwrap_or(begun.at)));
     }
     Ok(())
 }
@@ -37,6 +39,8 @@ pub struct InPlace(BTreeSet<Key>);
 pub struct Absences<'a> {
     /// When each node that is gone or has not come back entirely went, with its number.
     pub gone: &'a [(usize, Duration)],
+    /// When one of them last came back from an earlier absence.
+    pub returned: Option<Duration>,
     /// All nodes that have joined.
     pub nodes: usize,
 }
@@ -105,7 +109,9 @@ impl InPlace {
         let since = absences.gone.iter().map(|(number, since)| format!("{} since {since:?}", number + 1));
         let gone = since.collect::<Vec<_>>().join(", ");
         let detail = format!("{name} copies {key}, which was in place; away are: {gone}");
-        Err(Violation::safety(19, detail).since(others().max().unwrap_or(*at)))
+        // An absence that is too short by itself may have been counted from an earlier one.
+        let onset = absences.returned.filter(|_| !is_overdue).or(others().max());
+        Err(Violation::safety(19, detail).since(onset.unwrap_or(*at)))
     }
 }
 
@@ -134,7 +140,7 @@ mod tests {
         let gone: Vec<_> = gone.iter().map(|(number, since)| (*number, seconds(*since))).collect();
         let mut config = NodeConfig::default();
         (config.repair_delay, config.mass_failure_pause, config.dead_kept) = (seconds(10), seconds(60), seconds(90));
-        in_place.check(&begun, Duration::ZERO, Absences { gone: &gone, nodes: 5 }, &config).is_ok()
+        in_place.check(&begun, Duration::ZERO, Absences { gone: &gone, returned: None, nodes: 5 }, &config).is_ok()
     }
 
     #[test]

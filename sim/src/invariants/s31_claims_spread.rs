@@ -33,6 +33,7 @@ impl Spread {
         seen: &Snapshot,
         pairs: &[(&NodeSeen, &NodeSeen)],
         patience: Duration,
+        has_cut: bool,
     ) -> Result<(), Violation> {
         let began = *self.began.get_or_insert(seen.now);
         for (at, key) in seen.keys.iter().enumerate() {
@@ -52,7 +53,8 @@ impl Spread {
                     let detail =
                         format!("{} sees {key} at {} as {known:?} since {since:?}, and {wrong}", node.name, peer.name);
                     let violation = Violation::safety(31, detail);
-                    return Err(if since > began { violation.since(since) } else { violation.belated() });
+                    // Before a cut, nodes knew enough. Other faults may have left something behind.
+                    return Err(if since > began || has_cut { violation.since(since) } else { violation.belated() });
                 }
                 self.wrong.entry(key.clone()).or_default().insert(pair, since);
             }

@@ -17,7 +17,7 @@ const LATE: Duration = Duration::from_secs(5);
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// The requests to the upstream for keys that nodes hold.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Refreshes {
     policies: BTreeMap<String, RefreshPolicy>,
     drop_deleted: Duration,
@@ -27,14 +27,19 @@ pub struct Refreshes {
     asked: BTreeMap<Key, Duration>,
     /// When a refresh first found that the upstream lacks a key, if none has found it again since.
     deleted: BTreeMap<Key, Duration>,
+    /// When a refresh last found a key again that the upstream had lacked.
+    returned: BTreeMap<Key, Duration>,
+    /// When the last request for each key began, punctual or not.
+    last: BTreeMap<Key, Duration>,
+    /// The first request for each key after which the next one came too soon, even if that was excused.
+    hasty: BTreeMap<Key, Duration>,
 }
 
 impl Refreshes {
     /// For nodes with these settings.
     #[must_use]
     pub fn new(config: &NodeConfig) -> Self {
-        let (policies, drop_deleted) = (config.refresh.clone(), config.drop_deleted);
-        Self { policies, drop_deleted, punctual_since: None, asked: BTreeMap::new(), deleted: BTreeMap::new() }
+        Self { policies: config.refresh.clone(), drop_deleted: config.drop_deleted, ..Self::default() }
     }
 
     /// Notes whether anything keeps refreshes from being punctual at `now`.
@@ -47,7 +52,12 @@ impl Refreshes {
 
     /// The upstream has answered a request that `began` then with the key.
     pub fn found(&mut self, key: &Key, began: Duration) {
-        self.deleted.remove(key);
+        if self.deleted.remove(key).is_some() {
+            self.returned.insert(key.clone(), began);
+        }
+        if let Some(last) = self.last.insert(key.clone(), began).filter(|last| began < *last + self.least(key)) {
+            self.hasty.entry(key.clone()).or_insert(last);
+        }
         if self.was_punctual(began) {
             self.asked.insert(key.clone(), began);
         }
@@ -60,10 +70,11 @@ impl Refreshes {
         !self.drop_deleted.is_zero() && now + MOMENT >= since + self.drop_deleted
     }
 
-    /// When a refresh first found that the upstream lacks a key, if it still does.
+    /// If the upstream lacks a key: since when a node that drops it too early has counted wrongly. That is the first refresh
+    /// that missed the key, or the one that found it again after an earlier deletion.
     #[must_use]
-    pub fn deleted_since(&self, key: &Key) -> Option<Duration> {
-        self.deleted.get(key).copied()
+    pub fn doomed(&self, key: &Key) -> Option<Duration> {
+        self.deleted.get(key).map(|since| *self.returned.get(key).unwrap_or(since))
     }
 
     /// Checks a refresh that `node` begins at `now`.
@@ -71,12 +82,13 @@ impl Refreshes {
     /// # Errors
     /// The last one was too recent.
     pub fn check_begin(&self, node: &str, key: &Key, now: Duration) -> Result<(), Violation> {
-        let (Some(policy), Some(last)) = (self.policy(key), self.asked.get(key)) else { return Ok(()) };
-        let (passed, least) = (now.saturating_sub(*last), policy.min.unwrap_or(policy.interval));
+        let Some(last) = self.asked.get(key) else { return Ok(()) };
+        let (passed, least) = (now.saturating_sub(*last), self.least(key));
         if passed >= least {
             return Ok(());
         }
-        Err(Violation::safety(34, format!("{node} refreshes {key} after {passed:?}, and its policy says {least:?}")))
+        Err(Violation::safety(34, format!("{node} refreshes {key} after {passed:?}, and its policy says {least:?}"))
+            .since(*self.hasty.get(key).unwrap_or(last)))
     }
 
     /// Checks a key that a node has had `since` then. `may_go`: no client has ever pinned it.
@@ -97,6 +109,11 @@ impl Refreshes {
                 .since(*at + self.drop_deleted)),
             None => Ok(()),
         }
+    }
+
+    /// The least time between two refreshes.
+    fn least(&self, key: &Key) -> Duration {
+        self.policy(key).map_or(Duration::ZERO, |policy| policy.min.unwrap_or(policy.interval))
     }
 
     fn policy(&self, key: &Key) -> Option<&RefreshPolicy> {

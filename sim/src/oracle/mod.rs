@@ -4,6 +4,7 @@
 //! This is the oracle of a run. It relies on no node; it sees updates and removals as they reach
 //! the data itself.
 
+mod first_seen;
 pub mod probes;
 mod removal;
 mod truth;
@@ -23,13 +24,14 @@ use datad_gossip::{
 };
 
 use self::{
+    first_seen::FirstSeen,
     probes::Probes,
     wait::{Busy, Wait},
 };
 use crate::{
     data::Data,
     invariants::{
-        s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s06_waits, s11_bounds,
+        s02_ready_is_there, s05_gentle_copies, s05_one_update, s06_copies, s06_one_fetch, s11_bounds,
         s12_stays_forgotten::Forgotten, s23_not_older::Order, s34_refreshes::Refreshes,
     },
     model::{Begun, Clock, Name, Running, Violation, What},
@@ -149,6 +151,9 @@ pub struct Truth {
     pub linked_since: Option<Duration>,
     /// When each machine began to answer with a key without a long pause, and when it last did.
     uses: BTreeMap<(usize, Key), (Duration, Duration)>,
+    first: FirstSeen,
+    /// When the last update of each key ended, or was cancelled.
+    pub worked: BTreeMap<Key, Duration>,
     /// Bytes a second for the copies that a node makes by itself; 0 without a limit, or if values change their sizes.
     copy_rate: u64,
     /// When a fault last began or ended.
@@ -229,6 +234,8 @@ impl Oracle {
             steady_since: None,
             linked_since: None,
             uses: BTreeMap::new(),
+            first: FirstSeen::default(),
+            worked: BTreeMap::new(),
             copy_rate: if changes || script.data.git { 0 } else { node.repair_bytes_per_second },
             disturbed: Duration::ZERO,
             violation: None,
@@ -358,14 +365,8 @@ impl Oracle {
         if upstream {
             let judged = truth.stays_forgotten.check(machine, &name, key, reason);
             truth.blame(judged);
-            let wait = truth.told_to_wait(machine, key).filter(|_| !demanded);
-            let judged = s06_waits::check(&name, key, now, wait);
+            let judged = truth.heeds(machine, key, demanded, fetched);
             truth.blame(judged);
-            let remembers =
-                |at: &&Duration| fetched && **at > truth.disturbed && truth.calm_for(key, **at) > Some(Duration::ZERO);
-            let lacked = truth.lacked.get(&(machine, key.clone())).filter(remembers).copied();
-            let wait = lacked.map(|at| at + truth.not_found_ttl);
-            truth.blame(s06_waits::check(&name, key, now, wait));
             let judged = truth.fetches_now(machine, now);
             truth.blame(judged);
             if reason == UpdateReason::Refresh {
@@ -389,15 +390,8 @@ impl Oracle {
         // The node may have found a key that appeared on its disk.
         let is_new = !truth.is_believed(machine, key) && !truth.holds(machine, key);
         truth.running.push(Running { key: key.clone(), machine, upstream, is_new, by_itself, began: now, id });
-        if let Some(since) = truth.linked_since {
-            let judged = s05_gentle_copies::check(
-                &truth.names[machine],
-                truth.running.iter().filter(|update| update.machine == machine),
-                since,
-                truth.updaters,
-            );
-            truth.blame(judged);
-        }
+        let judged = truth.copies_gently(machine);
+        truth.blame(judged);
         let born = if upstream { Some(now) } else { truth.youngest(key, context.peers()) };
         let sources = context.peers().to_vec();
         Guard { oracle: self.clone(), id, born: born.unwrap_or(Duration::MAX), sources }
@@ -484,6 +478,9 @@ struct Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.oracle.truth().running.retain(|running| running.id != self.id);
+        let truth = &mut *self.oracle.truth();
+        for ended in truth.running.extract_if(.., |running| running.id == self.id) {
+            truth.worked.insert(ended.key, truth.clock.now());
+        }
     }
 }

@@ -20,7 +20,7 @@ impl Oracle {
         truth.vanished.remove(&(machine, key.clone()));
         let now = truth.clock.now();
         truth.lost.remove(&(machine, key.clone()));
-        truth.dropped.insert((machine, key.clone()), now);
+        let dropped_before = truth.dropped.insert((machine, key.clone()), now);
         let held = truth.held.iter().filter(|(_, held)| held == key).count();
         let is_lately = |at: Duration| now.saturating_sub(at) < s07_enough_left::LATELY;
         // Nodes count what its own node does not know to be lost or damaged.
@@ -48,11 +48,13 @@ impl Oracle {
         // What was fetched after a forget stays where that is known. Of some data, the age is unknown.
         let place = (machine, key.clone());
         let is_newer = |at: Duration| born.is_some_and(|born| born < Duration::MAX && born > at + FORGETTING);
-        let is_due =
-            truth.forgotten.get(key).is_some_and(|at| truth.recorded.get(&place) != Some(at) || !is_newer(*at));
+        // A removal waits for an update that runs, however long that takes.
+        let is_done = |at: &Duration| truth.recorded.get(&place) == Some(at) && dropped_before >= Some(*at);
+        let forgotten = truth.forgotten.get(key).copied();
+        let is_due = forgotten.is_some_and(|at| !is_done(&at) || !is_newer(at));
         if was_held && !is_due {
-            // A node that takes a key for deleted decides then that it will go.
-            let decided = truth.refreshes.deleted_since(key).filter(|_| !was_full).unwrap_or(now);
+            // A node that takes a key for deleted or forgotten decides then that it will go.
+            let decided = truth.refreshes.doomed(key).or(forgotten).filter(|_| !was_full).unwrap_or(now);
             truth.blame(judged.map_err(|too_few| too_few.since(decided)));
             truth.probes.hit(if held < truth.wanted(key) { "given up for room" } else { "trim" });
         }

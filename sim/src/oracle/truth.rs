@@ -9,7 +9,7 @@ use datad_gossip::{
 
 use super::{Truth, recent, wait::Wait};
 use crate::{
-    invariants::{s06_limits, s07_enough_left, s08_full_takes_nothing, s11_bounds},
+    invariants::{s05_gentle_copies, s06_limits, s06_waits, s07_enough_left, s08_full_takes_nothing, s11_bounds},
     model::{Begun, Running, Violation, covers, of_prefix},
 };
 
@@ -93,7 +93,7 @@ impl Truth {
         let passed = |since: &Duration| self.clock.now().saturating_sub(*since);
         let (name, has_it) = (&self.names[machine], self.is_believed(machine, key));
         s08_full_takes_nothing::check(name, key, self.full.get(&machine).map(passed), has_it)?;
-        s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).map(passed), has_it)
+        s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).copied(), self.clock.now(), has_it)
     }
 
     /// From now on, the nodes have this setting.
@@ -191,6 +191,41 @@ impl Truth {
         waits.map(|(_, wait)| wait.until).max()
     }
 
+    /// When the upstream last wanted to be asked again for the key, by any node.
+    pub(crate) fn last_wait(&self, key: &Key) -> Option<Duration> {
+        self.waits.iter().filter(|((_, about), _)| about == key).map(|(_, wait)| wait.until).max()
+    }
+
+    /// Checks that the node of this machine heeds what the upstream has said of a key for which it asks now. `demanded`: a
+    /// client demands an update; `fetched`: a client reads.
+    pub(super) fn heeds(&mut self, machine: usize, key: &Key, demanded: bool, fetched: bool) -> Result<(), Violation> {
+        let (name, place, now) = (&self.names[machine], (machine, key.clone()), self.clock.now());
+        let judged = s06_waits::check(name, key, now, self.told_to_wait(machine, key).filter(|_| !demanded));
+        let changed = self.arrived(machine, key).max(self.forgotten.get(key).copied().unwrap_or_default());
+        match self.waits.get(&place) {
+            // The node has lost what it was told when it last got the key, or had to forget it.
+            Some(own) => judged.map_err(|early| early.since(own.told.max(changed)))?,
+            None => judged?,
+        }
+        let Some(&lacked) = self.lacked.get(&place).filter(|_| fetched) else { return Ok(()) };
+        let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.not_found_ttl)) else { return Ok(()) };
+        let first = *self.first.asked_again.entry(key.clone()).or_insert(lacked);
+        let remembers = lacked > self.disturbed && self.calm_for(key, lacked) > Some(Duration::ZERO);
+        if remembers { Err(early.since(first)) } else { Ok(()) }
+    }
+
+    /// Checks that the copies on this machine leave an updater to requests.
+    pub(super) fn copies_gently(&mut self, machine: usize) -> Result<(), Violation> {
+        let check = |since| {
+            let running = self.running.iter().filter(|update| update.machine == machine);
+            s05_gentle_copies::check(&self.names[machine], running, since, self.updaters)
+        };
+        let judged = self.linked_since.map_or(Ok(()), check);
+        let Err(_) = check(Duration::ZERO) else { return Ok(()) };
+        let first = *self.first.all_copied.get_or_insert(self.clock.now());
+        judged.map_err(|greedy| greedy.since(first))
+    }
+
     /// The updates that have begun since the last call.
     pub fn take_begun(&mut self) -> Vec<Begun> {
         std::mem::take(&mut self.begun)
@@ -238,7 +273,8 @@ impl Truth {
         }
         if let UpdateError::Later { after, .. } = error {
             let queued = self.busy.entry(machine).or_default().since;
-            self.waits.insert((machine, key.clone()), Wait { queued, until: self.clock.now() + *after });
+            let told = self.clock.now();
+            self.waits.insert((machine, key.clone()), Wait { queued, told, until: told + *after });
             self.probes.hit("told to wait");
         }
         if error.to_string().contains("No space left") {

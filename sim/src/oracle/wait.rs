@@ -10,6 +10,8 @@ const REST: Duration = Duration::from_secs(1);
 pub(super) struct Wait {
     /// The earliest time at which the node may have taken the fetch on. It led the key then, and may no longer.
     pub(super) queued: Duration,
+    /// When the upstream said so.
+    pub(super) told: Duration,
     /// When the upstream wants to be asked again.
     pub(super) until: Duration,
 }

@@ -1,7 +1,8 @@
 //! When a failure was caused, and from when on it was inevitable.
 //!
 //! Most checks know the onset of their violation, which is then taken for the cause. Otherwise the cause is the later of two
-//! moments: when the check held last, and when the failure became inevitable.
+//! moments: when the check held last, and when the failure became inevitable. The events of the run may then show that nodes
+//! could act only later (`story.rs`).
 //!
 //! To find the second, what has happened by a moment is kept, and the rest is left to chance, without the
 //! faults and requests that the script had planned. If such runs break the same property for the same key, the cause lies
@@ -10,8 +11,8 @@
 
 use std::{num::NonZero, ops::Range, sync::Arc, thread, time::Duration};
 
-use super::{Anew, Options, Watch, run};
-use crate::model::{Class, Onset, Violation};
+use super::{Anew, Options, Watch, run, story};
+use crate::model::{Class, Event, Onset, Violation};
 
 /// A violation of safety that comes this much later than the one to explain is another one.
 const HORIZON: Duration = Duration::from_secs(5);
@@ -52,6 +53,8 @@ pub struct Blame<'a> {
     pub options: &'a Options,
     /// What it has violated.
     pub violation: &'a Violation,
+    /// Its events.
+    pub story: &'a [Event],
     /// When it has ended.
     pub end: Duration,
     /// The runs from each moment that is tried.
@@ -65,16 +68,17 @@ impl Blame<'_> {
     /// fewer of them if `inevitable` is known.
     #[must_use]
     pub fn cause(&self, inevitable: Option<&Inevitable>) -> Duration {
-        match self.violation.onset {
+        let at = match self.violation.onset {
             Onset::Now => self.end,
-            Onset::Since(onset) => onset,
+            Onset::Since(onset) => onset.min(self.end),
             Onset::Unknown => {
                 let held = self.held_last();
                 let sought = || search(held..self.end, &[held + EXACT, self.hint()], &mut |at| self.share(at)).between;
                 let (before, after) = inevitable.map_or_else(sought, |known| known.between);
-                held.max((before + after) / 2)
+                story::first_symptom(self.story, self.violation, held.max((before + after) / 2))
             }
-        }
+        };
+        if self.violation.class == Class::Liveness { story::once_running(self.story, self.violation, at) } else { at }
     }
 
     /// Finds out when the failure became inevitable, with runs from up to ten moments.

@@ -40,7 +40,7 @@ impl Run {
         // Until a node has read its disk, its peers presume what it had.
         let scan = self.longest_scan();
         let pairs = self.pairs_in_reach(seen);
-        self.checks.spread.check(seen, &pairs, CALM + scan)
+        self.checks.spread.check(seen, &pairs, CALM + scan, self.faults.has_cut())
     }
 
     /// How long a node takes to read a disk with all keys.
@@ -73,7 +73,7 @@ impl Run {
         let is_due = truth.steady_since.is_some() || truth.linked_since.is_some() && truth.evicting.iter().all(is_full);
         // Copies also wait for disk space, and for their turn where their rate is limited.
         let may_wait = self.script.data.disk_bytes.is_some() || node.repair_bytes_per_second > 0;
-        self.checks.repairs.note_live(here.len());
+        self.checks.repairs.note_live(seen.now, here.len(), is_mass);
         if !is_due || is_mass || may_wait {
             self.checks.repairs.reset();
             return Ok(());

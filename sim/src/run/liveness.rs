@@ -56,8 +56,11 @@ impl Run {
                 verdicts.push(self.requests.none_went_back(&self.cluster, core));
             }
         }
-        verdicts.push(l20_refreshed::check(self.to_refresh(core).into_iter(), self.healed));
-        verdicts.push(l13_replicas::check(core, self.script.node.disk_low));
+        // No refresh counts before the faults have ended.
+        let healed = if self.healed.is_zero() { self.cluster.clock.now() } else { self.healed };
+        verdicts.push(l20_refreshed::check(self.to_refresh(core).into_iter(), healed));
+        let last_wait = |key: &Key| self.cluster.oracle.truth().last_wait(key);
+        verdicts.push(l13_replicas::check(core, self.script.node.disk_low, last_wait));
         if self.script.node.scrub_interval < HEALING / 2 {
             let checked = |name: &NodeName, key: &Key| {
                 self.cluster.oracle.truth().damage_checked(self.cluster.number(name.as_str()), key)

@@ -33,6 +33,7 @@ mod safety;
 pub mod scale;
 pub mod smallest;
 pub mod states;
+mod story;
 mod thread;
 mod waiting;
 mod way;

@@ -24,7 +24,7 @@ const NEWS: Duration = Duration::from_secs(4);
 impl Run {
     /// Checks the copies that have begun since the last time, and notes which keys are in place.
     pub(super) fn nothing_copied(&mut self, seen: &Snapshot) -> Result<(), Violation> {
-        let in_place = &mut self.checks.in_place;
+        let (scan, in_place) = (self.longest_scan(), &mut self.checks.in_place);
         // Hot keys get more replicas, and full disks move keys.
         let (rate, usual) = (self.script.node.hot_rate, NodeConfig::default().hot_rate);
         let may_be_hot = rate < usual || self.cluster.machines.len() >= rate as usize;
@@ -37,10 +37,14 @@ impl Run {
         let gone: Vec<(usize, Duration)> =
             nodes().filter_map(|(number, machine)| Some((number, machine.gone?))).collect();
         let joined = nodes().filter(|(_, machine)| machine.has_joined()).count();
-        let absences = s19_nothing_copied::Absences { gone: &gone, nodes: joined };
+        let begun = gone.iter().map(|(number, since)| (self.cluster.machines[*number].begun, *since));
+        let returned = begun.filter(|(begun, since)| *begun > CALM && begun < since).map(|(begun, _)| begun).max();
+        let absences = s19_nothing_copied::Absences { gone: &gone, returned, nodes: joined };
         let mut truth = self.cluster.oracle.truth();
         for begun in truth.take_begun() {
-            s19_nothing_copied::check_own(&begun, self.faults.has_harmed_disks)?;
+            let started = self.cluster.machines[begun.machine].started().unwrap_or_default();
+            let scanned = begun.at > started + scan && truth.arrived(begun.machine, &begun.key) <= started;
+            s19_nothing_copied::check_own(&begun, self.faults.has_harmed_disks, scanned.then_some(started))?;
             // etcd may tell a node that stops too late that another holder is back.
             let is_told_late = self.cluster.etcd.is_some() && !gone.is_empty();
             let stays = |(number, machine): &(usize, &cluster::Machine)| {
@@ -72,7 +76,6 @@ impl Run {
                 &begun,
                 holder.filter(|_| truth.steady_since.is_some_and(|since| begun.at >= since + BACK)),
             )?;
-            let started = self.cluster.machines[begun.machine].started().unwrap_or_default();
             in_place.check(&begun, started, absences, &self.cluster.config)?;
         }
         drop(truth);

@@ -29,7 +29,7 @@ use crate::{
     data::builtin::{NUMBER, WRONG_PATH},
     invariants::{
         CALM, s09_answers, s11_bounds, s20_updated,
-        s21_answered_soon::{self, EARLY, Way},
+        s21_answered_soon::{self, Way},
         s22_honest, s23_not_older, s27_once,
         s32_hot_keys::Heat,
     },
@@ -363,9 +363,8 @@ impl Requests {
         if awaits && is_calm && cluster.data.changed_since(key).is_none() {
             s20_updated::check_lacking(&name, key, answer)?;
         }
-        let timed_out =
-            (!good && !answer.is_not_found() && took + EARLY >= cluster.config.request_patience).then_some(*began);
-        s09_answers::check(&name, key, answer, s09_answers::Truth { was_published, may_lack, is_calm, timed_out })
+        let onset = wishes::onset(cluster, asked, answer, took);
+        s09_answers::check(&name, key, answer, s09_answers::Truth { was_published, may_lack, is_calm, onset })
     }
 
     /// Notes what a node says that it is or will do, and checks it against what it said before.

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{
     asked::Asked,
-    way::{Pace, way},
+    way::{Pace, RECONNECT, way},
 };
 use crate::{
     cluster::Cluster,
@@ -15,6 +15,8 @@ use crate::{
 
 /// How long a node takes to notice that a download stalls.
 const STALL: Duration = Duration::from_secs(3);
+/// A check notices within this time that a holder has become ready to answer.
+const NOTICED: Duration = Duration::from_millis(100);
 /// How long a node may wait for each holder that hangs.
 const HEDGE: Duration = Duration::from_secs(1);
 
@@ -61,7 +63,10 @@ pub(super) fn judge(cluster: &Cluster, asked: &mut Asked, pace: Pace, transfer: 
     // It may first have waited for an answer that another client gets.
     let excused = 3 * pace.pause + HEDGE * asked.hanging + STALL * u32::from(has_begun);
     let (asker, holder) = (&cluster.machines[asked.machine].name, &cluster.machines[number].name);
-    s21_answered_soon::check(now, asker, &asked.key, holder, way, since + excused, transfer)
+    let judged = s21_answered_soon::check(now, asker, &asked.key, holder, way, since + excused, transfer);
+    // The check gives a holder that has just started more time than nodes usually need.
+    let begun = cluster.machines[number].begun;
+    judged.map_err(|late| if since <= begun + RECONNECT + NOTICED { late.since(begun.max(asked.began)) } else { late })
 }
 
 /// Checks the `Retry-After` of a read that has ended.

@@ -11,8 +11,8 @@ use http::HeaderValue;
 use super::{asked::Asked, caller::patience, way::RECONNECT};
 use crate::{
     cluster::Cluster,
-    invariants::{s12_holds_at_once, s12_written, s18_all_named, s20_updated},
-    model::{Answer, Intended, RequestKind, RequestKind as K, Violation, covers},
+    invariants::{s12_holds_at_once, s12_written, s18_all_named, s20_updated, s21_answered_soon::EARLY},
+    model::{Answer, Intended, Onset, RequestKind, RequestKind as K, Violation, covers},
 };
 
 /// How long after the time for which nodes remember an absence they may take to find out that it is over.
@@ -65,6 +65,25 @@ pub(super) fn may_lack(cluster: &Cluster, asked: &Asked, took: Duration) -> bool
     let memory = if asks_anew { took + RECONNECT } else { config.not_found_ttl + patience(cluster, K::Update) };
     let is_to_come = || cluster.data.changed_since(key).is_none_or(|at| *began < at + config.not_found_ttl + ABSENCE);
     cluster.data.may_lack(key, memory) || *kind == K::HttpAwaited && is_to_come()
+}
+
+/// When nodes began to fail a request that ended after `took`, if its answer is wrong.
+pub(super) fn onset(
+    cluster: &Cluster,
+    Asked { key, kind, began, .. }: &Asked,
+    answer: &Answer,
+    took: Duration,
+) -> Onset {
+    // An update has to ask the upstream anew, and a node decides that when the request comes.
+    if answer.is_not_found() {
+        return if *kind == K::Update { Onset::Since(*began) } else { Onset::Now };
+    }
+    if answer.is_good() || took + EARLY < cluster.config.request_patience {
+        return Onset::Now;
+    }
+    // It has waited for nothing since the last update of its key.
+    let worked = cluster.oracle.truth().worked.get(key).copied().filter(|_| matches!(answer, Answer::Hangs));
+    Onset::Since(worked.unwrap_or_default().max(*began))
 }
 
 /// Whether the nodes that an update names have what the upstream had when it began.
