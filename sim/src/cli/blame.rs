@@ -45,7 +45,7 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
     let why = match violation.onset {
         Onset::Now => "a node did then what it must not",
         Onset::Since(_) => "nodes have failed the property since then",
-        Onset::Unknown => "since then, the failure has been inevitable",
+        Onset::Unknown => "by then, the failure was inevitable",
     };
     println!("The cause is most likely at {:.3} s: {why}.", cause.as_secs_f64());
     if let Some(inevitable) = inevitable {

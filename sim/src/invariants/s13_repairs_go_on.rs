@@ -20,9 +20,9 @@ pub struct Repairs {
     busy: Duration,
     /// The number of live nodes.
     live: usize,
-    /// Whether so many are away that it is a mass failure.
+    /// Whether the absent nodes count as a mass failure.
     is_mass: bool,
-    /// When that number last changed, if that has ended a mass failure. Nodes then wait `repair_delay` for the others.
+    /// When the number of live nodes last changed, if that ended a mass failure. Nodes then wait `repair_delay` for the others.
     mass_ended: Option<Duration>,
 }
 

@@ -220,8 +220,10 @@ impl Truth {
             let running = self.running.iter().filter(|update| update.machine == machine);
             s05_gentle_copies::check(&self.names[machine], running, since, self.updaters)
         };
+        if check(Duration::ZERO).is_ok() {
+            return Ok(());
+        }
         let judged = self.linked_since.map_or(Ok(()), check);
-        let Err(_) = check(Duration::ZERO) else { return Ok(()) };
         let first = *self.first.all_copied.get_or_insert(self.clock.now());
         judged.map_err(|greedy| greedy.since(first))
     }

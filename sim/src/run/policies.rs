@@ -66,8 +66,8 @@ impl Run {
         for fetch in truth.running().iter().filter(|update| update.upstream && update.began >= since) {
             let is_known = (0..machines.len()).any(|number| truth.had(number, &fetch.key));
             // A fetch that has joined a removal goes on as the removal would.
-            let is_known = is_known || truth.forgotten.contains_key(&fetch.key);
-            let is_kept = is_known || truth.was_pinned(&fetch.key) || truth.updates_asked(&fetch.key) > 0;
+            let may_remove = truth.forgotten.contains_key(&fetch.key);
+            let is_kept = is_known || may_remove || truth.was_pinned(&fetch.key) || truth.updates_asked(&fetch.key) > 0;
             if let Some(wanted) = truth.wanted.get(&fetch.key).filter(|_| !is_kept) {
                 s05_unwanted::check(machines[fetch.machine].name.as_str(), fetch, *wanted, now, &self.cluster.config)?;
             }

@@ -37,6 +37,7 @@ impl Run {
         let gone: Vec<(usize, Duration)> =
             nodes().filter_map(|(number, machine)| Some((number, machine.gone?))).collect();
         let joined = nodes().filter(|(_, machine)| machine.has_joined()).count();
+        // A start before the cluster was calm for the first time is not a return.
         let begun = gone.iter().map(|(number, since)| (self.cluster.machines[*number].begun, *since));
         let returned = begun.filter(|(begun, since)| *begun > CALM && begun < since).map(|(begun, _)| begun).max();
         let absences = s19_nothing_copied::Absences { gone: &gone, returned, nodes: joined };
