@@ -69,7 +69,7 @@ pub(crate) struct ClaimLog {
     /// The version of the data of each slot, beside it because its alignment is smaller.
     data: Vec<DataVersion>,
     failures: BTreeMap<Version, ClaimState>,
-    /// Each table has one part of the keys.
+    /// Each table has one part of the keys. The first entry creates the tables: they take 16 KiB.
     positions: Vec<HashTable<u32>>,
     live: usize,
     hasher: KeyHasher,
@@ -78,7 +78,7 @@ pub(crate) struct ClaimLog {
 
 impl ClaimLog {
     pub(crate) fn new(hasher: KeyHasher) -> Self {
-        let positions = (0..TABLES).map(|_| HashTable::new()).collect();
+        let positions = Vec::new();
         Self { slots: Vec::new(), data: Vec::new(), failures: BTreeMap::new(), positions, live: 0, hasher, dead: 0 }
     }
 
@@ -96,7 +96,7 @@ impl ClaimLog {
     pub(crate) fn find(&self, key: &Key) -> Option<LogEntry<'_>> {
         let same = |&at: &u32| self.slots[at as usize].key.as_ref() == Some(key);
         let hash = self.hasher.hash(key);
-        self.positions[table_of(hash)].find(hash, same).and_then(|&at| self.entry(at as usize))
+        self.positions.get(table_of(hash))?.find(hash, same).and_then(|&at| self.entry(at as usize))
     }
 
     /// Appends the latest entry of `key` and returns what it supersedes. `version` must be above
@@ -118,6 +118,7 @@ impl ClaimLog {
         self.data.push(state.as_ref().and_then(ClaimState::version).unwrap_or_default());
         let packed = self.pack(version, state);
         let Self { slots, positions, live, hasher, .. } = self;
+        positions.resize_with(TABLES, HashTable::new);
         let hash = hasher.hash(key);
         let old = match positions[table_of(hash)].entry(
             hash,
