@@ -76,6 +76,12 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         let _ = transport;
     }
 
+    /// How many points a node of usual weight has on the ring; `None` keeps the usual number. Only for simulated clusters,
+    /// in which all nodes get the same answer: nodes with different rings do not agree on the owners of a key.
+    fn virtual_nodes(&self) -> Option<u32> {
+        None
+    }
+
     /// Sizes and times inside the node. The usual ones, unless a test wants to see what happens at
     /// others. They have to pass [`Limits::check`].
     fn limits(&self) -> Limits {

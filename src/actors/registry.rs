@@ -407,15 +407,16 @@ impl State {
 
     /// A joining node serves once it knows which keys the others hold, or at once if it is alone.
     fn consider_serving(&mut self) {
-        let alone = || self.parts.lookup.view.load().alive().count() <= 1;
+        let alone = || self.parts.lookup.view.load().alive().nth(1).is_none();
         let has_seeds = !self.parts.context.config.seeds.is_empty();
-        let settled = || self.parts.context.uptime() >= self.parts.lookup.settled_at();
+        let settle = self.parts.context.config.profile.settle();
+        let knows_all = || self.parts.context.uptime() >= self.parts.lookup.view.load().complete_at(settle);
         let company = || {
             if alone() {
                 Company::Alone { expected: has_seeds }
             } else {
                 let is_caught_up = || self.following.is_caught_up(|name| self.replicas.known(name));
-                Company::Others { told: settled() && is_caught_up() }
+                Company::Others { told: knows_all() && is_caught_up() }
             }
         };
         // Membership may not be reachable yet while the set starts; the next round tries again.

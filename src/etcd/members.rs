@@ -138,7 +138,8 @@ impl Actor for Membership {
             taken_since: None,
         };
         let mut state = State {
-            roster: Roster::of(&parts.context.name, &parts.context.config).serving(facts.serves.clone()),
+            roster: Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
+                .serving(facts.serves.clone()),
             layout,
             incarnation,
             others: BTreeMap::new(),

@@ -30,6 +30,7 @@ const FIXED: [(&str, &[&str]); 7] = [
             "core/balancer/readiness ARRIVAL_SETTLES JITTER_SHARE",
             "core/balancer/watermarks PAUSE_MIN PAUSE_MAX PAUSE_URGENT_MAX SOON",
             "core/membership/clocks TOLD_EVERY RECORDED_EVERY",
+            "core/membership/view ALIVE_SETTLES",
             "core/registry/follow ROUNDS_BEFORE_PULL ALONE_LOOKS",
             "core/router/attempts PAUSE_MIN PAUSE_MAX LACKING_PAUSE",
             "core/router/copy_rate BURST",

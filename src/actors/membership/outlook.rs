@@ -33,7 +33,8 @@ pub(super) struct Outlook {
 
 impl Outlook {
     pub(super) fn new(parts: Parts, incarnation: u64, facts: NodeInfo, mark: Arc<SharedMark>) -> Self {
-        let roster = Roster::of(&parts.context.name, &parts.context.config).serving(facts.serves.clone());
+        let roster = Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
+            .serving(facts.serves.clone());
         let (clocks, clock_told) = (Clocks::default(), Duration::ZERO);
         Self { parts, incarnation, facts, roster, mark, clocks, clock_told }
     }

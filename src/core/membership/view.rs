@@ -16,6 +16,9 @@ use crate::{
     key::{Key, NodeName},
 };
 
+/// How long a joining node waits at most after the last change of the live members, in multiples of the time to settle.
+const ALIVE_SETTLES: u32 = 3;
+
 /// What is known about one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -91,6 +94,8 @@ pub struct View {
     /// Whether a member on the ring takes no new keys.
     some_full: bool,
     since: Duration,
+    /// When the set of live members that keep keys last changed.
+    alive_since: Duration,
     brake: Option<MassFailure>,
     extra_replicas: Arc<BTreeMap<Key, u8>>,
     reported_dead: BTreeSet<NodeName>,
@@ -108,6 +113,7 @@ impl View {
             ring,
             some_full,
             since,
+            alive_since: since,
             brake: None,
             extra_replicas: Arc::default(),
             reported_dead: BTreeSet::new(),
@@ -117,6 +123,11 @@ impl View {
     /// The same view, with lost members keeping their place on the ring.
     pub(crate) fn with_brake(self, brake: Option<MassFailure>) -> Self {
         Self { brake, ..self }
+    }
+
+    /// The same view, whose live members have been the same since an earlier time than the ring.
+    pub(crate) fn with_alive_since(self, alive_since: Duration) -> Self {
+        Self { alive_since, ..self }
     }
 
     /// The same view, with these extra replicas of hot keys.
@@ -157,6 +168,13 @@ impl View {
     /// later.
     pub(crate) fn since(&self) -> Duration {
         self.since
+    }
+
+    /// When a joining node assumes that it knows all members: once the view has been the same for `settle`, or the live
+    /// members for longer. Each node that begins to serve changes the ring, so without that limit nodes that start
+    /// together keep each other waiting.
+    pub(crate) fn complete_at(&self, settle: Duration) -> Duration {
+        (self.since + settle).min(self.alive_since + settle * ALIVE_SETTLES)
     }
 
     /// The node whose view this is.

@@ -9,7 +9,7 @@ use std::{
 use serde::Serialize;
 use siphasher::sip::SipHasher13;
 
-use super::ring::{Ring, RingOptions};
+use super::ring::Ring;
 use crate::key::{Key, NodeName};
 
 /// Keys whose sizes an estimate is based on.
@@ -81,7 +81,7 @@ impl Forecaster {
         let mut weights: BTreeMap<NodeName, u32> = members.into_iter().collect();
         weights.retain(|name, _| !change.without.contains(name));
         weights.extend(change.with.iter().cloned());
-        let then = Ring::build(weights, RingOptions::default());
+        let then = now.with_members(weights);
         let named =
             |name: &NodeName| (name.clone(), NodeForecast { node: name.to_string(), ..NodeForecast::default() });
         let nodes = now.nodes().iter().chain(then.nodes()).map(named).collect();
@@ -143,6 +143,7 @@ impl Forecaster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::placement::RingOptions;
 
     fn name(text: &str) -> NodeName {
         NodeName::new(text).unwrap()

@@ -90,6 +90,7 @@ pub struct Ring {
     /// One row of `depth` nodes per virtual node, in ring order.
     table: Vec<u16>,
     depth: usize,
+    options: RingOptions,
     fingerprint: u64,
 }
 
@@ -112,7 +113,13 @@ impl Ring {
             row,
         };
         ring.batch_add(points.iter().enumerate().map(virtual_node).collect());
-        Self { nodes, ring, table, depth, fingerprint }
+        Self { nodes, ring, table, depth, options, fingerprint }
+    }
+
+    /// Builds the ring of other `members` with the options of this one.
+    #[must_use]
+    pub fn with_members(&self, members: impl IntoIterator<Item = (NodeName, u32)>) -> Self {
+        Self::build(members, self.options)
     }
 
     /// The nodes `key` belongs on, best first: all distinct, as many as the ring's depth or members

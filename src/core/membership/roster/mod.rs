@@ -75,13 +75,17 @@ pub(crate) struct Roster {
     /// The extra replicas of hot keys: the largest number that a live member announces.
     extra_replicas: Arc<BTreeMap<Key, u8>>,
     since: Duration,
+    alive_since: Duration,
 }
 
 impl Roster {
-    /// A roster without members, with the settings of `config`.
-    pub(crate) fn of(me: &NodeName, config: &NodeConfig) -> Self {
+    /// A roster without members, with the settings of `config`. Its rings have the usual number of points,
+    /// or `virtual_nodes` for each member.
+    pub(crate) fn of(me: &NodeName, config: &NodeConfig, virtual_nodes: Option<u32>) -> Self {
+        let usual = RingOptions::default();
+        let options = RingOptions { virtual_nodes: virtual_nodes.unwrap_or(usual.virtual_nodes), ..usual };
         let brake = MassFailurePolicy { share: config.mass_failure_share, pause: config.mass_failure_pause };
-        Self::new(me.clone(), config.repair_delay, brake)
+        Self { ring: Arc::new(Ring::build([], options)), ..Self::new(me.clone(), config.repair_delay, brake) }
     }
 
     fn new(me: NodeName, repair_delay: Duration, brake_policy: MassFailurePolicy) -> Self {
@@ -101,6 +105,7 @@ impl Roster {
             full: Vec::new(),
             extra_replicas: Arc::default(),
             since: Duration::ZERO,
+            alive_since: Duration::ZERO,
         }
     }
 
@@ -153,7 +158,9 @@ impl Roster {
             let alive = members.filter(|member| member.state.is_alive() && !member.observer);
             alive.map(|member| (member.name.clone(), member.incarnation)).collect()
         };
-        if ring_changed || alive(&mut before.iter()) != alive(&mut self.entries.values().map(|entry| &entry.member)) {
+        if alive(&mut before.iter()) != alive(&mut self.entries.values().map(|entry| &entry.member)) {
+            (self.since, self.alive_since) = (now, now);
+        } else if ring_changed {
             self.since = now;
         }
         let heat_changed = self.note_heat();
@@ -185,6 +192,7 @@ impl Roster {
     fn view(&self) -> View {
         let members = self.entries.iter().map(|(name, entry)| (name.clone(), entry.member.clone())).collect();
         View::new(self.me.clone(), members, self.ring.clone(), self.since)
+            .with_alive_since(self.alive_since)
             .with_brake(self.brake)
             .with_extras(self.extra_replicas.clone())
             .with_reported_dead(self.unconfirmed.keys().cloned().collect())
@@ -308,7 +316,7 @@ impl Roster {
             .collect();
         let changed = on_ring != self.on_ring;
         if changed {
-            self.ring = Arc::new(Ring::build(on_ring.iter().cloned(), RingOptions::default()));
+            self.ring = Arc::new(self.ring.with_members(on_ring.iter().cloned()));
             self.on_ring = on_ring;
         }
         changed

@@ -38,6 +38,19 @@ fn a_member_is_on_the_ring_when_it_serves() {
 }
 
 #[test]
+fn members_that_begin_to_serve_keep_a_joining_node_waiting_only_for_a_while() {
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    let mut complete_at = |second: u64, others: u64| {
+        let state = |number| if number < second { AdvertisedState::Serving } else { AdvertisedState::Joining };
+        let others = (0..others).map(|number| seen(&format!("n{number}"), 1, true, state(number)));
+        let all = others.chain([seen("a", 1, true, AdvertisedState::Joining)]).collect();
+        roster.observe(at(second), all).unwrap().complete_at(at(1))
+    };
+    assert_eq!([0, 1, 2, 3, 4].map(|second| complete_at(second, 9)), [1, 2, 3, 3, 3].map(at));
+    assert_eq!(complete_at(5, 10), at(6), "another member has come");
+}
+
+#[test]
 fn a_member_that_restarts_as_announced_is_dead_only_if_its_next_start_stays_silent() {
     let mut roster = Roster::new(name("a"), DELAY, BRAKE);
     let mut observe = |seconds, incarnation, alive, state| {

@@ -37,6 +37,14 @@ fn placement_is_the_same_on_every_platform_and_in_every_version() {
 }
 
 #[test]
+fn a_ring_of_other_members_keeps_the_options() {
+    let (members, few) = ([(node(1), 100), (node(2), 100)], RingOptions { virtual_nodes: 1, depth: 1 });
+    let ring = Ring::build([], few).with_members(members.clone());
+    assert_eq!(ring.fingerprint(), Ring::build(members.clone(), few).fingerprint());
+    assert_ne!(ring.fingerprint(), Ring::build(members, RingOptions::default()).fingerprint());
+}
+
+#[test]
 fn an_empty_ring_has_no_owners() {
     for ring in [ring_of(&[]), ring_of(&[(1, 0)])] {
         assert_eq!(ring.preference(&key(1)).len(), 0);
