@@ -127,9 +127,10 @@ fn without_cryptography_a_cluster_survives_damaged_packets_and_a_crash() {
 
 #[test]
 fn a_claim_reaches_all_nodes_within_a_hop_and_a_death_within_seconds() {
-    let script = Script::parse("[cluster]\nnodes = 12\nplaintext = true\n[network]\nlatency = \"10ms\"").unwrap();
-    let measured = measure(1, script, |_, _| ()).unwrap();
+    let script =
+        Script::parse("[cluster]\nnodes = 12\nplaintext = true\nlean = true\n[network]\nlatency = \"10ms\"").unwrap();
+    let measured = measure(1, script, |_| ()).unwrap();
     assert!((10..=30).contains(&measured.claim.all.as_millis()), "{measured:?}");
     assert!((1..4).contains(&measured.death.all.as_secs()), "{measured:?}");
-    assert!(measured.bytes_per_second > 20 * measured.datagrams_per_second, "{measured:?}");
+    assert!(measured.idle.bytes > 20 * measured.idle.datagrams, "{measured:?}");
 }

@@ -39,6 +39,9 @@ pub(crate) const SAFETY: u8 = 3;
 pub(crate) const LIVENESS: u8 = 4;
 pub(crate) const NONDETERMINISM: u8 = 5;
 
+/// The interval of lines of progress without a terminal.
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+
 /// Runs clusters of datad-gossip nodes on a simulated network, disk and clock.
 ///
 /// Everything in a run follows from its seed. Exit status: 0 all properties held, 3 a safety

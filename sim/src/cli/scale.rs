@@ -1,39 +1,51 @@
 //! Measures a cluster of many nodes.
 
-use std::{sync::mpsc, thread, time::Duration};
+use std::{convert::identity, sync::mpsc, thread, time::Duration};
 
 use datad_sim::{
     Script,
-    run::scale::{Measured, Spread, measure},
+    run::scale::{Progress, Spread, Traffic, measure},
 };
 use indicatif::ProgressBar;
 
+use super::PROGRESS_EVERY;
+
 /// How many others each node knows when it starts.
 const SEEDS: usize = 3;
-/// Streams of a connection: more than an idle pair of nodes uses.
-const STREAMS: u32 = 16;
 
 pub(crate) fn tell(nodes: usize, seed: u64, plaintext: bool) -> anyhow::Result<u8> {
     let mut script = Script::default();
     (script.cluster.nodes, script.cluster.seeds, script.cluster.plaintext) = (nodes, SEEDS, plaintext);
-    script.cluster.streams = STREAMS;
+    script.cluster.lean = true;
     script.data.fetch_max = Duration::from_millis(50);
     script.check()?;
-    // Time stands still on the thread of the run, so another one draws.
-    let (progress, lines) = mpsc::sync_channel(1);
-    thread::spawn(move || {
-        let bar = ProgressBar::new_spinner();
-        lines.iter().for_each(|line| bar.set_message(line));
-    });
-    let measured = measure(seed, script, move |step, now| _ = progress.try_send(format!("{now:.2?}: {step}")));
-    let Measured { formed, claim, death, bytes_per_second, datagrams_per_second } =
-        measured.map_err(anyhow::Error::msg)?;
-    println!("{:<32}{:>10}{:>10}", format!("{nodes} nodes"), "half", "all");
-    let rows =
-        [("see all others serve after", formed), ("know a new claim after", claim), ("notice a death after", death)];
-    for (what, Spread { half, all }) in rows {
-        println!("{what:<32}{half:>10?}{all:>10?}");
+    // Time stands still on the thread of the run, so another one draws. It ends at `None`: a run that is stuck keeps its sender.
+    let (progress, news) = mpsc::channel();
+    let end = progress.clone();
+    let showing = thread::spawn(move || show(news.into_iter().map_while(identity)));
+    let measured = measure(seed, script, move |step| _ = progress.send(Some(step)));
+    _ = end.send(None);
+    _ = showing.join();
+    measured.map(|_| 0).map_err(anyhow::Error::msg)
+}
+
+/// Prints the results. Shows the steps between them on a terminal, and elsewhere one of them now and then.
+fn show(news: impl Iterator<Item = Progress>) {
+    let (bar, mut told) = (ProgressBar::new_spinner(), Duration::ZERO);
+    for progress in news {
+        match progress {
+            Progress::At(step, now) if bar.is_hidden() && bar.elapsed() - told >= PROGRESS_EVERY => {
+                told = bar.elapsed();
+                eprintln!("{now:.2?}: {step}");
+            }
+            Progress::At(step, now) => bar.set_message(format!("{now:.2?}: {step}")),
+            Progress::Spread(step, Spread { half, all }) => {
+                bar.suspend(|| println!("{step}: after {half:?} at half of the nodes, after {all:?} at all"));
+            }
+            Progress::Idle(Traffic { bytes, datagrams }) => {
+                bar.suspend(|| println!("an idle node sends {} KB in {datagrams} datagrams a second", bytes / 1_000));
+            }
+        }
     }
-    println!("an idle node sends {} KB in {datagrams_per_second} datagrams a second", bytes_per_second / 1_000);
-    Ok(0)
+    bar.finish_and_clear();
 }

@@ -29,7 +29,7 @@ use signal_hook::{
 };
 
 use super::{
-    CRASH, LIVENESS, NONDETERMINISM, What, drawn,
+    CRASH, LIVENESS, NONDETERMINISM, PROGRESS_EVERY, What, drawn,
     results::{Ran, Results, write_junit},
     status,
 };
@@ -37,9 +37,7 @@ use super::{
 /// This number of seeds is enough for every probe to fire.
 const PROBES_AFTER: u64 = 1_000;
 /// Guided runs before the first one that branches. Faults excuse much, so common defects show sooner without branches.
-const UNBRANCHED: usize = 8;
-/// The interval of lines of progress without a terminal.
-const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+const UNBRANCHED: usize = 10;
 
 /// How to run many seeds, and where to write what came out.
 #[derive(Args)]
@@ -54,7 +52,7 @@ pub(crate) struct How {
     #[arg(long)]
     fail_fast: bool,
     /// Runs as many seeds as `--seeds` has, but other ones: of all from A on, those whose dense scripts bring together what was
-    /// seldom together before. Every second run after the first eight also branches: a fault hits a node the moment that
+    /// seldom together before. Every second run after the first ten also branches: a fault hits a node the moment that
     /// it is in a rare situation. If such a run fails, its script is written to `branched-SEED.toml`.
     #[arg(long, conflicts_with_all = ["scenario", "results"])]
     guided: bool,

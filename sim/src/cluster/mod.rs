@@ -68,7 +68,7 @@ pub struct Cluster {
     /// Whether clients that demand a version ask for a range.
     pub ranges: bool,
     plaintext: bool,
-    streams: u32,
+    lean: bool,
     /// How many others each node knows when it starts; 0: all.
     seeds: usize,
     program: Program,
@@ -154,7 +154,7 @@ impl Cluster {
             upgrade: script.cluster.upgrade,
             ranges: script.cluster.ranges,
             plaintext: script.cluster.plaintext,
-            streams: script.cluster.streams,
+            lean: script.cluster.lean,
             seeds: script.cluster.seeds,
             program,
             is_over: watch::Sender::new(false),

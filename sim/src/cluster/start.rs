@@ -98,7 +98,7 @@ impl Cluster {
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
         let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config);
-        builder = builder.world(Arc::new(world.with_quic(self.plaintext, self.streams)));
+        builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean)));
         if let Some(etcd) = &self.etcd {
             builder = builder.etcd(etcd.config(machine.address.ip()));
         }

@@ -27,6 +27,8 @@ use crate::model::{BEGAN_UNIX_MS, Clock};
 
 /// The folder of a node's records.
 const RECORDS: &str = "/node";
+/// Streams of a connection of a lean node: more than an idle pair of nodes uses. quinn reserves memory for each.
+const LEAN_STREAMS: u32 = 16;
 
 /// The error of a wall clock, in milliseconds. A handle; clones belong to the same clock.
 pub type Skew = Arc<AtomicI64>;
@@ -42,7 +44,7 @@ pub struct SimWorld {
     limits: Limits,
     is_behind: bool,
     is_plaintext: bool,
-    streams: u32,
+    is_lean: bool,
 }
 
 impl SimWorld {
@@ -59,7 +61,7 @@ impl SimWorld {
             limits,
             is_behind: false,
             is_plaintext: false,
-            streams: 0,
+            is_lean: false,
         }
     }
 
@@ -69,10 +71,10 @@ impl SimWorld {
         Self { is_behind, ..self }
     }
 
-    /// The same; the node may use no cryptography, and allow a peer only this number of streams (0: as usual).
+    /// The same; the node may use no cryptography, and little memory for each peer.
     #[must_use]
-    pub fn with_quic(self, is_plaintext: bool, streams: u32) -> Self {
-        Self { is_plaintext, streams, ..self }
+    pub fn saving(self, is_plaintext: bool, is_lean: bool) -> Self {
+        Self { is_plaintext, is_lean, ..self }
     }
 }
 
@@ -99,9 +101,13 @@ impl World for SimWorld {
     }
 
     fn adjust_transport(&self, transport: &mut quinn::TransportConfig) {
-        if self.streams > 0 {
-            transport.max_concurrent_bidi_streams(self.streams.into()).max_concurrent_uni_streams(self.streams.into());
+        if self.is_lean {
+            transport.max_concurrent_bidi_streams(LEAN_STREAMS.into()).max_concurrent_uni_streams(LEAN_STREAMS.into());
         }
+    }
+
+    fn virtual_nodes(&self) -> Option<u32> {
+        self.is_lean.then_some(1)
     }
 
     fn limits(&self) -> Limits {

@@ -125,7 +125,7 @@ fn on_seeded_thread<T: Send + 'static>(
     work: impl FnOnce(Run) -> T + Send + 'static,
 ) -> Result<T, Duration> {
     let options = options.clone();
-    on_fresh_thread(format!("seed-{}", options.seed), move |now_ns| {
+    on_fresh_thread(format!("seed-{}", options.seed), options.script.machines().len(), move |now_ns| {
         entropy::enter(options.seed);
         panics::collect();
         let _listening = (options.decisions || options.coverage.is_some()).then(decisions::listen);

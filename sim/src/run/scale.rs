@@ -32,6 +32,15 @@ pub struct Spread {
     pub all: Duration,
 }
 
+/// What a node sends in a second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Traffic {
+    /// Bytes of UDP payload.
+    pub bytes: u64,
+    /// Datagrams.
+    pub datagrams: u64,
+}
+
 /// What was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Measured {
@@ -41,21 +50,29 @@ pub struct Measured {
     pub claim: Spread,
     /// From the death of a node until the others count it as dead.
     pub death: Spread,
-    /// Bytes of UDP payload that an idle node sends in a second.
-    pub bytes_per_second: u64,
-    /// Datagrams that an idle node sends in a second.
-    pub datagrams_per_second: u64,
+    /// The traffic of an idle node.
+    pub idle: Traffic,
 }
 
-/// Measures the cluster of a script, without its faults and requests. Calls `progress` with the present step and the
-/// virtual time.
+/// How far a measurement has come. It takes an hour with 1,000 nodes, so each result is told as soon as it is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// The present step, and the virtual time.
+    At(&'static str, Duration),
+    /// The news of this step has reached all nodes.
+    Spread(&'static str, Spread),
+    /// What an idle node sends.
+    Idle(Traffic),
+}
+
+/// Measures the cluster of a script, without its faults and requests.
 ///
 /// # Errors
 /// A node failed, or news did not reach all nodes within a virtual minute.
 pub fn measure(
     seed: u64,
     script: impl Into<Arc<Script>>,
-    progress: impl Fn(&str, Duration) + Send + 'static,
+    progress: impl Fn(Progress) + Send + 'static,
 ) -> Result<Measured, Violation> {
     WARM.get_or_init(warm_up);
     let measured = on_seeded_thread(&Options::new(seed, script), |run| Measuring { run, progress }.whole());
@@ -67,7 +84,7 @@ struct Measuring<P> {
     progress: P,
 }
 
-impl<P: Fn(&str, Duration)> Measuring<P> {
+impl<P: Fn(Progress)> Measuring<P> {
     fn whole(&mut self) -> Result<Measured, Violation> {
         let (nodes, latency) = (self.run.script.cluster.nodes, self.run.script.network.latency);
         (0..nodes).for_each(|number| self.run.cluster.join(number));
@@ -80,38 +97,40 @@ impl<P: Fn(&str, Duration)> Measuring<P> {
         self.pass("the cluster is idle", IDLE)?;
         let after = self.run.cluster.fabric.counts();
         let rate = |count: u64| count / IDLE.as_secs() / nodes as u64;
+        let idle = Traffic { bytes: rate(after.bytes - before.bytes), datagrams: rate(after.sent - before.sent) };
+        (self.progress)(Progress::Idle(idle));
 
         let key = self.run.keys[0].clone();
         let knows = |client: &Client| !client.nodes_for_key(&key).is_empty();
         self.run.requests.ask(&mut self.run.cluster, 0, &key, RequestKind::Get);
         self.until("a node fetches a key", 1, latency, knows)?;
-        let claim = self.spread("its claim spreads", nodes, latency, knows)?;
+        let claim = self.spread("a claim spreads", nodes, latency, knows)?;
 
         let dead = self.run.cluster.machines[nodes - 1].name.clone();
         self.run.cluster.crash(nodes - 1, Left::Kept);
-        let death = self.spread("a node is dead", nodes - 1, MEMBERS_INTERVAL, |client| {
+        let death = self.spread("a death is noticed", nodes - 1, MEMBERS_INTERVAL, |client| {
             client.view().member(&dead).is_some_and(|member| member.state == MemberState::Dead)
         })?;
-        let (bytes_per_second, datagrams_per_second) =
-            (rate(after.bytes - before.bytes), rate(after.sent - before.sent));
-        Ok(Measured { formed, claim, death, bytes_per_second, datagrams_per_second })
+        Ok(Measured { formed, claim, death, idle })
     }
 
     fn spread(
         &mut self,
-        step: &str,
+        step: &'static str,
         nodes: usize,
         interval: Duration,
         knows: impl Fn(&Client) -> bool,
     ) -> Result<Spread, Violation> {
         let half = self.until(step, nodes.div_ceil(2), interval, &knows)?;
-        Ok(Spread { half, all: half + self.until(step, nodes, interval, &knows)? })
+        let spread = Spread { half, all: half + self.until(step, nodes, interval, &knows)? };
+        (self.progress)(Progress::Spread(step, spread));
+        Ok(spread)
     }
 
     /// Runs the cluster until this number of nodes knows something. Returns how long that took.
     fn until(
         &mut self,
-        step: &str,
+        step: &'static str,
         nodes: usize,
         interval: Duration,
         knows: impl Fn(&Client) -> bool,
@@ -130,9 +149,9 @@ impl<P: Fn(&str, Duration)> Measuring<P> {
         Ok(took)
     }
 
-    fn pass(&mut self, step: &str, time: Duration) -> Result<(), Violation> {
+    fn pass(&mut self, step: &'static str, time: Duration) -> Result<(), Violation> {
         let now = self.run.cluster.clock.now();
-        (self.progress)(step, now);
+        (self.progress)(Progress::At(step, now));
         self.run.cluster.run(now + time, self.run.script.network.latency)
     }
 }

@@ -14,15 +14,18 @@ use std::{
 const STACK_BYTES: usize = 16 << 20;
 /// Real time in which simulated time has to pass. It is a thousand times what a busy machine needs.
 const STUCK: Duration = Duration::from_secs(60);
+/// Each further group of this many machines adds as much: simulated time passes only after all of them have run.
+const GROUP: usize = 50;
 
-/// Runs `work` on a new thread, which has new hash maps and generators. `work` records the simulated
-/// time in its argument.
+/// Runs `work` on a new thread, which has new hash maps and generators. `work` simulates this number of
+/// `machines`, and records the simulated time in its argument.
 ///
 /// # Errors
 /// That time stands still since then: a task of a node goes round without an await. Nothing can end
 /// such a thread, so it stays behind.
 pub(super) fn on_fresh_thread<T: Send + 'static>(
     name: String,
+    machines: usize,
     work: impl FnOnce(Arc<AtomicU64>) -> T + Send + 'static,
 ) -> Result<T, Duration> {
     let now_ns = Arc::<AtomicU64>::default();
@@ -34,8 +37,8 @@ pub(super) fn on_fresh_thread<T: Send + 'static>(
         work(its_now)
     });
     let running = running.expect("a thread can be started");
-    let mut last = None;
-    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(STUCK) {
+    let (patience, mut last) = (STUCK * (1 + machines / GROUP) as u32, None);
+    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(patience) {
         let now = Duration::from_nanos(now_ns.load(Ordering::Relaxed));
         if last.replace(now) == Some(now) {
             return Err(now);
@@ -50,9 +53,9 @@ mod tests {
 
     #[test]
     fn work_has_a_thread_of_its_own_and_its_panics_go_on() {
-        let name = on_fresh_thread("seed-1".into(), |_| thread::current().name().map(ToOwned::to_owned));
+        let name = on_fresh_thread("seed-1".into(), 1, |_| thread::current().name().map(ToOwned::to_owned));
         assert_eq!(name, Ok(Some("seed-1".into())));
-        let panics = || on_fresh_thread("seed-2".into(), |_| panic!("this one is meant"));
+        let panics = || on_fresh_thread("seed-2".into(), 1, |_| panic!("this one is meant"));
         assert!(std::panic::catch_unwind(panics).is_err());
     }
 }

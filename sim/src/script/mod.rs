@@ -124,9 +124,9 @@ pub struct Cluster {
     /// Whether QUIC runs without TLS, which saves time and memory with many nodes. Such a run shows nothing about
     /// certificates.
     pub plaintext: bool,
-    /// How many streams a peer may open on one connection; 0: as in a real node. quinn reserves memory for each, so
-    /// hundreds of nodes need fewer. Further requests and calls between two nodes wait.
-    pub streams: u32,
+    /// Whether each node has one point on the ring and allows a peer 16 streams, so that hundreds of nodes fit into
+    /// memory. Keys then spread unevenly, and further requests and calls between two nodes wait.
+    pub lean: bool,
     /// Whether clients that demand a version ask for a range, from the first byte on.
     pub ranges: bool,
 }
@@ -143,7 +143,7 @@ impl Default for Cluster {
             pin_replicas: 0,
             upgrade: false,
             plaintext: false,
-            streams: 0,
+            lean: false,
             ranges: false,
         }
     }
