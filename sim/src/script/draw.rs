@@ -5,6 +5,7 @@
 //! time: one that is over before any node notices tests nothing. And now and then there is no fault
 //! for a while, because some properties can only be demanded of a calm cluster.
 
+pub(super) mod episodes;
 mod etcd;
 mod faults;
 mod gaps;
@@ -63,6 +64,9 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
         faults::vary(seed, &mut script);
     }
     surroundings::add(seed, &mut script, surroundings);
+    if shape.dense && !shape.git && surroundings != Surroundings::Nothing {
+        episodes::add(seed, &mut script);
+    }
     if shape.etcd {
         etcd::add(seed, &mut script);
     }
@@ -202,6 +206,25 @@ mod tests {
             seen.extend(script.faults.iter().map(|fault| fault.kind.name()));
         }
         assert!(seen.len() >= 23, "only {seen:?}");
+    }
+
+    #[test]
+    fn an_episode_has_keys_of_its_own_and_begins_when_the_faults_before_it_have_ended() {
+        let shape = Shape { dense: true, ..Shape::default() };
+        let scripts: Vec<Script> = (0..60).map(|seed| draw(seed, &shape)).collect();
+        let with_episode: Vec<_> = scripts.iter().filter(|script| script.about.contains(episodes::THEN)).collect();
+        assert!(with_episode.len() >= 30, "{}", with_episode.len());
+        for script in with_episode {
+            script.check().unwrap_or_else(|error| panic!("{}: {error}", script.about));
+            let is_own = |key: &String| script.node.prefix_replicas.contains_key(key);
+            let first = script.requests.iter().find(|request| is_own(&request.key)).unwrap().at;
+            let earlier = script.faults.iter().filter(|fault| fault.at + Duration::from_secs(1) < first);
+            assert!(
+                earlier.filter_map(|fault| Some(fault.at + fault.lasts?)).all(|end| end < first),
+                "{}",
+                script.about
+            );
+        }
     }
 
     #[test]

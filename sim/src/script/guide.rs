@@ -6,15 +6,18 @@
 //! best of many is taken, as in Cohen et al., "The AETG system", 1997.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, VecDeque},
     ops::RangeFrom,
     time::Duration,
 };
 
-use super::{Fault, FaultKind, Script};
+use super::{Fault, FaultKind, Script, draw::episodes::THEN};
 
 /// Of how many scripts one is chosen.
 const CANDIDATES: usize = 40;
+/// The last of this number of runs has a staged script. What these are about is in their settings and moments, which pairs
+/// do not show.
+const STAGED_EVERY: u32 = 5;
 /// A fault that begins so soon after another one meets what that has caused.
 const NEAR: Duration = Duration::from_secs(6);
 /// A fault that begins after this much time without one meets a cluster of which all promises are demanded.
@@ -25,14 +28,17 @@ const QUIET: Duration = Duration::from_secs(12);
 pub struct Guide<D> {
     draw: D,
     seeds: RangeFrom<u64>,
-    /// How many of the chosen scripts have each pair, and each subject.
+    /// How many of the chosen scripts have each pair, and each topic.
     had: HashMap<String, u32>,
+    /// The seeds of staged scripts that were not the best of their candidates, in order.
+    staged: VecDeque<u64>,
+    runs: u32,
 }
 
 impl<D: FnMut(u64) -> Script> Guide<D> {
     /// Chooses among the seeds from `first` on. `draw` is the script of a seed.
     pub fn new(first: u64, draw: D) -> Self {
-        Self { draw, seeds: first.., had: HashMap::new() }
+        Self { draw, seeds: first.., had: HashMap::new(), staged: VecDeque::new(), runs: 0 }
     }
 
     /// What a script shows that others did not, for the time that it takes: scripts with many things run longer.
@@ -40,7 +46,20 @@ impl<D: FnMut(u64) -> Script> Guide<D> {
         let rarity = |thing: &str| 1.0 / f64::from(1 + self.had.get(thing).copied().unwrap_or_default());
         let pairs = pairs(script);
         let novelty = pairs.iter().map(|pair| rarity(pair)).sum::<f64>() / (pairs.len() as f64).sqrt();
-        novelty * rarity(subject(script)).sqrt()
+        novelty * topics(script).map(|topic| rarity(topic).sqrt()).product::<f64>()
+    }
+
+    /// The best of the next candidates.
+    fn best(&mut self) -> Option<u64> {
+        let drawn: Vec<_> = self.seeds.by_ref().take(CANDIDATES).map(|seed| (seed, (self.draw)(seed))).collect();
+        let rated = drawn.iter().map(|(seed, script)| (self.worth(script), *seed, script));
+        let (_, best, script) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
+        for thing in pairs(script).into_iter().chain(topics(script).map(str::to_owned)) {
+            *self.had.entry(thing).or_default() += 1;
+        }
+        let staged = drawn.iter().filter(|(seed, script)| *seed != best && is_staged(script));
+        self.staged.extend(staged.map(|(seed, _)| seed));
+        Some(best)
     }
 }
 
@@ -48,18 +67,20 @@ impl<D: FnMut(u64) -> Script> Iterator for Guide<D> {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        let drawn: Vec<_> = self.seeds.by_ref().take(CANDIDATES).map(|seed| (seed, (self.draw)(seed))).collect();
-        let rated = drawn.into_iter().map(|(seed, script)| (self.worth(&script), seed, script));
-        let (_, seed, script) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
-        for thing in pairs(&script).into_iter().chain([subject(&script).to_owned()]) {
-            *self.had.entry(thing).or_default() += 1;
-        }
-        Some(seed)
+        self.runs += 1;
+        let staged = self.runs.is_multiple_of(STAGED_EVERY).then(|| self.staged.pop_front());
+        staged.flatten().or_else(|| self.best()).inspect(|seed| tracing::debug!(run = self.runs, seed, "chosen"))
     }
 }
 
-fn subject(script: &Script) -> &str {
-    script.about.split_once(": ").map_or("any subject", |(_, subject)| subject)
+fn is_staged(script: &Script) -> bool {
+    topics(script).any(|topic| topic.starts_with("Staged"))
+}
+
+/// The subject of a script, and its episode.
+fn topics(script: &Script) -> impl Iterator<Item = &str> {
+    let (first, episode) = script.about.split_once(THEN).unwrap_or((&script.about, "no episode"));
+    [first.split_once(": ").map_or("any subject", |(_, subject)| subject), episode].into_iter()
 }
 
 /// The faults that hit a quiet cluster.
@@ -88,7 +109,7 @@ fn pairs(script: &Script) -> Vec<String> {
     both.chain(met.collect::<BTreeSet<String>>()).collect()
 }
 
-/// What a script has: its subject, its kinds of faults and of requests, and what is special of its cluster and data.
+/// What a script has: its topics, its kinds of faults and of requests, and what is special of its cluster and data.
 fn things(script: &Script) -> BTreeSet<String> {
     let alone = alone(script).map(|fault| format!("{} alone", fault.kind.name()));
     let faults = script.faults.iter().map(|fault| fault.kind.name().to_owned());
@@ -97,7 +118,8 @@ fn things(script: &Script) -> BTreeSet<String> {
     let is_set = |value: &toml::Value| !matches!(value.to_string().trim_matches('"'), "0" | "0s" | "false");
     let settings = tables.into_iter().flatten().flatten().map(|(name, value)| format!("{name}: {}", is_set(&value)));
     let node = [format!("{} replicas", script.node.replicas), format!("{} updaters", script.node.updaters)];
-    faults.chain(alone).chain(requests).chain(settings).chain(node).chain([subject(script).to_owned()]).collect()
+    let topics = topics(script).map(str::to_owned);
+    faults.chain(alone).chain(requests).chain(settings).chain(node).chain(topics).collect()
 }
 
 #[cfg(test)]
@@ -113,5 +135,16 @@ mod tests {
         let (guided, plain) = (pairs_of(&chosen), pairs_of(&[1, 2, 3, 4, 5, 6, 7, 8]));
         assert!(guided * 4 > plain * 5, "{guided} and {plain}");
         assert_eq!(chosen, Guide::new(1, draw).take(8).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn ten_runs_have_most_episodes_and_staged_scripts_and_no_seed_twice() {
+        let draw = |seed| draw(seed, &Shape { dense: true, ..Shape::default() });
+        let chosen: BTreeSet<u64> = Guide::new(1, draw).take(10).collect();
+        let scripts: Vec<Script> = chosen.iter().map(|seed| draw(*seed)).collect();
+        let episodes: BTreeSet<&str> = scripts.iter().filter_map(|it| Some(it.about.split_once(THEN)?.1)).collect();
+        assert_eq!(chosen.len(), 10);
+        assert!(episodes.len() >= 4, "{episodes:?}");
+        assert!(scripts.iter().filter(|script| is_staged(script)).count() >= 2);
     }
 }

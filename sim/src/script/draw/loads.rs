@@ -42,6 +42,10 @@ fn readers(rng: &mut StdRng, script: &mut Script) {
 
 /// A few keys change twice in a row, and clients update and read them.
 fn updates(rng: &mut StdRng, script: &mut Script) {
+    if !script.node.refresh.is_empty() && script.allows_punctual_refreshes() {
+        // They would excuse refreshes at the wrong time.
+        return;
+    }
     let keys = some_keys(rng, script);
     for (at, key) in moments(rng, script).into_iter().zip(keys.iter().cycle()) {
         for at in [at, at + script.data.fetch_max.mul_f64(rng.random())] {

@@ -1,0 +1,183 @@
+//! What a dense script goes on with after its subject: a short episode with keys of its own.
+//!
+//! A subject mostly repeats one kind of fault in a new cluster. An episode meets a cluster that has recovered from other
+//! faults, and shares the start and the final checks with them. It begins when the cluster is calm, so no other fault
+//! excuses what it shows.
+
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
+
+use super::{
+    super::{Damage, Fault, FaultKind, Name, Request, RequestKind as K, Script},
+    parts::{CALM_MS, ms, names},
+};
+
+type Episode = fn(&mut Plan<'_>);
+
+/// All episodes, with their names.
+const ALL: [(&str, Episode); 5] =
+    [("refusals", refusals), ("detour", detour), ("no room", no_room), ("hang", hang), ("rot", rot)];
+/// The fewest nodes that the subject has to leave.
+const NODES_MIN: usize = 4;
+/// What stands between the subject and the episode in the description of a script.
+pub(in crate::script) const THEN: &str = ", then ";
+
+/// The episode that is being drawn. Its times are in milliseconds after `begins`, and may be negative.
+struct Plan<'a> {
+    rng: &'a mut StdRng,
+    script: &'a mut Script,
+    /// The nodes that run, in any order.
+    nodes: Vec<Name>,
+    begins: Duration,
+}
+
+/// Ends the faults of the script that pass, and adds an episode after them.
+pub(super) fn add(seed: u64, script: &mut Script) {
+    let mut nodes: Vec<Name> = script.core().into_iter().filter(|name| name.starts_with('n')).collect();
+    // Small disks have no space for further keys. And some checks apply only if all faults of a script are gentle.
+    let is_gentle = script.is_orderly() || script.has_few_crashes_only();
+    if nodes.len() < NODES_MIN || script.data.disk_bytes.is_some() || is_gentle {
+        return;
+    }
+    script.plan_until(script.lasts, true);
+    unpin_patterns(script, &nodes[0]);
+    script.data.held.get_or_insert(script.data.keys);
+    let rng = &mut StdRng::seed_from_u64(seed.rotate_left(8));
+    nodes.shuffle(rng);
+    let (name, episode) = ALL[rng.random_range(0..ALL.len())];
+    episode(&mut Plan { begins: script.lasts + ms(rng, CALM_MS), rng, script, nodes });
+    script.about.extend([THEN, name]);
+    script.requests.sort_by_key(|request| request.at);
+    script.faults.sort_by_key(|fault| fault.at);
+}
+
+/// Ends the pins of patterns, which may cover the keys of the episode.
+fn unpin_patterns(script: &mut Script, node: &Name) {
+    let pins = script.requests.iter().filter(|request| request.what == K::Pin && request.key.ends_with('*'));
+    let patterns: BTreeSet<String> = pins.map(|request| request.key.clone()).collect();
+    // Before the first request of the episode.
+    let at = script.lasts + Duration::from_secs(3);
+    script.requests.extend(patterns.into_iter().map(|key| Request { at, node: node.clone(), key, what: K::Unpin }));
+}
+
+/// The upstream wants to be left alone. Clients keep asking for some keys, and pin others only once.
+fn refusals(plan: &mut Plan<'_>) {
+    let (read, pinned) = (plan.new_keys(6, 2), plan.new_keys(2, 2));
+    let after = ms(plan.rng, 5_000..8_000);
+    plan.fault(0..10_000, FaultKind::UpstreamLimits { keys: [read.clone(), pinned.clone()].concat(), after });
+    plan.ask(&pinned, 100..1_000, K::Pin);
+    for what in [K::Get, K::Http1].repeat(3) {
+        plan.ask(&read, 100..10_000, what);
+    }
+}
+
+/// Two nodes cannot reach each other, and their clients want keys that only one node has.
+fn detour(plan: &mut Plan<'_>) {
+    let (keys, later) = (plan.held_keys(8, 1), plan.new_keys(6, 1));
+    let ends = plan.nodes[..2].to_vec();
+    plan.fault(0..16_000, FaultKind::Cut { from: ends[..1].to_vec(), to: ends[1..].to_vec(), one_way: false });
+    plan.ask(&later, 0..1_000, K::Get);
+    for node in &ends {
+        for times in [0..4_000, 4_000..10_000, 14_000..17_000] {
+            plan.ask_at(node, &keys, times, K::Get);
+        }
+    }
+}
+
+/// All disks are full. Of the keys that have one copy, some are pinned, some are in use, and the upstream has lost some.
+/// At first, the upstream gives no answer at all.
+fn no_room(plan: &mut Plan<'_>) {
+    plan.script.data.vouches = true;
+    let (pinned, used, lost) = (plan.held_keys(2, 1), plan.held_keys(2, 1), plan.held_keys(4, 1));
+    plan.held_keys(4, 2);
+    plan.ask(&pinned.iter().map(|key| format!("{key}*")).collect::<Vec<_>>(), -3_000..-2_000, K::Pin);
+    (-8..32).for_each(|step| plan.ask(&used, 500 * step..500 * step + 100, K::Get));
+    plan.fault(0..8_000, FaultKind::UpstreamDown {});
+    plan.fault(0..16_000, FaultKind::UpstreamLacks { keys: lost });
+    for node in plan.nodes.clone() {
+        plan.fault(0..16_000, FaultKind::DiskFull { node });
+    }
+}
+
+/// One host of the upstream hangs, and clients do not give up on its keys. Later they want keys of the other host.
+fn hang(plan: &mut Plan<'_>) {
+    let node = &mut plan.script.node;
+    // Each host has its share of the updaters, and copies have theirs.
+    (node.updaters, node.update_timeout) = (node.updaters.max(3), Duration::from_secs(120));
+    // Hosts have the keys of even and of odd numbers.
+    let keys = plan.new_keys(48, 2);
+    let [hanging, others] = [0, 1].map(|host| keys.iter().skip(host).step_by(2).cloned().collect::<Vec<_>>());
+    (-8_000..10_000).step_by(5_000).for_each(|time| plan.ask(&hanging, time..time + 2_000, K::Get));
+    plan.ask(&others[..12], 5_000..8_000, K::Get);
+    // Longer than these clients wait.
+    let ends = 10_000 + plan.script.node.request_patience.as_millis() as i64;
+    plan.fault(-8_000..ends, FaultKind::UpstreamHangs { keys: hanging });
+}
+
+/// Disks damage keys in all ways, and no client asks for these later.
+fn rot(plan: &mut Plan<'_>) {
+    plan.script.node.scrub_interval = ms(plan.rng, 10_000..20_000);
+    for how in [Damage::Lost, Damage::Flipped, Damage::Misplaced] {
+        let keys = plan.held_keys(4, 2);
+        // What is lost is a write that has changed something.
+        plan.fault(-5_000..-5_000, FaultKind::Change { keys: keys.clone() });
+        plan.ask(&keys, -5_000..-4_000, K::Update);
+        let node = plan.any_node();
+        plan.fault(0..0, FaultKind::Rot { node, keys, how });
+    }
+}
+
+impl Plan<'_> {
+    /// Adds keys with this number of replicas to the upstream.
+    fn new_keys(&mut self, count: usize, replicas: usize) -> Vec<String> {
+        let keys = names(self.script.data.keys..self.script.data.keys + count);
+        self.script.data.keys += count;
+        self.script.node.prefix_replicas.extend(keys.iter().map(|key| (key.clone(), replicas)));
+        keys
+    }
+
+    /// The same, and clients ask for them in good time.
+    fn held_keys(&mut self, count: usize, replicas: usize) -> Vec<String> {
+        let keys = self.new_keys(count, replicas);
+        self.ask(&keys, -10_000..-9_000, K::Get);
+        keys
+    }
+
+    /// One request for each key at one node, at any of these times.
+    fn ask_at(&mut self, node: &Name, keys: &[String], times: Range<i64>, what: K) {
+        for key in keys {
+            let at = self.rng.random_range(times.clone());
+            let at = self.moment(at);
+            self.script.requests.push(Request { at, node: node.clone(), key: key.clone(), what });
+        }
+    }
+
+    /// The same at any nodes.
+    fn ask(&mut self, keys: &[String], times: Range<i64>, what: K) {
+        for key in keys.chunks(1) {
+            let node = self.any_node();
+            self.ask_at(&node, key, times.clone(), what);
+        }
+    }
+
+    fn fault(&mut self, times: Range<i64>, kind: FaultKind) {
+        let (at, ends) = (self.moment(times.start), self.moment(times.end));
+        self.script.faults.push(Fault { at, lasts: (!kind.is_momentary()).then_some(ends - at), kind });
+    }
+
+    /// The moment of the script for a time of the episode. The script lasts at least until then.
+    fn moment(&mut self, time: i64) -> Duration {
+        let at = Duration::from_millis((self.begins.as_millis() as u64).saturating_add_signed(time));
+        self.script.lasts = self.script.lasts.max(at);
+        at
+    }
+
+    fn any_node(&mut self) -> Name {
+        self.nodes.choose(self.rng).cloned().unwrap_or_default()
+    }
+}
