@@ -71,7 +71,9 @@ fn refusals(plan: &mut Plan<'_>) {
     let after = ms(plan.rng, 5_000..8_000);
     plan.fault(0..10_000, FaultKind::UpstreamLimits { keys: [read.clone(), pinned.clone()].concat(), after });
     plan.ask(&pinned, 100..1_000, K::Pin);
-    for what in [K::Get, K::Http1].repeat(3) {
+    // All requests over HTTP seem to come from one client, whose new keys may be limited.
+    let other = if plan.script.cluster.client_new_keys == 0 { K::Http1 } else { K::Get };
+    for what in [K::Get, other].repeat(3) {
         plan.ask(&read, 100..10_000, what);
     }
 }
