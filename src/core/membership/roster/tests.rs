@@ -38,6 +38,17 @@ fn a_member_is_on_the_ring_when_it_serves() {
 }
 
 #[test]
+fn the_ring_has_as_many_points_as_the_world_asks_for() {
+    let fingerprint = |virtual_nodes| {
+        let mut roster = Roster::of(&name("a"), &NodeConfig::default(), virtual_nodes);
+        roster.observe(at(0), vec![seen("a", 1, true, AdvertisedState::Serving)]).unwrap().ring().fingerprint()
+    };
+    let expected = |options| Ring::build([(name("a"), facts(AdvertisedState::Serving).weight)], options).fingerprint();
+    assert_eq!(fingerprint(None), expected(RingOptions::default()));
+    assert_eq!(fingerprint(Some(1)), expected(RingOptions { virtual_nodes: 1, ..RingOptions::default() }));
+}
+
+#[test]
 fn members_that_begin_to_serve_keep_a_joining_node_waiting_only_for_a_while() {
     let mut roster = Roster::new(name("a"), DELAY, BRAKE);
     let mut complete_at = |second: u64, others: u64| {
