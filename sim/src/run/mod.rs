@@ -52,8 +52,14 @@ use tracing::subscriber::{NoSubscriber, with_default};
 
 pub use self::options::{Anew, Options, Outcome, Watch};
 use self::{
-    branching::Branching, claims::Claims, faults::Faults, own::Own, report::Reporter, requests::Requests,
-    states::States, thread::on_fresh_thread,
+    branching::Branching,
+    claims::Claims,
+    faults::Faults,
+    own::Own,
+    report::Reporter,
+    requests::Requests,
+    states::States,
+    thread::{on_fresh_thread, patience},
 };
 use crate::{
     cluster::{self, Cluster, Parts, rng},
@@ -125,7 +131,7 @@ fn on_seeded_thread<T: Send + 'static>(
     work: impl FnOnce(Run) -> T + Send + 'static,
 ) -> Result<T, Duration> {
     let options = options.clone();
-    on_fresh_thread(format!("seed-{}", options.seed), options.script.machines().len(), move |now_ns| {
+    on_fresh_thread(format!("seed-{}", options.seed), patience(options.script.machines().len()), move |now_ns| {
         entropy::enter(options.seed);
         panics::collect();
         let _listening = (options.decisions || options.coverage.is_some()).then(decisions::listen);

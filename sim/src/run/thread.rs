@@ -17,15 +17,19 @@ const STUCK: Duration = Duration::from_secs(60);
 /// Each further group of this many machines adds as much: simulated time passes only after all of them have run.
 const GROUP: usize = 50;
 
-/// Runs `work` on a new thread, which has new hash maps and generators. `work` simulates this number of
-/// `machines`, and records the simulated time in its argument.
+/// Real time in which simulated time has to pass for this number of machines.
+pub(super) fn patience(machines: usize) -> Duration {
+    STUCK * (1 + machines / GROUP) as u32
+}
+
+/// Runs `work` on a new thread, which has new hash maps and generators. `work` records the simulated time in its argument.
 ///
 /// # Errors
-/// That time stands still since then: a task of a node goes round without an await. Nothing can end
+/// That time has stood still at this value for `patience`: a task of a node goes round without an await. Nothing can end
 /// such a thread, so it stays behind.
 pub(super) fn on_fresh_thread<T: Send + 'static>(
     name: String,
-    machines: usize,
+    patience: Duration,
     work: impl FnOnce(Arc<AtomicU64>) -> T + Send + 'static,
 ) -> Result<T, Duration> {
     let now_ns = Arc::<AtomicU64>::default();
@@ -37,7 +41,7 @@ pub(super) fn on_fresh_thread<T: Send + 'static>(
         work(its_now)
     });
     let running = running.expect("a thread can be started");
-    let (patience, mut last) = (STUCK * (1 + machines / GROUP) as u32, None);
+    let mut last = None;
     while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(patience) {
         let now = Duration::from_nanos(now_ns.load(Ordering::Relaxed));
         if last.replace(now) == Some(now) {
@@ -53,9 +57,15 @@ mod tests {
 
     #[test]
     fn work_has_a_thread_of_its_own_and_its_panics_go_on() {
-        let name = on_fresh_thread("seed-1".into(), 1, |_| thread::current().name().map(ToOwned::to_owned));
+        let name = on_fresh_thread("seed-1".into(), STUCK, |_| thread::current().name().map(ToOwned::to_owned));
         assert_eq!(name, Ok(Some("seed-1".into())));
-        let panics = || on_fresh_thread("seed-2".into(), 1, |_| panic!("this one is meant"));
+        let panics = || on_fresh_thread("seed-2".into(), STUCK, |_| panic!("this one is meant"));
         assert!(std::panic::catch_unwind(panics).is_err());
+    }
+
+    #[test]
+    fn work_whose_time_stands_still_is_left_behind() {
+        let (_holding, held) = sync_channel::<()>(0);
+        assert!(on_fresh_thread("seed-1".into(), Duration::from_millis(1), move |_| held.recv()).is_err());
     }
 }
