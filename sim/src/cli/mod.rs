@@ -156,7 +156,7 @@ struct What {
     /// Machines with a provider [default: 5, or the scenario's number].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: Option<u16>,
-    /// Virtual minutes with faults [default: 1, or the scenario's length].
+    /// Virtual minutes with faults; some drawn scripts need more [default: 1, or the scenario's length].
     #[arg(long, value_parser = minutes)]
     minutes: Option<f64>,
     /// The nodes coordinate through etcd instead of gossip.
@@ -179,7 +179,6 @@ impl What {
     }
 
     fn script(&self, seed: u64) -> anyhow::Result<Arc<Script>> {
-        let lasts = self.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
         let nodes = self.nodes.map(usize::from);
         let mut script = match (&self.scenario, self.recording()?) {
             (_, Some(recording)) => recording.script(&WhatIf { nodes, without: self.without.clone() })?,
@@ -190,20 +189,30 @@ impl What {
                 script
             }
             (None, None) => {
-                let usual = draw::Shape::default();
-                let (nodes, lasts) = (nodes.unwrap_or(usual.nodes), lasts.unwrap_or(usual.lasts));
-                let shape = draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git, dense: self.dense };
-                let is_usual = shape == usual && self.minutes.is_none() && self.replicas.is_none();
+                let shape = self.shape();
+                let is_usual = shape == draw::Shape::default() && self.minutes.is_none() && self.replicas.is_none();
                 scenarios::revisited(seed).filter(|_| is_usual).unwrap_or_else(|| draw::draw(seed, &shape))
             }
         };
         script.node.replicas = self.replicas.unwrap_or(script.node.replicas);
-        script.lasts = lasts.unwrap_or(script.lasts);
+        // A drawn script is longer where its subject or its episode needs that.
+        script.lasts = self.lasts().filter(|_| self.scenario.is_some()).unwrap_or(script.lasts);
         script.cluster.etcd |= self.etcd;
         script.cluster.plaintext |= self.plaintext;
         script.data.git |= self.git;
         script.check()?;
         Ok(script.into())
+    }
+
+    fn lasts(&self) -> Option<Duration> {
+        self.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0))
+    }
+
+    /// The shape of the scripts that are drawn.
+    fn shape(&self) -> draw::Shape {
+        let usual = draw::Shape::default();
+        let (nodes, lasts) = (self.nodes.map_or(usual.nodes, usize::from), self.lasts().unwrap_or(usual.lasts));
+        draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git, dense: self.dense }
     }
 
     /// What was recorded, if that is the scenario.
@@ -331,6 +340,25 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => {
             eprintln!("datad-sim: {error:#}");
             ExitCode::from(CRASH)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn script(arguments: &str, seed: u64) -> Arc<Script> {
+        let line = format!("datad-sim run --seed {seed} {arguments}");
+        let Command::Run { what, .. } = Cli::parse_from(line.split_whitespace()).command else { unreachable!() };
+        what.script(seed).unwrap()
+    }
+
+    #[test]
+    fn minutes_set_the_length_of_a_scenario_and_cut_no_drawn_script_short() {
+        assert_eq!(script("--scenario rolling-restart --minutes 7", 1).lasts, Duration::from_secs(420));
+        for seed in 1..10 {
+            assert_eq!(script("--dense --minutes 1", seed).lasts, script("--dense", seed).lasts, "seed {seed}");
         }
     }
 }

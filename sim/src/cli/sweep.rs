@@ -110,8 +110,7 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     let bar = ProgressBar::new(seeds.end - seeds.start).with_position(known.len() as u64);
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {elapsed} eta {eta} {msg}");
     bar.set_style(style.expect("a valid template"));
-    let script = |seed| what.script(seed).map(Arc::unwrap_or_clone).unwrap_or_default();
-    let guide = how.guided.then(|| Guide::new(seeds.start, script).take((seeds.end - seeds.start) as usize));
+    let guide = how.guided.then(|| Guide::new(seeds.start, what.shape()).take((seeds.end - seeds.start) as usize));
     let plain = seeds.clone().filter(|seed| !how.guided && !known.contains(seed));
     let next = Mutex::new(guide.into_iter().flatten().chain(plain).enumerate());
     let coverage = Arc::<Mutex<Coverage>>::default();

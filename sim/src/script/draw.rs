@@ -5,7 +5,7 @@
 //! time: one that is over before any node notices tests nothing. And now and then there is no fault
 //! for a while, because some properties can only be demanded of a calm cluster.
 
-pub(super) mod episodes;
+mod episodes;
 mod etcd;
 mod faults;
 mod gaps;
@@ -31,9 +31,33 @@ use self::{
 };
 use super::{Cluster, Damage, Data, Expect, FaultKind, Request, RequestKind, Script, Traffic};
 
+/// What a drawn script is about.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Topics {
+    subject: Option<Subject>,
+    pub(super) episode: Option<&'static str>,
+}
+
+impl Topics {
+    /// The names of the subject and of the episode.
+    pub(super) fn names(self) -> [String; 2] {
+        let subject = self.subject.map_or_else(|| "any subject".to_owned(), |subject| format!("{subject:?}"));
+        [subject, self.episode.unwrap_or("no episode").to_owned()]
+    }
+
+    pub(super) fn is_staged(self) -> bool {
+        matches!(self.subject, Some(Subject::Staged(_)))
+    }
+}
+
 /// The script of a seed.
 #[must_use]
 pub fn draw(seed: u64, shape: &Shape) -> Script {
+    with_topics(seed, shape).0
+}
+
+/// The script of a seed, and what it is about.
+pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     let mut rng = StdRng::seed_from_u64(seed);
     let subject = subjects::subject(&mut rng, seed, shape);
     let mut script = match subject {
@@ -64,9 +88,8 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
         faults::vary(seed, &mut script);
     }
     surroundings::add(seed, &mut script, surroundings);
-    if shape.dense && !shape.git && surroundings != Surroundings::Nothing {
-        episodes::add(seed, &mut script);
-    }
+    let goes_on = shape.dense && !shape.git && surroundings != Surroundings::Nothing;
+    let episode = if goes_on { episodes::add(seed, &mut script) } else { None };
     if shape.etcd {
         etcd::add(seed, &mut script);
     }
@@ -78,7 +101,7 @@ pub fn draw(seed: u64, shape: &Shape) -> Script {
         // It is expected of plain reads in a healthy cluster.
         script.expect = Expect::default();
     }
-    script
+    (script, Topics { subject, episode })
 }
 
 fn without_subject(mut rng: StdRng, seed: u64, shape: &Shape) -> Script {
@@ -211,8 +234,8 @@ mod tests {
     #[test]
     fn an_episode_has_keys_of_its_own_and_begins_when_the_faults_before_it_have_ended() {
         let shape = Shape { dense: true, ..Shape::default() };
-        let scripts: Vec<Script> = (0..60).map(|seed| draw(seed, &shape)).collect();
-        let with_episode: Vec<_> = scripts.iter().filter(|script| script.about.contains(episodes::THEN)).collect();
+        let drawn = (0..60).map(|seed| with_topics(seed, &shape));
+        let with_episode: Vec<Script> = drawn.filter_map(|(script, topics)| topics.episode.and(Some(script))).collect();
         assert!(with_episode.len() >= 30, "{}", with_episode.len());
         for script in with_episode {
             script.check().unwrap_or_else(|error| panic!("{}: {error}", script.about));

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use super::{Fault, FaultKind, Script, draw::episodes::THEN};
+use super::{
+    Fault, FaultKind, Script,
+    draw::{Shape, Topics, with_topics},
+};
 
 /// Of how many scripts one is chosen.
 const CANDIDATES: usize = 40;
@@ -25,8 +28,8 @@ const QUIET: Duration = Duration::from_secs(12);
 
 /// Seeds in the order in which to run them; the same at every call.
 #[derive(Debug)]
-pub struct Guide<D> {
-    draw: D,
+pub struct Guide {
+    shape: Shape,
     seeds: RangeFrom<u64>,
     /// How many of the chosen scripts have each pair, and each topic.
     had: HashMap<String, u32>,
@@ -35,35 +38,37 @@ pub struct Guide<D> {
     runs: u32,
 }
 
-impl<D: FnMut(u64) -> Script> Guide<D> {
-    /// Chooses among the seeds from `first` on. `draw` is the script of a seed.
-    pub fn new(first: u64, draw: D) -> Self {
-        Self { draw, seeds: first.., had: HashMap::new(), staged: VecDeque::new(), runs: 0 }
+impl Guide {
+    /// Chooses among the seeds from `first` on, whose scripts have this shape.
+    #[must_use]
+    pub fn new(first: u64, shape: Shape) -> Self {
+        Self { shape, seeds: first.., had: HashMap::new(), staged: VecDeque::new(), runs: 0 }
     }
 
     /// What a script shows that others did not, for the time that it takes: scripts with many things run longer.
-    fn worth(&self, script: &Script) -> f64 {
+    fn worth(&self, (script, topics): &(Script, Topics)) -> f64 {
         let rarity = |thing: &str| 1.0 / f64::from(1 + self.had.get(thing).copied().unwrap_or_default());
-        let pairs = pairs(script);
+        let pairs = pairs(script, *topics);
         let novelty = pairs.iter().map(|pair| rarity(pair)).sum::<f64>() / (pairs.len() as f64).sqrt();
-        novelty * topics(script).map(|topic| rarity(topic).sqrt()).product::<f64>()
+        novelty * topics.names().iter().map(|topic| rarity(topic).sqrt()).product::<f64>()
     }
 
     /// The best of the next candidates.
     fn best(&mut self) -> Option<u64> {
-        let drawn: Vec<_> = self.seeds.by_ref().take(CANDIDATES).map(|seed| (seed, (self.draw)(seed))).collect();
-        let rated = drawn.iter().map(|(seed, script)| (self.worth(script), *seed, script));
-        let (_, best, script) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
-        for thing in pairs(script).into_iter().chain(topics(script).map(str::to_owned)) {
+        let seeds = self.seeds.by_ref().take(CANDIDATES);
+        let candidates: Vec<_> = seeds.map(|seed| (seed, with_topics(seed, &self.shape))).collect();
+        let rated = candidates.iter().map(|(seed, drawn)| (self.worth(drawn), *seed, drawn));
+        let (_, best, (script, topics)) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
+        for thing in pairs(script, *topics).into_iter().chain(topics.names()) {
             *self.had.entry(thing).or_default() += 1;
         }
-        let staged = drawn.iter().filter(|(seed, script)| *seed != best && is_staged(script));
+        let staged = candidates.iter().filter(|(seed, (_, topics))| *seed != best && topics.is_staged());
         self.staged.extend(staged.map(|(seed, _)| seed));
         Some(best)
     }
 }
 
-impl<D: FnMut(u64) -> Script> Iterator for Guide<D> {
+impl Iterator for Guide {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
@@ -71,16 +76,6 @@ impl<D: FnMut(u64) -> Script> Iterator for Guide<D> {
         let staged = self.runs.is_multiple_of(STAGED_EVERY).then(|| self.staged.pop_front());
         staged.flatten().or_else(|| self.best()).inspect(|seed| tracing::debug!(run = self.runs, seed, "chosen"))
     }
-}
-
-fn is_staged(script: &Script) -> bool {
-    topics(script).any(|topic| topic.starts_with("Staged"))
-}
-
-/// The subject of a script, and its episode.
-fn topics(script: &Script) -> impl Iterator<Item = &str> {
-    let (first, episode) = script.about.split_once(THEN).unwrap_or((&script.about, "no episode"));
-    [first.split_once(": ").map_or("any subject", |(_, subject)| subject), episode].into_iter()
 }
 
 /// The faults that hit a quiet cluster.
@@ -94,8 +89,8 @@ fn alone(script: &Script) -> impl Iterator<Item = &Fault> {
 }
 
 /// Each two things that a script has, and each two kinds of faults that meet.
-fn pairs(script: &Script) -> Vec<String> {
-    let things = things(script);
+fn pairs(script: &Script, topics: Topics) -> Vec<String> {
+    let things = things(script, topics);
     let both =
         things.iter().flat_map(|one| things.range::<String, _>(one..).map(move |other| format!("{one}, {other}")));
     let meets = |first: &Fault, then: &Fault| {
@@ -110,7 +105,7 @@ fn pairs(script: &Script) -> Vec<String> {
 }
 
 /// What a script has: its topics, its kinds of faults and of requests, and what is special of its cluster and data.
-fn things(script: &Script) -> BTreeSet<String> {
+fn things(script: &Script, topics: Topics) -> BTreeSet<String> {
     let alone = alone(script).map(|fault| format!("{} alone", fault.kind.name()));
     let faults = script.faults.iter().map(|fault| fault.kind.name().to_owned());
     let requests = script.requests.iter().map(|request| format!("{:?}", request.what));
@@ -118,33 +113,34 @@ fn things(script: &Script) -> BTreeSet<String> {
     let is_set = |value: &toml::Value| !matches!(value.to_string().trim_matches('"'), "0" | "0s" | "false");
     let settings = tables.into_iter().flatten().flatten().map(|(name, value)| format!("{name}: {}", is_set(&value)));
     let node = [format!("{} replicas", script.node.replicas), format!("{} updaters", script.node.updaters)];
-    let topics = topics(script).map(str::to_owned);
-    faults.chain(alone).chain(requests).chain(settings).chain(node).chain(topics).collect()
+    faults.chain(alone).chain(requests).chain(settings).chain(node).chain(topics.names()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::draw::{Shape, draw};
 
     #[test]
     fn chosen_scripts_have_more_pairs_than_the_next_ones_and_are_the_same_each_time() {
-        let draw = |seed| draw(seed, &Shape::default());
-        let pairs_of = |seeds: &[u64]| seeds.iter().flat_map(|seed| pairs(&draw(*seed))).collect::<BTreeSet<_>>().len();
-        let chosen: Vec<u64> = Guide::new(1, draw).take(8).collect();
+        let shape = Shape::default();
+        let pairs_of = |seeds: &[u64]| {
+            let drawn = seeds.iter().map(|seed| with_topics(*seed, &shape));
+            drawn.flat_map(|(script, topics)| pairs(&script, topics)).collect::<BTreeSet<_>>().len()
+        };
+        let chosen: Vec<u64> = Guide::new(1, shape).take(8).collect();
         let (guided, plain) = (pairs_of(&chosen), pairs_of(&[1, 2, 3, 4, 5, 6, 7, 8]));
         assert!(guided * 4 > plain * 5, "{guided} and {plain}");
-        assert_eq!(chosen, Guide::new(1, draw).take(8).collect::<Vec<_>>());
+        assert_eq!(chosen, Guide::new(1, shape).take(8).collect::<Vec<_>>());
     }
 
     #[test]
     fn ten_runs_have_most_episodes_and_staged_scripts_and_no_seed_twice() {
-        let draw = |seed| draw(seed, &Shape { dense: true, ..Shape::default() });
-        let chosen: BTreeSet<u64> = Guide::new(1, draw).take(10).collect();
-        let scripts: Vec<Script> = chosen.iter().map(|seed| draw(*seed)).collect();
-        let episodes: BTreeSet<&str> = scripts.iter().filter_map(|it| Some(it.about.split_once(THEN)?.1)).collect();
+        let shape = Shape { dense: true, ..Shape::default() };
+        let chosen: BTreeSet<u64> = Guide::new(1, shape).take(10).collect();
+        let topics: Vec<Topics> = chosen.iter().map(|seed| with_topics(*seed, &shape).1).collect();
+        let episodes: BTreeSet<&str> = topics.iter().filter_map(|topics| topics.episode).collect();
         assert_eq!(chosen.len(), 10);
         assert!(episodes.len() >= 4, "{episodes:?}");
-        assert!(scripts.iter().filter(|script| is_staged(script)).count() >= 2);
+        assert!(topics.iter().filter(|topics| topics.is_staged()).count() >= 2);
     }
 }

@@ -24,8 +24,6 @@ const ALL: [(&str, Episode); 5] =
     [("refusals", refusals), ("detour", detour), ("no room", no_room), ("hang", hang), ("rot", rot)];
 /// The fewest nodes that the subject has to leave.
 const NODES_MIN: usize = 4;
-/// What stands between the subject and the episode in the description of a script.
-pub(in crate::script) const THEN: &str = ", then ";
 
 /// The episode that is being drawn. Its times are in milliseconds after `begins`, and may be negative.
 struct Plan<'a> {
@@ -36,13 +34,13 @@ struct Plan<'a> {
     begins: Duration,
 }
 
-/// Ends the faults of the script that pass, and adds an episode after them.
-pub(super) fn add(seed: u64, script: &mut Script) {
+/// Ends the faults of the script that pass, and adds an episode after them. Returns its name, if one fits.
+pub(super) fn add(seed: u64, script: &mut Script) -> Option<&'static str> {
     let mut nodes: Vec<Name> = script.core().into_iter().filter(|name| name.starts_with('n')).collect();
     // Small disks have no space for further keys. And some checks apply only if all faults of a script are gentle.
     let is_gentle = script.is_orderly() || script.has_few_crashes_only();
     if nodes.len() < NODES_MIN || script.data.disk_bytes.is_some() || is_gentle {
-        return;
+        return None;
     }
     script.plan_until(script.lasts, true);
     unpin_patterns(script, &nodes[0]);
@@ -51,9 +49,10 @@ pub(super) fn add(seed: u64, script: &mut Script) {
     nodes.shuffle(rng);
     let (name, episode) = ALL[rng.random_range(0..ALL.len())];
     episode(&mut Plan { begins: script.lasts + ms(rng, CALM_MS), rng, script, nodes });
-    script.about.extend([THEN, name]);
+    script.about.extend([", then ", name]);
     script.requests.sort_by_key(|request| request.at);
     script.faults.sort_by_key(|fault| fault.at);
+    Some(name)
 }
 
 /// Ends the pins of patterns, which may cover the keys of the episode.
