@@ -61,12 +61,12 @@ impl Faults {
         self.active.is_empty() && self.rolls.is_empty()
     }
 
-    /// Whether a mirror of `key` was ever damaged: an update adds to it, and the other parts are found to be damaged later.
+    /// Whether a copy of `key` was ever damaged. It stays on the disk until it is replaced, and a mirror may have further damage.
     #[must_use]
-    pub(super) fn has_damaged_mirrors(&self, script: &Script, key: &Key, now: Duration) -> bool {
+    pub(super) fn has_damaged(&self, script: &Script, key: &Key, now: Duration) -> bool {
         let damages = |fault: &&Fault| fault.at <= now && matches!(fault.kind, FaultKind::Rot { .. });
         let mut damaged = script.faults.iter().filter(damages).flat_map(|fault| fault.kind.keys());
-        script.data.git && damaged.any(|name| name == key.as_str())
+        damaged.any(|name| name == key.as_str())
     }
 
     /// Whether the only faults are those of the upstream.

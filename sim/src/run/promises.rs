@@ -100,7 +100,7 @@ impl Run {
                     };
                     owners.len() == self.cluster.config.replicas.min(joined) && nodes().all(|machine| has(&machine))
                 };
-                let is_whole = !self.faults.has_damaged_mirrors(&self.script, key, seen.now);
+                let is_whole = !self.faults.has_damaged(&self.script, key, seen.now);
                 // Copies of a forgotten key go one by one.
                 let stays =
                     truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM) && !self.requests.is_pinning(key);
