@@ -35,14 +35,15 @@ use super::{Cluster, Damage, Data, Expect, FaultKind, Request, RequestKind, Scri
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Topics {
     subject: Option<Subject>,
-    pub(super) episode: Option<&'static str>,
+    pub(super) episodes: Option<[&'static str; episodes::EPISODES]>,
 }
 
 impl Topics {
-    /// The names of the subject and of the episode.
-    pub(super) fn names(self) -> [String; 2] {
+    /// The names of the subject and of the episodes.
+    pub(super) fn names(self) -> Vec<String> {
         let subject = self.subject.map_or_else(|| "any subject".to_owned(), |subject| format!("{subject:?}"));
-        [subject, self.episode.unwrap_or("no episode").to_owned()]
+        let episodes = self.episodes.unwrap_or(["no episode"; episodes::EPISODES]);
+        episodes.map(str::to_owned).into_iter().chain([subject]).collect()
     }
 
     pub(super) fn is_staged(self) -> bool {
@@ -89,7 +90,7 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     }
     surroundings::add(seed, &mut script, surroundings);
     let goes_on = shape.dense && !shape.git && surroundings != Surroundings::Nothing;
-    let episode = if goes_on { episodes::add(seed, &mut script) } else { None };
+    let episodes = if goes_on { episodes::add(seed, &mut script) } else { None };
     if shape.etcd {
         etcd::add(seed, &mut script);
     }
@@ -101,7 +102,7 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
         // It is expected of plain reads in a healthy cluster.
         script.expect = Expect::default();
     }
-    (script, Topics { subject, episode })
+    (script, Topics { subject, episodes })
 }
 
 fn without_subject(mut rng: StdRng, seed: u64, shape: &Shape) -> Script {
@@ -235,7 +236,8 @@ mod tests {
     fn an_episode_has_keys_of_its_own_and_begins_when_the_faults_before_it_have_ended() {
         let shape = Shape { dense: true, ..Shape::default() };
         let drawn = (0..60).map(|seed| with_topics(seed, &shape));
-        let with_episode: Vec<Script> = drawn.filter_map(|(script, topics)| topics.episode.and(Some(script))).collect();
+        let with_episode: Vec<Script> =
+            drawn.filter_map(|(script, topics)| topics.episodes.and(Some(script))).collect();
         assert!(with_episode.len() >= 30, "{}", with_episode.len());
         for script in with_episode {
             script.check().unwrap_or_else(|error| panic!("{}: {error}", script.about));

@@ -138,9 +138,9 @@ mod tests {
         let shape = Shape { dense: true, ..Shape::default() };
         let chosen: BTreeSet<u64> = Guide::new(1, shape).take(10).collect();
         let topics: Vec<Topics> = chosen.iter().map(|seed| with_topics(*seed, &shape).1).collect();
-        let episodes: BTreeSet<&str> = topics.iter().filter_map(|topics| topics.episode).collect();
+        let episodes: BTreeSet<&str> = topics.iter().filter_map(|topics| topics.episodes).flatten().collect();
         assert_eq!(chosen.len(), 10);
-        assert!(episodes.len() >= 4, "{episodes:?}");
+        assert!(episodes.len() >= 8, "{episodes:?}");
         assert!(topics.iter().filter(|topics| topics.is_staged()).count() >= 2);
     }
 }

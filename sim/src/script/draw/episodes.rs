@@ -1,4 +1,4 @@
-//! What a dense script goes on with after its subject: a short episode with keys of its own.
+//! What a dense script goes on with after its subject: short episodes with keys of their own.
 //!
 //! A subject mostly repeats one kind of fault in a new cluster. An episode meets a cluster that has recovered from other
 //! faults, and shares the start and the final checks with them. It begins when the cluster is calm, so no other fault
@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use rand::{
     RngExt, SeedableRng,
     rngs::StdRng,
-    seq::{IndexedRandom, SliceRandom},
+    seq::{IndexedRandom, SliceRandom, index},
 };
 
 use super::{
@@ -19,9 +19,20 @@ use super::{
 
 type Episode = fn(&mut Plan<'_>);
 
-/// All episodes, with their names.
-const ALL: [(&str, Episode); 5] =
-    [("refusals", refusals), ("detour", detour), ("no room", no_room), ("hang", hang), ("rot", rot)];
+/// All episodes with their names, in the order in which a script has them. Full disks come last, because they cost keys.
+const ALL: [(&str, Episode); 9] = [
+    ("refusals", refusals),
+    ("detour", detour),
+    ("missed", missed),
+    ("no answer", no_answer),
+    ("clock", clock),
+    ("hang", hang),
+    ("rot", rot),
+    ("no taker", no_taker),
+    ("no room", no_room),
+];
+/// How many of them a script has.
+pub(super) const EPISODES: usize = 2;
 /// The fewest nodes that the subject has to leave.
 const NODES_MIN: usize = 4;
 
@@ -34,8 +45,8 @@ struct Plan<'a> {
     begins: Duration,
 }
 
-/// Ends the faults of the script that pass, and adds an episode after them. Returns its name, if one fits.
-pub(super) fn add(seed: u64, script: &mut Script) -> Option<&'static str> {
+/// Ends the faults of the script that pass, and adds episodes after them. Returns their names, if the script allows any.
+pub(super) fn add(seed: u64, script: &mut Script) -> Option<[&'static str; EPISODES]> {
     let mut nodes: Vec<Name> = script.core().into_iter().filter(|name| name.starts_with('n')).collect();
     // Small disks have no space for further keys. And some checks apply only if all faults of a script are gentle.
     let is_gentle = script.is_orderly() || script.has_few_crashes_only();
@@ -46,13 +57,19 @@ pub(super) fn add(seed: u64, script: &mut Script) -> Option<&'static str> {
     unpin_patterns(script, &nodes[0]);
     script.data.held.get_or_insert(script.data.keys);
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(8));
-    nodes.shuffle(rng);
-    let (name, episode) = ALL[rng.random_range(0..ALL.len())];
-    episode(&mut Plan { begins: script.lasts + ms(rng, CALM_MS), rng, script, nodes });
-    script.about.extend([", then ", name]);
+    // Hosts share a limit on the whole upstream, so one that hangs rightly holds up the other one.
+    let fit: Vec<_> = ALL.into_iter().filter(|(name, _)| *name != "hang" || script.node.upstreams.is_empty()).collect();
+    let mut chosen = index::sample_array(rng, fit.len())?;
+    chosen.sort_unstable();
+    let chosen = chosen.map(|number| fit[number]);
+    for (name, episode) in chosen {
+        nodes.shuffle(rng);
+        episode(&mut Plan { begins: script.lasts + ms(rng, CALM_MS), rng, script, nodes: nodes.clone() });
+        script.about.extend([", then ", name]);
+    }
     script.requests.sort_by_key(|request| request.at);
     script.faults.sort_by_key(|fault| fault.at);
-    Some(name)
+    Some(chosen.map(|(name, _)| name))
 }
 
 /// Ends the pins of patterns, which may cover the keys of the episode.
@@ -70,9 +87,7 @@ fn refusals(plan: &mut Plan<'_>) {
     let after = ms(plan.rng, 5_000..8_000);
     plan.fault(0..10_000, FaultKind::UpstreamLimits { keys: [read.clone(), pinned.clone()].concat(), after });
     plan.ask(&pinned, 100..1_000, K::Pin);
-    // All requests over HTTP seem to come from one client, whose new keys may be limited.
-    let other = if plan.script.cluster.client_new_keys == 0 { K::Http1 } else { K::Get };
-    for what in [K::Get, other].repeat(3) {
+    for what in [K::Get, plan.over_http(K::Http1, K::Get)].repeat(3) {
         plan.ask(&read, 100..10_000, what);
     }
 }
@@ -88,6 +103,55 @@ fn detour(plan: &mut Plan<'_>) {
             plan.ask_at(node, &keys, times, K::Get);
         }
     }
+}
+
+/// A node is cut off while keys are updated, and its clients read them when it is back. Then each key changes twice in a row.
+fn missed(plan: &mut Plan<'_>) {
+    let keys = plan.held_keys(6, 3);
+    let (away, asked) = (plan.nodes[0].clone(), plan.nodes[1].clone());
+    plan.fault(0..5_000, plan.cut_off(&away, false));
+    plan.fault(0..0, FaultKind::Change { keys: keys.clone() });
+    plan.ask_at(&asked, &keys, 100..1_000, K::Update);
+    for time in (4_500..9_000).step_by(250) {
+        plan.ask_at(&away, &keys, time..time + 250, K::Get);
+        plan.ask(&keys, time..time + 250, K::Get);
+    }
+    for time in [10_000, 10_000 + plan.script.data.fetch_max.as_millis() as i64 / 4] {
+        plan.fault(time..time, FaultKind::Change { keys: keys.clone() });
+        plan.ask_at(&asked, &keys, time..time + 1, plan.over_http(K::HttpPush, K::Update));
+    }
+}
+
+/// A node gets what must not be done twice, and its answers are lost.
+fn no_answer(plan: &mut Plan<'_>) {
+    let keys = plan.held_keys(8, 2);
+    // Nodes of the version before this one take no messages.
+    let message = if plan.script.cluster.upgrade { K::Once } else { K::Message };
+    plan.fault(0..8_000, plan.cut_off(&plan.nodes[0], true));
+    for node in plan.nodes.clone() {
+        [K::Once, message].into_iter().for_each(|what| plan.ask_at(&node, &keys, 0..300, what));
+    }
+}
+
+/// A node whose clock is ahead pins keys, and clients of other nodes undo that.
+fn clock(plan: &mut Plan<'_>) {
+    let keys = plan.held_keys(6, 2);
+    let (ahead, other) = (plan.nodes[0].clone(), plan.nodes[1].clone());
+    let jump_ms = plan.rng.random_range(100_000..300_000);
+    plan.fault(0..5_000, FaultKind::Clock { node: ahead.clone(), jump_ms });
+    plan.ask_at(&ahead, &keys, 100..500, K::Pin);
+    plan.ask_at(&other, &keys[..3], 2_000..3_000, K::Unpin);
+    plan.ask_at(&other, &keys[3..], 2_000..3_000, K::Forget);
+}
+
+/// A node with the only copies of some keys drains, and at first the disks of all others are full.
+fn no_taker(plan: &mut Plan<'_>) {
+    plan.held_keys(12, 1);
+    let mut others = plan.nodes.clone();
+    let node = others.swap_remove(0);
+    others.into_iter().for_each(|node| plan.fault(0..7_000, FaultKind::DiskFull { node }));
+    plan.fault(2_000..14_000, FaultKind::Drain { nodes: vec![node.clone()] });
+    plan.ask_at(&node, &names(0..1), 3_000..4_000, K::HttpReady);
 }
 
 /// All disks are full. Of the keys that have one copy, some are pinned, some are in use, and the upstream has lost some.
@@ -176,6 +240,17 @@ impl Plan<'_> {
         let at = Duration::from_millis((self.begins.as_millis() as u64).saturating_add_signed(time));
         self.script.lasts = self.script.lasts.max(at);
         at
+    }
+
+    /// Nothing that `node` sends arrives. Unless `one_way`, it gets nothing either.
+    fn cut_off(&self, node: &Name, one_way: bool) -> FaultKind {
+        let to = self.script.machines().into_iter().filter(|other| other != node).collect();
+        FaultKind::Cut { from: vec![node.clone()], to, one_way }
+    }
+
+    /// `wanted`, unless the new keys of a client are limited: all requests over HTTP seem to come from one.
+    fn over_http(&self, wanted: K, instead: K) -> K {
+        if self.script.cluster.client_new_keys == 0 { wanted } else { instead }
     }
 
     fn any_node(&mut self) -> Name {
