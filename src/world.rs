@@ -58,7 +58,7 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
     /// A fresh seed for a generator. Each call returns a different one.
     fn seed(&self) -> u64;
 
-    /// Whether the node uses only messages that the version before this one knows, as a node that is not
+    /// Whether the node uses only messages that the oldest supported version knows, as a node that is not
     /// upgraded yet. For tests of rolling upgrades.
     fn is_behind(&self) -> bool {
         false

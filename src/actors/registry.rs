@@ -16,10 +16,8 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
 
-use futures::StreamExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::oneshot, task::yield_now};
@@ -37,13 +35,14 @@ use crate::{
         },
     },
     key::{Key, NodeName},
-    net::CallError,
-    operations::{pull::pull_through, scan::scan},
+    operations::{
+        pull::{follow, pull_through},
+        scan::scan,
+    },
     runtime::{
         Context,
         gossip::SharedMark,
         mailbox::{Envelope, Mailbox, receives},
-        peers::Peers,
         ports::{
             ledgers,
             registry::{ClaimReply, Request, Summary},
@@ -51,9 +50,6 @@ use crate::{
         shared::parts,
     },
 };
-
-/// Pause before a broken feed is opened again.
-const FOLLOW_RETRY: Duration = Duration::from_millis(200);
 
 pub(crate) enum Message {
     /// A request from another actor.
@@ -173,6 +169,21 @@ impl State {
                 yield_now().await;
             }
             ledgers::Request::PositionOf { node, sender, reply } => drop(reply.send(self.position_of(&node, sender))),
+            ledgers::Request::PresumptionOf { node, reply } => {
+                let _ = reply.send(self.replicas.get(&node).and_then(Replica::presumption));
+            }
+            ledgers::Request::PresumedFor { node, other, after, reply } => {
+                let limit = self.parts.context.limits.delta_changes;
+                let keys = self.replicas.get(&node).map(|replica| replica.presumed_for(other, after.as_ref(), limit));
+                let _ = reply.send(keys.unwrap_or_default());
+            }
+            ledgers::Request::Presume { node, asked, keys, reply } => {
+                let keys = keys.into_iter().map(|(key, version)| (self.index.interned(key), version)).collect();
+                let changes = self.replicas.presume(&node, asked, keys);
+                self.index_changes(&node, changes);
+                let _ = reply.send(());
+                yield_now().await;
+            }
         }
     }
 
@@ -462,27 +473,4 @@ fn copy_of(me: &NodeName, writer: &LedgerWriter, replicas: &Replicas, name: &Nod
         return claim.version().map(|version| (HolderState::Ready, version));
     }
     replicas.copy(name, key)
-}
-
-/// Follows one member's ledger until it is aborted.
-async fn follow(peers: Arc<Peers>, name: NodeName, registry: Mailbox<ledgers::Request>) {
-    loop {
-        if let Err(error) = follow_once(&peers, &name, &registry).await {
-            debug!(member = %name, %error, "its feed broke");
-        }
-        tokio::time::sleep(FOLLOW_RETRY).await;
-    }
-}
-
-async fn follow_once(peers: &Peers, name: &NodeName, registry: &Mailbox<ledgers::Request>) -> Result<(), CallError> {
-    let gone = |_| CallError::Broken("the registry has stopped".into());
-    let peer = peers.peer(name).await?;
-    let position = registry.position_of(name.clone(), Sender::Writer).await.map_err(gone)?;
-    let mut deltas = std::pin::pin!(peer.follow(position).await?);
-    while let Some(delta) = deltas.next().await {
-        if !registry.received(name.clone(), Box::new(delta?), Sender::Writer).await.map_err(gone)? {
-            return Err(CallError::Broken("it does not continue what is known".into()));
-        }
-    }
-    Ok(())
 }

@@ -24,7 +24,7 @@ use super::{
     peer_service::PeerService,
     slot::ConnectionState,
     transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, transport},
-    wire::{HelloRefusal, REVISION},
+    wire::{HelloRefusal, REVISION, REVISION_OLDEST},
 };
 use crate::{
     config::Profile,
@@ -176,7 +176,7 @@ impl Net {
             proof: ArcSwap::from_pointee(proof),
             transport,
             insecure,
-            revision: REVISION - u16::from(world.is_behind()),
+            revision: if world.is_behind() { REVISION_OLDEST } else { REVISION },
             silence_max: (profile.initial_rtt * SILENT_ROUND_TRIPS).clamp(SILENT_MIN, DIAL_TIMEOUT),
             pause_max: profile.idle_timeout.saturating_sub(profile.keep_alive).max(PAUSE_MIN),
             paused: watch::Sender::new(()),

@@ -11,8 +11,19 @@ use crate::{
         registry::{Delta, Position, Sender, Version},
     },
     key::NodeName,
-    net::{CallError, wire::calls::Pull},
-    runtime::{Shared, mailbox::Mailbox, peers::Peers, ports::ledgers::Request},
+    net::{
+        CallError, Peer,
+        wire::{
+            REVISION_PRESUMED,
+            calls::{Pull, PullPresumed},
+        },
+    },
+    runtime::{
+        Shared,
+        mailbox::{Gone, Mailbox},
+        peers::Peers,
+        ports::ledgers::Request,
+    },
 };
 
 const PULL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,6 +31,30 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(5);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long changes of this node's ledger are gathered before they are sent to followers.
 const FEED_DELAY: Duration = Duration::from_millis(5);
+/// Pause before a broken feed is opened again.
+const FOLLOW_RETRY: Duration = Duration::from_millis(200);
+
+/// Follows one member's ledger until it is aborted.
+pub(crate) async fn follow(peers: Arc<Peers>, name: NodeName, ledgers: Mailbox<Request>) {
+    loop {
+        if let Err(error) = follow_once(&peers, &name, &ledgers).await {
+            debug!(member = %name, %error, "its feed broke");
+        }
+        tokio::time::sleep(FOLLOW_RETRY).await;
+    }
+}
+
+async fn follow_once(peers: &Peers, name: &NodeName, ledgers: &Mailbox<Request>) -> Result<(), CallError> {
+    let peer = peers.peer(name).await?;
+    let position = ledgers.position_of(name.clone(), Sender::Writer).await.map_err(gone)?;
+    let mut deltas = std::pin::pin!(peer.follow(position).await?);
+    while let Some(delta) = deltas.next().await {
+        if !ledgers.received(name.clone(), Box::new(delta?), Sender::Writer).await.map_err(gone)? {
+            return Err(CallError::Broken("it does not continue what is known".into()));
+        }
+    }
+    Ok(())
+}
 
 /// Applies all that `relay` knows of `name`'s ledger beyond what is known here. If the pull ends
 /// early, the claims that arrived stay.
@@ -29,18 +64,37 @@ pub(crate) async fn pull_through(
     name: &NodeName,
     relay: &NodeName,
 ) -> Result<(), CallError> {
-    let gone = |_| CallError::Broken("the registry is gone".into());
     let peer = peers.peer(relay).await?;
     let sender = if relay == name { Sender::Writer } else { Sender::Relay };
     loop {
         let position = ledgers.position_of(name.clone(), sender).await.map_err(gone)?;
         let request = Pull { node: name.clone(), position };
-        let Some(delta) = peer.call(request, PULL_TIMEOUT).await? else { return Ok(()) };
+        let Some(delta) = peer.call(request, PULL_TIMEOUT).await? else { break };
         debug!(member = %name, %relay, changes = delta.changes.len(), "a part of its ledger was pulled");
         if !ledgers.received(name.clone(), delta, sender).await.map_err(gone)? {
             return Err(CallError::Broken("it does not continue what is known".into()));
         }
     }
+    if sender == Sender::Relay && peer.revision >= REVISION_PRESUMED {
+        pull_presumed(&peer, ledgers, name).await?;
+    }
+    Ok(())
+}
+
+/// Presumes all that `relay` presumes of `name`, if that is more than this node does.
+async fn pull_presumed(relay: &Peer, ledgers: &Mailbox<Request>, name: &NodeName) -> Result<(), CallError> {
+    let Some(known) = ledgers.presumption_of(name.clone()).await.map_err(gone)? else { return Ok(()) };
+    let mut after = None;
+    loop {
+        let keys = relay.call(PullPresumed { node: name.clone(), known, after }, PULL_TIMEOUT).await?;
+        let Some((last, _)) = keys.last() else { return Ok(()) };
+        after = Some(last.clone());
+        ledgers.presume(name.clone(), known, keys).await.map_err(gone)?;
+    }
+}
+
+fn gone(_: Gone) -> CallError {
+    CallError::Broken("the registry has stopped".into())
 }
 
 /// Applies all that any live member knows of the ledger of `name`, which is gone. Returns `false` if one of them does

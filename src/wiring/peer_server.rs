@@ -96,6 +96,10 @@ impl PeerService for PeerServer {
                 let delta = shared.ports.ledgers.delta_since(Some(node), position).await;
                 calls::Pull::respond(delta.map(|delta| delta.map(Box::new)).map_err(|_| Rejection::Stopping))
             }
+            Call::PullPresumed(calls::PullPresumed { node, known, after }) => {
+                let keys = shared.ports.ledgers.presumed_for(node, known, after).await;
+                calls::PullPresumed::respond(keys.map_err(|_| Rejection::Stopping))
+            }
             Call::Intend(calls::Intend { records }) => calls::Intend::respond(intend(shared, records).await),
             Call::PullCatalog(calls::PullCatalog { after }) => {
                 let page = shared.ports.catalog.page_after(after).await;

@@ -35,6 +35,6 @@ pub use self::{
 };
 pub(crate) use self::{
     freshness::{Copied, Freshness, Versions},
-    replica::Sender,
+    replica::{Presumed, Presumption, Sender},
     replicas::Replicas,
 };

@@ -7,16 +7,24 @@
 //! ended): a key that it does not claim by then is gone. The same applies to a copy that has to
 //! start over in the middle of an incarnation, because its tombstones were dropped meanwhile.
 //!
+//! A node that dies before its new ledger is settled leaves presumed keys for good, and a node that came later has never
+//! seen them. So copies at the same position pass them on ([`Presumption`]): otherwise no owner may know to fetch them.
+//!
 //! A relay of an earlier revision drops the versions of data from claims. So the writer's feed repeats the claims that
 //! were relayed without one.
 //!
 //! Invariants: a presumed key was claimed `Ready` by that node; it is never also claimed; a settled
 //! copy presumes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use serde::{Deserialize, Serialize};
 
 use super::{
-    claim::{ClaimState, HolderState, Version},
+    claim::{ClaimState, HolderState, Incarnation, Version},
     freshness::Copied,
     ledger::{ApplyError, Changed, Delta, Ledger, LedgerOptions, Outcome, Position},
 };
@@ -39,6 +47,18 @@ pub(crate) enum Sender {
     /// Another node, from its copy.
     Relay,
 }
+
+/// How much a copy presumes, and at which point of the ledger. Copies at other points know of other claims and withdrawals,
+/// so their presumed keys do not fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Presumption {
+    pub(crate) at: (Incarnation, Version),
+    /// The number of presumed keys.
+    pub(crate) keys: u64,
+}
+
+/// Presumed keys in their order, each with the version of its data.
+pub(crate) type Presumed = Vec<(Key, DataVersion)>;
 
 /// The followed ledger of one node, and its presumed keys.
 #[derive(Debug, Clone, Default)]
@@ -132,6 +152,29 @@ impl Replica {
         changes
     }
 
+    /// What this copy presumes; `None` if it is settled.
+    pub(crate) fn presumption(&self) -> Option<Presumption> {
+        let at = (self.ledger.incarnation(), self.ledger.version());
+        (!self.ledger.is_settled()).then_some(Presumption { at, keys: self.presumed.len() as u64 })
+    }
+
+    /// At most `limit` presumed keys after `after`, for a copy that presumes fewer at the same point.
+    pub(crate) fn presumed_for(&self, other: Presumption, after: Option<&Key>, limit: usize) -> Presumed {
+        if !self.presumption().is_some_and(|own| own.at == other.at && own.keys > other.keys) {
+            return Vec::new();
+        }
+        let rest = self.presumed.range::<Key, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.take(limit.max(1)).map(|(key, version)| (key.clone(), *version)).collect()
+    }
+
+    /// Presumes the keys that another copy has sent for `asked`, unless this one has advanced since.
+    pub(crate) fn presume(&mut self, asked: Presumption, mut keys: Presumed) -> Vec<IndexChange> {
+        let fits = self.presumption().is_some_and(|own| own.at == asked.at);
+        keys.retain(|(key, _)| fits && self.state(key).is_none());
+        self.presumed.extend(keys.iter().cloned());
+        keys.into_iter().map(|(key, _)| IndexChange { key, after: Some(HolderState::Presumed) }).collect()
+    }
+
     /// The state of the node for `key`.
     #[must_use]
     pub fn state(&self, key: &Key) -> Option<HolderState> {
@@ -168,13 +211,58 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::registry::{Incarnation, LedgerWriter};
+    use crate::core::registry::LedgerWriter;
 
     /// Takes the next `limit` changes, which a relay sends without versions. Returns whether there were any.
     fn read(replica: &mut Replica, writer: &LedgerWriter, sender: Sender, limit: usize) -> bool {
         let Some(delta) = writer.ledger().delta_since(&replica.position_for(sender), limit) else { return false };
         replica.receive(if sender == Sender::Relay { delta.without_versions() } else { delta }, sender).unwrap();
         true
+    }
+
+    /// A node had `a`, `b` and `c`, restarted, and has claimed `a` again. Returns its ledger, a copy that has followed it all
+    /// the time, and one that came after the restart.
+    fn restarted() -> (LedgerWriter, Replica, Replica) {
+        let (mut early, mut late) = (Replica::default(), Replica::default());
+        let mut writer = LedgerWriter::new(Incarnation(1), LedgerOptions::default());
+        ["a", "b", "c"].into_iter().for_each(|name| _ = writer.set(&key(name), ClaimState::READY));
+        read(&mut early, &writer, Sender::Writer, 9);
+        writer = LedgerWriter::new(Incarnation(2), LedgerOptions::default());
+        writer.set(&key("a"), ClaimState::READY);
+        read(&mut early, &writer, Sender::Writer, 9);
+        read(&mut late, &writer, Sender::Writer, 9);
+        (writer, early, late)
+    }
+
+    fn key(name: &str) -> Key {
+        Key::new(name).unwrap()
+    }
+
+    #[test]
+    fn a_copy_that_came_after_a_restart_gets_the_presumed_keys_once() {
+        let (_, early, mut late) = restarted();
+        let asked = late.presumption().unwrap();
+        for (after, next) in [(None, "b"), (Some(key("b")), "c")] {
+            let changes = late.presume(asked, early.presumed_for(asked, after.as_ref(), 1));
+            assert_eq!(changes, [IndexChange { key: key(next), after: Some(HolderState::Presumed) }]);
+        }
+        assert!(late.states().eq(early.states()));
+        assert_eq!(early.presumed_for(late.presumption().unwrap(), None, 9), []);
+    }
+
+    #[test]
+    fn a_key_that_was_withdrawn_is_not_presumed_on_the_word_of_a_copy_that_is_behind() {
+        let (mut writer, early, mut late) = restarted();
+        let asked = late.presumption().unwrap();
+        let in_flight = early.presumed_for(asked, None, 9);
+        writer.set(&key("b"), ClaimState::READY);
+        writer.remove(&key("b"));
+        read(&mut late, &writer, Sender::Writer, 9);
+        assert_eq!(late.presume(asked, in_flight), []);
+        assert_eq!(early.presumed_for(late.presumption().unwrap(), None, 9), []);
+        writer.mark_scanned();
+        read(&mut late, &writer, Sender::Writer, 9);
+        assert_eq!(late.presumption(), None, "a settled copy asks for nothing");
     }
 
     proptest! {

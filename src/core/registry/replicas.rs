@@ -10,7 +10,7 @@ use super::{
     Copied, HolderState,
     follow::Known,
     ledger::{ApplyError, Delta, LedgerOptions},
-    replica::{IndexChange, Replica, Sender},
+    replica::{IndexChange, Presumed, Presumption, Replica, Sender},
 };
 use crate::{
     core::membership::View,
@@ -67,6 +67,15 @@ impl Replicas {
         let replica = replicas.entry(name.clone()).or_insert_with(|| Replica::new(self.options.clone()));
         let changes = replica.receive(delta, sender)?;
         Ok(if counts { changes } else { Vec::new() })
+    }
+
+    /// Presumes what another copy of the ledger of `name` has sent for `asked`. Returns what changes in the index.
+    pub(crate) fn presume(&mut self, name: &NodeName, asked: Presumption, keys: Presumed) -> Vec<IndexChange> {
+        if let Some(reported) = self.of_reported.get_mut(name) {
+            reported.presume(asked, keys);
+            return Vec::new();
+        }
+        self.of_members.get_mut(name).map(|replica| replica.presume(asked, keys)).unwrap_or_default()
     }
 
     /// Drops the copies of nodes that are not reported dead any more, and counts those of nodes that

@@ -14,13 +14,13 @@ use super::{
     Ensured,
     refusal::Rejection,
     reports::KeyReport,
-    revision::{REVISION_ELSEWHERE, REVISION_RELAY, REVISION_VERSIONS},
+    revision::{REVISION_ELSEWHERE, REVISION_PRESUMED, REVISION_RELAY, REVISION_VERSIONS},
 };
 use crate::{
     core::{
         catalog::{HlcTimestamp, Page, Record},
         membership::GoneMembers,
-        registry::{Delta, Position},
+        registry::{Delta, Position, Presumed, Presumption},
     },
     key::{Key, NodeName},
     provider::AtLeast,
@@ -78,6 +78,15 @@ pub(crate) struct Refresh {
 pub(crate) struct Pull {
     pub(crate) node: NodeName,
     pub(crate) position: Position,
+}
+
+/// Asks which keys after `after` a node presumes that `node` has. The answer is empty if the caller cannot learn from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PullPresumed {
+    pub(crate) node: NodeName,
+    /// What the caller presumed before it asked for the first part.
+    pub(crate) known: Presumption,
+    pub(crate) after: Option<Key>,
 }
 
 /// Asks whether a node is a ready owner of these keys and will stay one for a while. The answer has
@@ -176,6 +185,7 @@ pub(crate) enum Call {
     Progress(Progress),
     Renew(Renew),
     Events(Events),
+    PullPresumed(PullPresumed),
 }
 
 impl Call {
@@ -198,6 +208,7 @@ impl Call {
             Self::Create(_) | Self::PullGone(_) | Self::Copy(_) | Self::Progress(_) => REVISION_RELAY,
             Self::Explain(_) => REVISION_ELSEWHERE,
             Self::Renew(_) | Self::Events(_) => REVISION_VERSIONS,
+            Self::PullPresumed(_) => REVISION_PRESUMED,
             _ => 0,
         }
     }
@@ -220,6 +231,7 @@ pub(crate) enum Reply {
     Gone(GoneMembers),
     Progress(Option<u64>),
     Events(Vec<String>),
+    Presumed(Presumed),
 }
 
 impl Reply {
@@ -276,6 +288,7 @@ requests! {
     Call::Explain(Explain) => Reply::Explained(Box<KeyReport>),
     Call::Vouch(Vouch) => Reply::Vouched(Vec<bool>),
     Call::Pull(Pull) => Reply::Delta(Option<Box<Delta>>),
+    Call::PullPresumed(PullPresumed) => Reply::Presumed(Presumed),
     Call::PullCatalog(PullCatalog) => Reply::Catalog(Box<Page>),
     Call::PullGone(PullGone) => Reply::Gone(GoneMembers),
     Call::Drain(Drain) => Reply::Drained(Drained),

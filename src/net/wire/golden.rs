@@ -9,7 +9,7 @@ use crate::{
     core::{
         catalog::{HlcTimestamp, Intent, Page, Stamp},
         membership::{GoneMember, GoneMembers, RemovedMember},
-        registry::{Change, ClaimState, Incarnation, Version},
+        registry::{Change, ClaimState, Incarnation, Presumption, Version},
     },
     key::{Key, NodeName},
     util::codec,
@@ -96,6 +96,10 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&call(Renew { key: key.clone(), at_least, patience_ms: 300 }), "010c03612f6206633066666565fb2c01");
     pinned(&call(Events { after: 300, key: Some(key.clone()), patience_ms: 1 }), "010dfb2c010103612f6201");
     pinned(&Reply::Events(vec!["{}".into()]), "0b01027b7d");
+    let known = Presumption { at: (position.incarnation, position.version), keys: 3 };
+    pinned(&call(PullPresumed { node: name.clone(), known, after: Some(key.clone()) }), "010e026e310102030103612f62");
+    let presumed = vec![(key.clone(), "1.2-0a0b0c0d".parse().unwrap())];
+    pinned(&Reply::Presumed(presumed), "0c0103612f620c312e322d3061306230633064");
     pinned(&Reply::Superseded(stamp.time), "08fb2c0102");
     pinned(&Reply::Intended, "04");
     let versioned = ClaimState::Ready("1.2-0a0b0c0d".parse().unwrap());

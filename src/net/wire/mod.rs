@@ -33,7 +33,10 @@ pub(crate) use self::{
     hello::{Hello, HelloRefusal, HelloReply},
     members::{MemberNews, MemberSeen},
     refusal::Rejection,
-    revision::{ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OUTDATED, REVISION_RELAY, REVISION_VERSIONS},
+    revision::{
+        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OLDEST, REVISION_OUTDATED, REVISION_PRESUMED, REVISION_RELAY,
+        REVISION_VERSIONS,
+    },
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.
 pub(crate) use crate::core::catalog::Record;

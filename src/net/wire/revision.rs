@@ -5,7 +5,10 @@
 pub(crate) const ALPN: &[u8] = b"datad/1";
 
 /// The revision of the messages below that this build speaks.
-pub(crate) const REVISION: u16 = 6;
+pub(crate) const REVISION: u16 = 7;
+
+/// The oldest revision with which a node has to work in one cluster.
+pub(crate) const REVISION_OLDEST: u16 = 5;
 
 /// The first revision that knows `HelloRefusal::Outdated`.
 pub(crate) const REVISION_OUTDATED: u16 = 3;
@@ -21,6 +24,9 @@ pub(crate) const REVISION_RELAY: u16 = 5;
 /// The first revision that knows `Renew`, `Events`, `Purpose::Message` and claims with more to them, such as the
 /// version of the data, and skips what follows the known fields at the end of a message.
 pub(crate) const REVISION_VERSIONS: u16 = 6;
+
+/// The first revision that knows `PullPresumed`.
+pub(crate) const REVISION_PRESUMED: u16 = 7;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP
 /// datagram.

@@ -6,9 +6,9 @@ use tokio::sync::oneshot;
 use crate::{
     core::{
         membership::LedgerDigest,
-        registry::{Delta, Position, Sender},
+        registry::{Delta, Position, Presumed, Presumption, Sender},
     },
-    key::NodeName,
+    key::{Key, NodeName},
     runtime::mailbox::{Gone, Mailbox},
 };
 
@@ -22,6 +22,12 @@ pub(crate) enum Request {
     DeltaSince { node: Option<NodeName>, position: Position, reply: oneshot::Sender<Option<Delta>> },
     /// Asks from where `sender` is to send a ledger.
     PositionOf { node: NodeName, sender: Sender, reply: oneshot::Sender<Position> },
+    /// Asks what the copy of a ledger presumes.
+    PresumptionOf { node: NodeName, reply: oneshot::Sender<Option<Presumption>> },
+    /// Asks for presumed keys on behalf of another copy.
+    PresumedFor { node: NodeName, other: Presumption, after: Option<Key>, reply: oneshot::Sender<Presumed> },
+    /// Presumed keys of another copy arrived.
+    Presume { node: NodeName, asked: Presumption, keys: Presumed, reply: oneshot::Sender<()> },
 }
 
 impl Mailbox<Request> {
@@ -44,5 +50,25 @@ impl Mailbox<Request> {
     /// The position from which `sender` is to send the ledger of `node`.
     pub(crate) async fn position_of(&self, node: NodeName, sender: Sender) -> Result<Position, Gone> {
         self.ask(|reply| Request::PositionOf { node, sender, reply }).await
+    }
+
+    /// What the copy of the ledger of `node` presumes; `None` if it is settled, or there is none.
+    pub(crate) async fn presumption_of(&self, node: NodeName) -> Result<Option<Presumption>, Gone> {
+        self.ask(|reply| Request::PresumptionOf { node, reply }).await
+    }
+
+    /// The next keys after `after` that this node presumes of `node`, if they can be news to the `other` copy.
+    pub(crate) async fn presumed_for(
+        &self,
+        node: NodeName,
+        other: Presumption,
+        after: Option<Key>,
+    ) -> Result<Presumed, Gone> {
+        self.ask(|reply| Request::PresumedFor { node, other, after, reply }).await
+    }
+
+    /// Passes on the keys that another copy of the ledger of `node` has sent for `asked`.
+    pub(crate) async fn presume(&self, node: NodeName, asked: Presumption, keys: Presumed) -> Result<(), Gone> {
+        self.ask(|reply| Request::Presume { node, asked, keys, reply }).await
     }
 }
