@@ -27,7 +27,8 @@ impl Departures {
     /// A member with such a key is not listed any more.
     pub fn check(&mut self, seen: &Snapshot, only_on: impl Fn(&NodeName) -> Option<Key>) -> Result<(), Violation> {
         self.let_go.retain(|name| !seen.nodes.iter().any(|node| node.name == *name));
-        for node in &seen.nodes {
+        // An observer removes none: it forgets what the members have forgotten.
+        for node in seen.nodes.iter().filter(|node| !node.view.member(&node.name).is_some_and(|own| own.observer)) {
             let begun = seen.machines[node.machine].unwell.max(node.started);
             let listed: BTreeSet<NodeName> = node.view.members().map(|member| member.name.clone()).collect();
             let before = self.listed.insert(node.machine, (begun, listed.clone()));

@@ -8,6 +8,8 @@
 //!   digest of A != own --PullGone--> A              (one at a time, every few rounds)
 //!   roster (pure)      <--GoneMembers---- the dead with the age of their death, the removals with theirs
 //! ```
+//!
+//! No member asks an observer. So an observer forgets what all members have forgotten: no node would repair those keys.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -68,6 +70,10 @@ impl Asking {
         let removed = removed.into_iter().take(REMOVALS_MAX);
         let removed = removed.map(|RemovedMember { name, incarnation, age_s }| (name, incarnation, seconds(age_s)));
         outlook.roster.learn_removals(now, removed.collect());
+        if outlook.parts.context.provider.is_none() {
+            // A later death may have come after the answer.
+            outlook.roster.forget_unremembered(now, ANSWER_TIMEOUT, &gone);
+        }
         outlook.roster.learn_gone(now, gone.into_iter().take(GONE_MAX).map(GoneMember::into_departed).collect());
     }
 }

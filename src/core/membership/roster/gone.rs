@@ -86,6 +86,20 @@ impl Roster {
         Ok(())
     }
 
+    /// Forgets the members that have been gone for longer than `age` and are not among the `remembered` of another member,
+    /// provided that all live members remember the same. For observers: members do not learn from them.
+    pub(crate) fn forget_unremembered(&mut self, now: Duration, age: Duration, remembered: &[GoneMember]) {
+        let live = self.entries.values().filter(|entry| entry.member.state.is_alive() && !entry.member.observer);
+        if live.map(|entry| entry.gone).collect::<BTreeSet<_>>().len() > 1 {
+            return;
+        }
+        for own in self.departed(now).gone {
+            if own.age_s > age.as_secs() && !remembered.iter().any(|theirs| theirs.name == own.name) {
+                self.drop_gone(&own.name);
+            }
+        }
+    }
+
     fn drop_gone(&mut self, name: &NodeName) {
         let was_known = self.entries.remove(name).is_some() | self.unconfirmed.remove(name).is_some();
         self.is_stale |= was_known;

@@ -163,6 +163,24 @@ fn members_that_remember_the_same_dead_do_not_ask_each_other() {
 }
 
 #[test]
+fn an_observer_forgets_a_dead_member_only_if_all_members_have() {
+    let is_kept = |digests: [u64; 2], second, is_told: bool| {
+        let mut roster = Roster::new(name("o"), DELAY, BRAKE);
+        let mut all = ["a", "b", "c"].map(|who| seen(who, 1, true, AdvertisedState::Serving));
+        all.iter_mut().zip(digests).for_each(|(member, digest)| member.facts.gone = Some(digest));
+        roster.observe(at(0), all.to_vec());
+        roster.observe(at(1), all[..2].to_vec());
+        let told = if is_told { roster.departed(at(1)).gone } else { Vec::new() };
+        roster.forget_unremembered(at(second), at(5), &told);
+        roster.view().member(&name("c")).is_some()
+    };
+    assert!(!is_kept([0, 0], 9, false));
+    assert!(is_kept([7, 7], 9, true));
+    assert!(is_kept([0, 7], 9, false), "the member that answers has just restarted");
+    assert!(is_kept([0, 0], 2, false), "the answer may be older than the death");
+}
+
+#[test]
 fn a_removed_member_is_not_listed_until_it_shows_a_sign_of_life() {
     let mut roster = Roster::new(name("a"), DELAY, BRAKE);
     let with = |incarnation, alive| {
