@@ -102,10 +102,7 @@ impl Strike {
         let (node, nodes) = (decision.machine.clone(), vec![decision.machine.clone()]);
         let kind = match self {
             Self::Crash => FaultKind::Crash { nodes, disk: Left::Synced },
-            Self::Cut => {
-                let to = script.machines().into_iter().filter(|other| *other != node).collect();
-                FaultKind::Cut { from: nodes, to, one_way: false }
-            }
+            Self::Cut => FaultKind::cut_off(&node, script.machines(), false),
             Self::Pause => FaultKind::Pause { node },
             Self::Drain => FaultKind::Drain { nodes },
             Self::Leave => FaultKind::Leave { nodes },

@@ -13,7 +13,7 @@ mod lasting;
 mod loads;
 mod parts;
 mod situations;
-mod staged;
+pub(super) mod staged;
 mod subjects;
 mod surroundings;
 mod upstream;
@@ -31,6 +31,15 @@ use self::{
 };
 use super::{Cluster, Damage, Data, Expect, FaultKind, Request, RequestKind, Script, Traffic};
 
+/// The subjects whose scripts have faults of many kinds. The others repeat one kind.
+pub(super) const BROAD: [Option<Subject>; 4] =
+    [None, Some(Subject::Situations), Some(Subject::Lasting), Some(Subject::Versions)];
+
+/// The subject of the script of a seed, without the time that drawing it takes.
+pub(super) fn subject_of(seed: u64, shape: &Shape) -> Option<Subject> {
+    subjects::subject(&mut StdRng::seed_from_u64(seed), seed, shape)
+}
+
 /// What a drawn script is about.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Topics {
@@ -42,12 +51,7 @@ impl Topics {
     /// The names of the subject and of the episodes.
     pub(super) fn names(self) -> Vec<String> {
         let subject = self.subject.map_or_else(|| "any subject".to_owned(), |subject| format!("{subject:?}"));
-        let episodes = self.episodes.unwrap_or(["no episode"; episodes::EPISODES]);
-        episodes.map(str::to_owned).into_iter().chain([subject]).collect()
-    }
-
-    pub(super) fn is_staged(self) -> bool {
-        matches!(self.subject, Some(Subject::Staged(_)))
+        self.episodes.into_iter().flatten().map(str::to_owned).chain([subject]).collect()
     }
 }
 
@@ -250,6 +254,30 @@ mod tests {
                 script.about
             );
         }
+    }
+
+    #[test]
+    fn episodes_ask_nothing_that_the_limits_of_their_script_rightly_refuse() {
+        let shape = Shape { dense: true, ..Shape::default() };
+        let (mut with_clients, mut with_upstream) = (0, 0);
+        for (script, topics) in (0..300).map(|seed| with_topics(seed, &shape)) {
+            let Some(episodes) = topics.episodes else { continue };
+            if script.cluster.client_new_keys > 0 {
+                with_clients += 1;
+                let mut own =
+                    script.requests.iter().filter(|asked| script.node.prefix_replicas.contains_key(&asked.key));
+                assert!(
+                    own.all(|asked| ![RequestKind::Http1, RequestKind::HttpPush].contains(&asked.what)),
+                    "{}",
+                    script.about
+                );
+            }
+            if !script.node.upstreams.is_empty() {
+                with_upstream += 1;
+                assert!(!episodes.contains(&"hang"), "{}", script.about);
+            }
+        }
+        assert!(with_clients >= 5 && with_upstream >= 5, "{with_clients} and {with_upstream}");
     }
 
     #[test]

@@ -269,6 +269,12 @@ pub enum Actor {
 }
 
 impl FaultKind {
+    /// Nothing that `node` sends reaches the other `machines`. Unless `one_way`, it gets nothing either.
+    pub(super) fn cut_off(node: &Name, mut machines: Vec<Name>, one_way: bool) -> Self {
+        machines.retain(|other| other != node);
+        Self::Cut { from: vec![node.clone()], to: machines, one_way }
+    }
+
     /// Its kind, as in a script.
     #[must_use]
     pub fn name(&self) -> &'static str {

@@ -4,23 +4,25 @@
 //! A defect seldom needs more than two things at once (Kuhn, Wallace and Gallo, "Software fault interactions and
 //! implications for software testing", 2004), and a script is drawn in a thousandth of the time in which it runs. So the
 //! best of many is taken, as in Cohen et al., "The AETG system", 1997.
+//!
+//! Pairs do not show the settings and moments that a subject is about. So the first runs have one of the broad subjects each,
+//! and the next ones one of the staged scripts each.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeSet, HashMap},
     ops::RangeFrom,
     time::Duration,
 };
 
 use super::{
     Fault, FaultKind, Script,
-    draw::{Shape, Topics, with_topics},
+    draw::{BROAD, Shape, Topics, staged, subject_of, with_topics},
 };
 
 /// Of how many scripts one is chosen.
-const CANDIDATES: usize = 40;
-/// The last of this number of runs has a staged script. What these are about is in their settings and moments, which pairs
-/// do not show.
-const STAGED_EVERY: u32 = 5;
+const CANDIDATES: usize = 100;
+/// Among how many seeds the candidates are sought: small clusters do not have all subjects.
+const SOUGHT: usize = 5_000;
 /// A fault that begins so soon after another one meets what that has caused.
 const NEAR: Duration = Duration::from_secs(6);
 /// A fault that begins after this much time without one meets a cluster of which all promises are demanded.
@@ -33,16 +35,16 @@ pub struct Guide {
     seeds: RangeFrom<u64>,
     /// How many of the chosen scripts have each pair, and each topic.
     had: HashMap<String, u32>,
-    /// The seeds of staged scripts that were not the best of their candidates, in order.
-    staged: VecDeque<u64>,
-    runs: u32,
+    /// A seed for each staged script.
+    staged: Vec<u64>,
+    runs: usize,
 }
 
 impl Guide {
     /// Chooses among the seeds from `first` on, whose scripts have this shape.
     #[must_use]
     pub fn new(first: u64, shape: Shape) -> Self {
-        Self { shape, seeds: first.., had: HashMap::new(), staged: VecDeque::new(), runs: 0 }
+        Self { shape, seeds: first.., had: HashMap::new(), staged: staged::seeds(first), runs: 0 }
     }
 
     /// What a script shows that others did not, for the time that it takes: scripts with many things run longer.
@@ -50,20 +52,19 @@ impl Guide {
         let rarity = |thing: &str| 1.0 / f64::from(1 + self.had.get(thing).copied().unwrap_or_default());
         let pairs = pairs(script, *topics);
         let novelty = pairs.iter().map(|pair| rarity(pair)).sum::<f64>() / (pairs.len() as f64).sqrt();
-        novelty * topics.names().iter().map(|topic| rarity(topic).sqrt()).product::<f64>()
+        novelty * topics.names().iter().map(|topic| rarity(topic)).sum::<f64>()
     }
 
-    /// The best of the next candidates.
-    fn best(&mut self) -> Option<u64> {
-        let seeds = self.seeds.by_ref().take(CANDIDATES);
+    /// The best of the next candidates that `fit`.
+    fn best(&mut self, fit: impl FnMut(&u64) -> bool) -> Option<u64> {
+        let seeds = self.seeds.by_ref().take(SOUGHT).filter(|seed| !self.staged.contains(seed));
+        let seeds = seeds.filter(fit).take(CANDIDATES);
         let candidates: Vec<_> = seeds.map(|seed| (seed, with_topics(seed, &self.shape))).collect();
         let rated = candidates.iter().map(|(seed, drawn)| (self.worth(drawn), *seed, drawn));
         let (_, best, (script, topics)) = rated.max_by(|one, other| one.0.total_cmp(&other.0))?;
         for thing in pairs(script, *topics).into_iter().chain(topics.names()) {
             *self.had.entry(thing).or_default() += 1;
         }
-        let staged = candidates.iter().filter(|(seed, (_, topics))| *seed != best && topics.is_staged());
-        self.staged.extend(staged.map(|(seed, _)| seed));
         Some(best)
     }
 }
@@ -72,9 +73,13 @@ impl Iterator for Guide {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
+        let shape = self.shape;
+        let planned = match BROAD.get(self.runs) {
+            Some(subject) => self.best(|seed| subject_of(*seed, &shape) == *subject),
+            None => self.staged.get(self.runs - BROAD.len()).copied(),
+        };
         self.runs += 1;
-        let staged = self.runs.is_multiple_of(STAGED_EVERY).then(|| self.staged.pop_front());
-        staged.flatten().or_else(|| self.best()).inspect(|seed| tracing::debug!(run = self.runs, seed, "chosen"))
+        planned.or_else(|| self.best(|_| true)).inspect(|seed| tracing::debug!(run = self.runs, seed, "chosen"))
     }
 }
 
@@ -127,20 +132,27 @@ mod tests {
             let drawn = seeds.iter().map(|seed| with_topics(*seed, &shape));
             drawn.flat_map(|(script, topics)| pairs(&script, topics)).collect::<BTreeSet<_>>().len()
         };
-        let chosen: Vec<u64> = Guide::new(1, shape).take(8).collect();
-        let (guided, plain) = (pairs_of(&chosen), pairs_of(&[1, 2, 3, 4, 5, 6, 7, 8]));
+        let chosen: Vec<u64> = Guide::new(1, shape).take(4).collect();
+        let (guided, plain) = (pairs_of(&chosen), pairs_of(&[1, 2, 3, 4]));
         assert!(guided * 4 > plain * 5, "{guided} and {plain}");
-        assert_eq!(chosen, Guide::new(1, shape).take(8).collect::<Vec<_>>());
+        assert_eq!(chosen, Guide::new(1, shape).take(4).collect::<Vec<_>>());
     }
 
     #[test]
-    fn ten_runs_have_most_episodes_and_staged_scripts_and_no_seed_twice() {
+    fn the_first_runs_have_most_episodes_and_all_staged_scripts_and_no_seed_twice() {
         let shape = Shape { dense: true, ..Shape::default() };
-        let chosen: BTreeSet<u64> = Guide::new(1, shape).take(10).collect();
+        let chosen: BTreeSet<u64> = Guide::new(20, shape).take(11).collect();
         let topics: Vec<Topics> = chosen.iter().map(|seed| with_topics(*seed, &shape).1).collect();
         let episodes: BTreeSet<&str> = topics.iter().filter_map(|topics| topics.episodes).flatten().collect();
-        assert_eq!(chosen.len(), 10);
+        let names: BTreeSet<String> = topics.iter().flat_map(|topics| topics.names()).collect();
+        assert_eq!(chosen.len(), 11);
         assert!(episodes.len() >= 8, "{episodes:?}");
-        assert!(topics.iter().filter(|topics| topics.is_staged()).count() >= 2);
+        assert_eq!(names.iter().filter(|name| name.starts_with("Staged")).count(), 7, "{names:?}");
+        assert!(BROAD.iter().all(|subject| chosen.iter().any(|seed| subject_of(*seed, &shape) == *subject)));
+    }
+
+    #[test]
+    fn a_cluster_that_is_too_small_for_some_subjects_gets_others() {
+        assert_eq!(Guide::new(1, Shape { nodes: 2, ..Shape::default() }).take(4).count(), 4);
     }
 }

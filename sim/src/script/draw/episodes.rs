@@ -19,6 +19,7 @@ use super::{
 
 type Episode = fn(&mut Plan<'_>);
 
+const HANG: &str = "hang";
 /// All episodes with their names, in the order in which a script has them. Full disks come last, because they cost keys.
 const ALL: [(&str, Episode); 9] = [
     ("refusals", refusals),
@@ -26,13 +27,13 @@ const ALL: [(&str, Episode); 9] = [
     ("missed", missed),
     ("no answer", no_answer),
     ("clock", clock),
-    ("hang", hang),
+    (HANG, hang),
     ("rot", rot),
     ("no taker", no_taker),
     ("no room", no_room),
 ];
 /// How many of them a script has.
-pub(super) const EPISODES: usize = 2;
+pub(super) const EPISODES: usize = 3;
 /// The fewest nodes that the subject has to leave.
 const NODES_MIN: usize = 4;
 
@@ -58,7 +59,7 @@ pub(super) fn add(seed: u64, script: &mut Script) -> Option<[&'static str; EPISO
     script.data.held.get_or_insert(script.data.keys);
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(8));
     // Hosts share a limit on the whole upstream, so one that hangs rightly holds up the other one.
-    let fit: Vec<_> = ALL.into_iter().filter(|(name, _)| *name != "hang" || script.node.upstreams.is_empty()).collect();
+    let fit: Vec<_> = ALL.into_iter().filter(|(name, _)| *name != HANG || script.node.upstreams.is_empty()).collect();
     let mut chosen = index::sample_array(rng, fit.len())?;
     chosen.sort_unstable();
     let chosen = chosen.map(|number| fit[number]);
@@ -109,7 +110,7 @@ fn detour(plan: &mut Plan<'_>) {
 fn missed(plan: &mut Plan<'_>) {
     let keys = plan.held_keys(6, 3);
     let (away, asked) = (plan.nodes[0].clone(), plan.nodes[1].clone());
-    plan.fault(0..5_000, plan.cut_off(&away, false));
+    plan.fault(0..5_000, FaultKind::cut_off(&away, plan.script.machines(), false));
     plan.fault(0..0, FaultKind::Change { keys: keys.clone() });
     plan.ask_at(&asked, &keys, 100..1_000, K::Update);
     for time in (4_500..9_000).step_by(250) {
@@ -127,7 +128,7 @@ fn no_answer(plan: &mut Plan<'_>) {
     let keys = plan.held_keys(8, 2);
     // Nodes of the version before this one take no messages.
     let message = if plan.script.cluster.upgrade { K::Once } else { K::Message };
-    plan.fault(0..8_000, plan.cut_off(&plan.nodes[0], true));
+    plan.fault(0..8_000, FaultKind::cut_off(&plan.nodes[0], plan.script.machines(), true));
     for node in plan.nodes.clone() {
         [K::Once, message].into_iter().for_each(|what| plan.ask_at(&node, &keys, 0..300, what));
     }
@@ -240,12 +241,6 @@ impl Plan<'_> {
         let at = Duration::from_millis((self.begins.as_millis() as u64).saturating_add_signed(time));
         self.script.lasts = self.script.lasts.max(at);
         at
-    }
-
-    /// Nothing that `node` sends arrives. Unless `one_way`, it gets nothing either.
-    fn cut_off(&self, node: &Name, one_way: bool) -> FaultKind {
-        let to = self.script.machines().into_iter().filter(|other| other != node).collect();
-        FaultKind::Cut { from: vec![node.clone()], to, one_way }
     }
 
     /// `wanted`, unless the new keys of a client are limited: all requests over HTTP seem to come from one.

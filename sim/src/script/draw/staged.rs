@@ -41,6 +41,12 @@ pub(super) fn of(seed: u64) -> Option<&'static str> {
     (seed % EVERY == EVERY - 1).then(|| turn(seed).0)
 }
 
+/// A seed for each staged script, in their order, from `first` on.
+pub(in crate::script) fn seeds(first: u64) -> Vec<u64> {
+    let round = EVERY * ALL.len() as u64;
+    (first..).filter(|seed| of(*seed).is_some()).skip_while(|seed| seed % round >= EVERY).take(ALL.len()).collect()
+}
+
 /// Adds the faults and requests of the staged script of this seed.
 pub(super) fn draw(rng: &mut StdRng, seed: u64, script: &mut Script) {
     turn(seed).1(rng, script);

@@ -36,7 +36,7 @@ const REPEATS: f64 = 0.3;
 
 /// The subject of a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(in crate::script) enum Subject {
     /// Machines go and return, one after the other or many at once.
     Absences,
     /// Disks fill up at the same moment, and the upstream fails meanwhile, or lacks some keys.
