@@ -92,9 +92,12 @@ impl DataVersion {
     #[must_use]
     pub fn is_older_than(self, other: Self) -> bool {
         let differ = self.is_known() && other.is_known() && self.digest != other.digest;
-        // Two nodes may ask within one moment. All nodes choose the same data then.
-        let order = |version: Self| (version.asked_at(), if version.has_age() { version.digest } else { 0 });
-        differ && order(self) < order(other)
+        differ && self.rank() < other.rank()
+    }
+
+    /// Higher for newer data. Two nodes may ask within one moment: all nodes choose the same data then.
+    pub(crate) fn rank(self) -> (AskedAt, u32) {
+        (self.asked_at(), if self.has_age() { self.digest } else { 0 })
     }
 
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {

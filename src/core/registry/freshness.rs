@@ -43,7 +43,7 @@ impl Versions {
         let known = holders.iter().map(|(name, _)| version_of(name)).max_by_key(|version| version.asked_at());
         // A copy that counts as newer than it is would never be replaced.
         let copied = peers.iter().map(version_of).min_by_key(|version| version.asked_at());
-        let newest = peers.iter().map(version_of).max_by_key(|version| version.asked_at()).unwrap_or_default();
+        let newest = peers.iter().map(version_of).max_by_key(|version| version.rank()).unwrap_or_default();
         let mut peers = peers.to_vec();
         peers.sort_by_key(|name| newest.is_known() && !version_of(name).is_same_data(newest));
         Self { known: known.unwrap_or_default(), copied: copied.unwrap_or_default(), peers }
@@ -171,6 +171,17 @@ mod tests {
         assert_eq!(versions.peers, [2, 3, 0, 1].map(name));
         let unknown = Versions::of(&holders, &names, |_| None);
         assert_eq!(unknown.peers, names, "in the order of the router");
+    }
+
+    #[test]
+    fn of_different_data_from_one_moment_that_which_makes_the_other_stale_comes_first() {
+        let asked_at = AskedAt::after(5, DataVersion::UNKNOWN);
+        let copies = [DataVersion::of(b"one", asked_at), DataVersion::of(b"other", asked_at)];
+        let copy_of = |node: &NodeName| Some((HolderState::Ready, copies[usize::from(*node == name(1))]));
+        let newer = name(usize::from(copies[0].is_older_than(copies[1])));
+        for peers in [[0, 1].map(name), [1, 0].map(name)] {
+            assert_eq!(Versions::of(&[], &peers, copy_of).peers[0], newer);
+        }
     }
 
     proptest! {
