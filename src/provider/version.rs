@@ -52,6 +52,12 @@ impl DataVersion {
         Self::of(content.as_ref(), self.asked_at())
     }
 
+    /// The same data, at the earliest time that counts as later.
+    #[cfg(feature = "git")]
+    pub(crate) fn next(self) -> Self {
+        Self::new(AskedAt::after(0, self), self.digest)
+    }
+
     /// Whether it is a version of `content`.
     pub(crate) fn is_of(self, content: impl AsRef<[u8]>) -> bool {
         self.is_known() && self.with_data(content) == self

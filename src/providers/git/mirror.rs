@@ -114,18 +114,12 @@ impl Mirrors {
         let (mut head, has_head) = (head_of(&ours.stdout), head_of(&theirs.stdout).is_some());
         if let Some(Head::Branch(branch)) = head_of(&theirs.stdout)
             && head != Some(Head::Branch(branch))
-        {
             // First, so that HEAD never points to a branch that is not there: clients would get no files.
-            let one = format!("+{branch}:{branch}");
-            let fetch = ["--git-dir", &path, "fetch", "--no-tags", "--no-write-fetch-head", "--", &remote.url, &one];
-            let fetched = self.program.run(self.program.to_remote(fetch, remote));
-            if self.watched(fetched, &slot, context).await?.success {
-                self.point_head(&path, &theirs.stdout).await?;
-                head = head_of(&theirs.stdout);
-            }
+            && self.take_head(key, remote, branch, &theirs.stdout, context).await?
+        {
+            head = head_of(&theirs.stdout);
         }
-        let (announced, changing) = (context.version(theirs.digest), slot.clone());
-        self.shelf.durable.run(move |durable| announce_version(durable, &changing, announced)).await?;
+        self.announce(slot.clone(), context.version(theirs.digest)).await?;
         let is_detached = matches!(head_of(&theirs.stdout), Some(Head::Detached(_)));
         if is_detached && let Some(commit) = commit_of_head(&ours.stdout) {
             // The branch that it names may be deleted before HEAD has changed.
@@ -151,6 +145,41 @@ impl Mirrors {
         Ok(if is_head_theirs { Followed::Changed } else { Followed::InMotion })
     }
 
+    /// Fetches `branch` alone, and points HEAD to it as `advertised`. Returns whether the remote still has it.
+    ///
+    /// Clients see the result, so it has a version: just newer than the one before, because the other references are as
+    /// old as they were.
+    async fn take_head(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        branch: &str,
+        advertised: &str,
+        context: &UpdateContext,
+    ) -> Result<bool, UpdateError> {
+        let slot = self.shelf.slot(key);
+        let path = path_text(&slot)?;
+        // No reason to make the mirror anew: its references were read a moment ago.
+        let unavailable = |error: ProviderError| UpdateError::Unavailable(error.to_string());
+        let present = async || self.data_version(key).await.map(Option::unwrap_or_default).map_err(unavailable);
+        self.announce(slot.clone(), present().await?.next()).await?;
+        let one = format!("+{branch}:{branch}");
+        let fetch = ["--git-dir", &path, "fetch", "--no-tags", "--no-write-fetch-head", "--", &remote.url, &one];
+        let fetched = self.program.run(self.program.to_remote(fetch, remote));
+        let is_there = self.watched(fetched, &slot, context).await?.success;
+        if is_there {
+            self.point_head(&path, advertised).await?;
+        }
+        let synced = slot.clone();
+        self.shelf.durable.run(move |durable| sync_references(durable, &synced)).await?;
+        self.settle(slot, present().await?).await?;
+        Ok(is_there)
+    }
+
+    async fn announce(&self, slot: PathBuf, version: DataVersion) -> io::Result<()> {
+        self.shelf.durable.run(move |durable| announce_version(durable, &slot, version)).await
+    }
+
     async fn settle(&self, slot: PathBuf, version: DataVersion) -> io::Result<()> {
         self.shelf.durable.run(move |durable| settle_version(durable, &slot, version)).await
     }
@@ -162,6 +191,13 @@ impl Mirrors {
             Ok(references.map_err(ProviderError::new)?.digest)
         };
         self.shelf.version(key, content).await
+    }
+
+    /// The version that the references of `key` have at this moment, while an update changes them. Clients see new
+    /// references before the update ends, and a node has to know that to keep older ones from them afterwards.
+    pub(super) async fn unsettled_version(&self, key: &Key) -> Option<DataVersion> {
+        let _turn = self.looks.turns.acquire().await.ok()?;
+        self.data_version(key).await.ok()?
     }
 
     /// Whether the mirror of `key` has the object with this full name, and references that are not older. While an

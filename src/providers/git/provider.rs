@@ -1,7 +1,5 @@
 //! The `Provider` interface of git repositories.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -9,7 +7,6 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use url::Url;
 
 use super::{
-    backend::Backend,
     bundle::{self, Bundle},
     early,
     lfs::{self, Pointer},
@@ -29,6 +26,13 @@ use crate::{
 
 const NO_LFS: &str = "this mirror serves no Git LFS, because it does not reach the origin by HTTP: set lfs.url to the URL of an \
     LFS server";
+
+/// Who reads a mirror.
+#[derive(Debug, Clone, Copy)]
+enum Caller {
+    Client,
+    Peer,
+}
 
 #[async_trait]
 impl Provider for Git {
@@ -167,7 +171,7 @@ impl Provider for Git {
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.answer(&self.backend, key, request).await
+        self.answer(Caller::Client, key, request).await
     }
 
     fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> Meanwhile {
@@ -192,7 +196,7 @@ impl Provider for Git {
     /// Peers have turns of their own: clients do not keep other nodes from copying a mirror, and
     /// nodes do not keep clients waiting.
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.answer(&self.exports, key, request).await
+        self.answer(Caller::Peer, key, request).await
     }
 
     fn measures(&self) -> Vec<Measure> {
@@ -250,12 +254,7 @@ impl Git {
         self.origins.remote(repository).is_ok_and(|remote| remote.scheme.is_http())
     }
 
-    async fn answer(
-        &self,
-        backend: &Arc<Backend>,
-        key: &Key,
-        request: Request<Body>,
-    ) -> Result<Response<Body>, ServeError> {
+    async fn answer(&self, caller: Caller, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if let Some((_, object)) = Pointer::of(key) {
             return self.serve_object(key, &object, &request.into_parts().0).await;
         }
@@ -265,6 +264,11 @@ impl Git {
         }
         // Read before the references: they may change in between, but not become older.
         let version = self.mirrors.shelf.settled_version(key).await;
+        let (backend, named) = match (caller, version) {
+            (Caller::Peer, _) => (&self.exports, version),
+            (Caller::Client, Some(_)) => (&self.backend, version),
+            (Caller::Client, None) => (&self.backend, self.mirrors.unsettled_version(key).await),
+        };
         let answers = &self.mirrors.answers;
         let durable = &self.mirrors.shelf.durable;
         let mut response = match path::wish(request.method(), request.uri().path(), request.uri().query()) {
@@ -281,7 +285,7 @@ impl Git {
             Wish::RefusedLfs(status, text) => return Ok(lfs::refusal(status, text)),
             Wish::Refused(status, text) => return Ok(refusal(status, text)),
         };
-        response.headers_mut().extend(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
+        response.headers_mut().extend(named.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         Ok(response)
     }
 

@@ -1,6 +1,7 @@
 //! What clients are served, and which of them are refused.
 
 use super::*;
+use crate::{provider::version_in, providers::versions::announce_version};
 
 #[tokio::test]
 async fn clients_clone_shallow_partial_and_whole() {
@@ -26,6 +27,30 @@ async fn clients_clone_shallow_partial_and_whole() {
     assert_eq!(lab.git(&["-C", "partial", "show", "HEAD~:file"]).await, "one");
     let (pushed, output) = lab.run(&["-C", "whole", "push", "-q", "origin", "HEAD:refs/heads/new"]).await;
     assert!(!pushed && output.contains("403"), "{output}");
+}
+
+#[tokio::test]
+async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_references() {
+    let (lab, key) = (Lab::new().await, key("org/repo"));
+    let provider = lab.provider("a");
+    let named = async || {
+        let request = request(Method::GET, "/org/repo/info/refs?service=git-upload-pack");
+        version_in(provider.serve(&key, request).await.unwrap().headers())
+    };
+    provider.update(&key, alone()).await.unwrap();
+    let (old, shelf) = (named().await.unwrap(), &provider.mirrors.shelf);
+    lab.commit("two").await;
+    lab.push("trunk").await;
+    let ahead = lab.provider("b");
+    ahead.update(&key, alone()).await.unwrap();
+    let new = ahead.version(&key).await.unwrap().unwrap();
+    assert_ne!(old, new);
+
+    let slot = shelf.slot(&key);
+    announce_version(&shelf.durable, &slot, new).unwrap();
+    assert_eq!(named().await, Some(old));
+    lab.git(&["--git-dir", slot.to_str().unwrap(), "fetch", "-q", "up/org/repo", "+refs/*:refs/*"]).await;
+    assert_eq!(named().await, Some(new));
 }
 
 #[tokio::test]
