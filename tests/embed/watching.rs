@@ -82,12 +82,11 @@ async fn a_slow_reader_of_a_prefix_gets_the_latest_state_of_each_key() {
     client.forget(&key("a/0")).await.unwrap();
     cluster.kill("n3");
     eventually("the death is known", || async { client.view().alive().count() == 2 }).await;
-    let is_right = |known: &BTreeMap<_, _>| {
-        (0..20).all(|number| {
-            let key = key(&format!("a/{number}"));
-            let now = client.locate(&key).holders;
-            known.get(&key).cloned().unwrap_or_default() == now
-        })
+    // The claims of a forgotten key go a while after the forget is acknowledged.
+    let is_right = |known: &BTreeMap<Key, Vec<_>>| {
+        let is_told = |key: Key| known.get(&key).cloned().unwrap_or_default() == client.locate(&key).holders;
+        let is_gone = known.get(&key("a/0")).is_some_and(Vec::is_empty);
+        is_gone && (0..20).all(|number| is_told(key(&format!("a/{number}"))))
     };
     let read = async {
         while !is_right(&known) {
@@ -100,9 +99,8 @@ async fn a_slow_reader_of_a_prefix_gets_the_latest_state_of_each_key() {
             }
         }
     };
-    tokio::time::timeout(DEADLINE, read).await.expect("the reader misses a state");
+    tokio::time::timeout(DEADLINE, read).await.expect("the reader misses a state, or a key that is gone");
     assert!(known.keys().all(|key| key.as_str().starts_with("a/")), "{known:?}");
-    assert!(known[&key("a/0")].is_empty(), "a key that is gone is told, too");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
