@@ -1,6 +1,9 @@
 //! Requests that an update sends to the nodes it copies from.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 use async_trait::async_trait;
 use http::{Request, Response};
@@ -9,10 +12,29 @@ use super::rate_limited::RateLimitedBody;
 use crate::{
     core::router::CopyRateLimiter,
     key::{Key, NodeName},
-    net::wire::{Purpose, Rejection},
+    net::{
+        ExchangeError,
+        wire::{Purpose, Rejection},
+    },
     provider::{self, Body, BoxError, PeerFetch, UpdateReason},
     runtime::{Context, peers::Peers, routing::Routing},
 };
+
+/// The peers that have answered that they do not hold the key. The error of a provider does not tell that. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NotHeld(Arc<Mutex<BTreeSet<NodeName>>>);
+
+impl NotHeld {
+    /// Whether there are `peers`, and each of them has answered so.
+    pub(crate) fn is_said_by_all(&self, peers: &[NodeName]) -> bool {
+        let said = self.0.lock().expect("no panic under this lock");
+        !peers.is_empty() && peers.iter().all(|peer| said.contains(peer))
+    }
+
+    fn note(&self, peer: &NodeName) {
+        self.0.lock().expect("no panic under this lock").insert(peer.clone());
+    }
+}
 
 /// Requests that an update sends to the nodes it copies from.
 pub(crate) struct PeerClient {
@@ -20,11 +42,18 @@ pub(crate) struct PeerClient {
     peers: Arc<Peers>,
     copy_rate: Arc<CopyRateLimiter>,
     reason: UpdateReason,
+    not_held: NotHeld,
 }
 
 impl PeerClient {
-    pub(crate) fn new(context: &Arc<Context>, peers: &Arc<Peers>, routing: &Routing, reason: UpdateReason) -> Self {
-        Self { context: context.clone(), peers: peers.clone(), copy_rate: routing.copy_rate.clone(), reason }
+    pub(crate) fn new(
+        context: &Arc<Context>,
+        peers: &Arc<Peers>,
+        routing: &Routing,
+        reason: UpdateReason,
+        not_held: NotHeld,
+    ) -> Self {
+        Self { context: context.clone(), peers: peers.clone(), copy_rate: routing.copy_rate.clone(), reason, not_held }
     }
 }
 
@@ -34,7 +63,11 @@ impl PeerFetch for PeerClient {
         let connected = self.peers.peer(peer).await?;
         let patience = self.context.config.request_patience;
         let answer = tokio::time::timeout(patience, connected.exchange(key, Purpose::Export, request)).await;
-        let answer = answer.map_err(|_| Rejection::Failed(format!("no answer within {patience:?}")))??;
+        let answer = answer.map_err(|_| Rejection::Failed(format!("no answer within {patience:?}")))?;
+        if matches!(answer, Err(ExchangeError::Refused(Rejection::NotHeld))) {
+            self.not_held.note(peer);
+        }
+        let answer = answer?;
         Ok(match self.reason {
             UpdateReason::Repair | UpdateReason::Rebalance => answer
                 .map(|body| provider::body(RateLimitedBody::new(body, self.copy_rate.clone(), self.context.began()))),

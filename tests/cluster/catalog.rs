@@ -121,6 +121,33 @@ async fn a_forgotten_key_is_gone_everywhere_and_fetched_anew_on_request() {
     assert_eq!(cluster.any().forget(&key("o/*")).await, Err(IntentError::Pattern(key("o/*"))));
 }
 
+/// Each owner still sees the claim of the other for a moment, and asks it for a copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_reports_a_failure_because_a_key_is_forgotten() {
+    let cluster = Cluster::start(3).await;
+    let keys: Vec<_> = (0..40).map(|number| key(&format!("k{number}"))).collect();
+    for key in &keys {
+        cluster.upstream.put(key.as_str(), "value");
+        cluster.any().pin(key, Some(2)).await.unwrap();
+    }
+    for key in &keys {
+        cluster.until_replicated(key.as_str(), 2).await;
+    }
+    for key in &keys {
+        cluster.any().forget(key).await.unwrap();
+    }
+    for member in cluster.members.values() {
+        let client = member.node.client();
+        eventually("no node claims a key", || async { client.keys("", None, 1).await.is_empty() }).await;
+    }
+    for key in &keys {
+        let events = cluster.any().history(key).await.events;
+        let since_the_forget = || events.iter().skip_while(|event| event.event != "forget");
+        assert!(since_the_forget().any(|event| event.event == "forgotten"), "{events:#?}");
+        assert!(since_the_forget().all(|event| event.event != "failed"), "{events:#?}");
+    }
+}
+
 #[tokio::test]
 async fn a_holder_that_was_away_when_a_key_was_forgotten_drops_it_when_it_returns() {
     let mut config = quick();

@@ -24,6 +24,7 @@ const FIXED: [(&str, &[&str]); 7] = [
             "actors/refresher TICK PACE WALK_INTERVAL",
             "actors/router TICK",
             "actors/updater/actor BUSY_PAUSE LOOK_INTERVAL REFUSED_PAUSE",
+            "actors/updater/forgets REMOVAL_PAUSE",
             "actors/updater/job LOOKS",
             "core/balancer/hot_keys STEP HOT_SECONDS WARM_PART",
             "core/balancer/readiness ARRIVAL_SETTLES JITTER_SHARE",

@@ -30,6 +30,7 @@ use crate::{
     },
     key::Key,
     net::wire::Ensured,
+    operations::peer_client::NotHeld,
     provider::{Progress, UpdateError, UpdateReason},
     runtime::{
         mailbox::{Envelope, receives},
@@ -198,8 +199,15 @@ impl State {
             };
             self.shares.start(now, &key);
             let (progress, cancel) = (Progress::default(), CancellationToken::new());
-            let job =
-                Task { key: key.clone(), work, reason, cause, progress: progress.clone(), cancel: cancel.clone() };
+            let job = Task {
+                key: key.clone(),
+                work,
+                reason,
+                cause,
+                progress: progress.clone(),
+                cancel: cancel.clone(),
+                not_held: NotHeld::default(),
+            };
             self.parts.routing.underway.begin(&key, progress.clone(), now, self.spawn(job));
             let running = Running { progress, seen: 0, cancel, gives_way: false };
             self.running.insert(key, running);

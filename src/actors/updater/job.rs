@@ -16,7 +16,9 @@ use tracing::{Instrument, Span, debug, info, warn};
 
 use super::{
     Parts,
+    forgets::{carry_out_forget, is_forgotten_at, wait_for_removals, without_forgotten},
     others::{give_way, has_the_newest, is_missed, let_others_finish},
+    room::{no_room, takes_keys},
 };
 use crate::{
     core::{
@@ -29,7 +31,10 @@ use crate::{
         },
     },
     key::{Key, NodeName},
-    operations::{disk_watch::look, peer_client::PeerClient, spread::push_to},
+    operations::{
+        disk_watch::look,
+        peer_client::{NotHeld, PeerClient},
+    },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
     runtime::counts::Source,
     util::trace,
@@ -68,6 +73,7 @@ pub(crate) struct Task {
     pub(crate) progress: Progress,
     /// Ends the provider's update, and with it the job.
     pub(crate) cancel: CancellationToken,
+    pub(crate) not_held: NotHeld,
 }
 
 /// An update brought the key up to date.
@@ -150,8 +156,8 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
                 Did::GaveWay(which, give_way(parts, key).await)
             }
             Step::Copy(which, peers) => {
-                failure = copy(parts, provider, task, peers).await.err();
-                Did::Copied(which, ended(failure.as_ref()))
+                failure = copy(parts, provider, task, peers.clone()).await.err();
+                Did::Copied(which, copy_ended(parts, task, &peers, failure.as_ref()))
             }
             Step::AskOrigin => {
                 failure = update(parts, provider, task, Vec::new()).await.err();
@@ -211,11 +217,6 @@ fn seen(parts: &Parts, key: &Key, has_waited: bool) -> Seen {
     }
 }
 
-/// Whether this node takes new keys. A drain does not see the jobs in the queue: one that began later could leave its key here.
-fn takes_keys(parts: &Parts) -> bool {
-    parts.disk.accepts() && !parts.lookup.view.load().is_draining()
-}
-
 /// How an update ended: with `error`, if it failed.
 fn ended(error: Option<&UpdateError>) -> Ended {
     match error {
@@ -226,20 +227,27 @@ fn ended(error: Option<&UpdateError>) -> Ended {
     }
 }
 
+/// The same for a copy from `peers`.
+fn copy_ended(parts: &Parts, task: &Task, peers: &[NodeName], error: Option<&UpdateError>) -> Ended {
+    if error.is_some() && is_forgotten_at(parts, &task.key, peers, &task.not_held) {
+        Ended::Forgotten
+    } else {
+        ended(error)
+    }
+}
+
 /// The outcome of a job that stops here. `error` is that of its last update, if it failed.
 async fn stopped(parts: &Parts, key: &Key, unreadable: bool, stop: Stop, error: Option<UpdateError>) -> Outcome {
     match stop {
         Stop::Declined => Outcome::Declined,
         Stop::NoRoom => Outcome::Failed(no_room(parts)),
         Stop::NowhereReady => nobody_has_it(parts, key, unreadable).await,
+        Stop::Forgotten => {
+            wait_for_removals(parts, key);
+            nobody_has_it(parts, key, unreadable).await
+        }
         Stop::Failed => Outcome::Failed(error.unwrap_or_else(|| UpdateError::Failed("no update was made".into()))),
     }
-}
-
-/// The error of a node that takes no new keys.
-fn no_room(parts: &Parts) -> UpdateError {
-    let why = if parts.disk.accepts() { "this node takes no new keys" } else { "the disk of this node is full" };
-    UpdateError::NoRoom(why.into())
 }
 
 /// No copy is left, which is not a failure of this node: if all owners claimed a failure after a
@@ -318,47 +326,6 @@ async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outco
     }
 }
 
-/// Drops a copy older than a forget, if there is one. Returns whether no copy is left. The claim
-/// goes before the data, and the forget is complete only when the data is gone, even if the node
-/// dies in between.
-async fn carry_out_forget(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> bool {
-    if !parts.lookup.policy.standing(key).pending {
-        return true;
-    }
-    let Ok(Some(stamp)) = parts.catalog.pending_of(key.clone()).await else { return true };
-    if parts.registry.release(key.clone(), Why::Forgotten).await.is_err() {
-        return false;
-    }
-    if let Err(error) = provider.remove(key).await {
-        warn!(%key, %error, "cannot remove a copy with a pending forget");
-        return false;
-    }
-    parts.disk.note_removal(key).await;
-    parts.catalog.executed(key.clone(), stamp).await.is_ok()
-}
-
-/// Those of `peers` from which `key` may be copied: if it was forgotten, those that know of that. A peer
-/// that was cut off until now gets the forget first, and then exports no copy that is older.
-///
-/// # Errors
-/// No peer is left, or this node lacks the key and has stopped taking new ones while it waited for the peers.
-async fn without_forgotten(parts: &Parts, key: &Key, peers: Vec<NodeName>) -> Result<Vec<NodeName>, UpdateError> {
-    if peers.is_empty() || !parts.lookup.policy.standing(key).forgotten {
-        return Ok(peers);
-    }
-    let Ok(Some(record)) = parts.catalog.forget_of(key.clone()).await else { return Ok(peers) };
-    let answers = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &record))).await;
-    if !takes_keys(parts) && !parts.lookup.own_claim(key).is_some_and(HolderState::is_there) {
-        return Err(no_room(parts));
-    }
-    let told = peers.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| peer.clone());
-    let told: Vec<NodeName> = told.collect();
-    match answers.into_iter().find_map(Result::err).filter(|_| told.is_empty()) {
-        Some(error) => Err(UpdateError::Unavailable(format!("no peer has heard that the key was forgotten: {error}"))),
-        None => Ok(told),
-    }
-}
-
 async fn update(
     parts: &Parts,
     provider: &Arc<dyn Provider>,
@@ -385,7 +352,7 @@ async fn update(
     } else {
         versions.copied.asked_at()
     };
-    let client = PeerClient::new(&parts.context, &parts.peers, &parts.routing, *reason);
+    let client = PeerClient::new(&parts.context, &parts.peers, &parts.routing, *reason, task.not_held.clone());
     let context = UpdateContext::new(*reason, peers, Arc::new(client));
     let context = context.with_progress(progress.clone()).asked_at(asked_at);
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
@@ -413,7 +380,8 @@ async fn update(
             Err(UpdateError::Unavailable(why))
         }
     };
-    parts.routing.counts.fetched(source, progress.bytes().saturating_sub(received), outcome.is_err());
+    let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
+    parts.routing.counts.fetched(source, progress.bytes().saturating_sub(received), has_failed);
     match &outcome {
         Ok(()) => {
             parts.disk.integrity.note_end(&parts.context, key).await;

@@ -14,8 +14,10 @@
 //! ```
 
 mod actor;
+mod forgets;
 mod job;
 mod others;
+mod room;
 
 pub(crate) use self::actor::Updater;
 use crate::runtime::shared::parts;

@@ -52,6 +52,8 @@ pub(crate) enum Ended {
     NoRoom,
     /// The peer or the origin cannot be reached, or does not have it.
     Unavailable,
+    /// The peers do not have it, because of a forget. This node may still see their claims.
+    Forgotten,
     Failed,
 }
 
@@ -111,6 +113,8 @@ pub(crate) enum Stop {
     NoRoom,
     /// The node had to copy the key, and there is no node left to copy it from.
     NowhereReady,
+    /// The nodes that claim the key are about to remove it.
+    Forgotten,
     /// With the error of the last update.
     Failed,
 }
@@ -151,9 +155,10 @@ pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<Nod
         }
         Did::Copied(Try::Again, _) => Step::AskOrigin,
         // The peers with the key have dropped it meanwhile.
-        Did::Copied(Try::First, Ended::Unavailable) if !wish.from_origin && ready().is_empty() => {
+        Did::Copied(Try::First, Ended::Unavailable | Ended::Forgotten) if !wish.from_origin && ready().is_empty() => {
             Step::Stop(Stop::NowhereReady)
         }
+        Did::Copied(Try::First, Ended::Forgotten) => Step::Stop(Stop::Forgotten),
         Did::Copied(Try::First, _) => Step::Stop(Stop::Failed),
     }
 }
@@ -262,6 +267,15 @@ mod tests {
     }
 
     #[test]
+    fn the_claim_of_a_peer_that_has_forgotten_the_key_fails_no_repair_and_stops_no_request() {
+        let repair = Wish { from_origin: false, reason: UpdateReason::Repair };
+        let after = |wish, ended| next(wish, Did::Copied(Try::First, ended), CALM, || vec![name(1)]);
+        assert_eq!(after(repair, Ended::Unavailable), Step::Stop(Stop::Failed));
+        assert_eq!(after(repair, Ended::Forgotten), Step::Stop(Stop::Forgotten));
+        assert_eq!(after(REQUEST, Ended::Forgotten), Step::GiveWay(Try::Again));
+    }
+
+    #[test]
     fn only_the_leader_asks_the_origin_at_once() {
         let other = Seen { leads: false, ..CALM };
         let steps = |seen, ready| [Did::Nothing, Did::Claimed].map(|did| step(did, seen, ready));
@@ -282,7 +296,13 @@ mod tests {
     }
 
     fn any_ended() -> impl Strategy<Value = Ended> {
-        prop_oneof![Just(Ended::Well), Just(Ended::NoRoom), Just(Ended::Unavailable), Just(Ended::Failed)]
+        prop_oneof![
+            Just(Ended::Well),
+            Just(Ended::NoRoom),
+            Just(Ended::Unavailable),
+            Just(Ended::Forgotten),
+            Just(Ended::Failed)
+        ]
     }
 
     fn any_seen() -> impl Strategy<Value = (Seen, Vec<NodeName>)> {
