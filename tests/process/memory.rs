@@ -90,6 +90,10 @@ async fn memory_comes_back_when_clients_that_read_nothing_have_gone() {
 
     let mut unread = 0;
     for round in 0..2 {
+        // Until then the requests of the round before have the places that this one needs.
+        eventually("no request is in progress", || async { cluster.nodes.iter().all(|node| open_files(node) == 0) })
+            .await;
+        cluster.until_members_are(3).await;
         let stalled = join_all((0..STALLED_CONNECTIONS).map(|_| stall(node.http))).await;
         let answered: usize = stalled.iter().map(Vec::len).sum();
         assert!(answered >= STALLED_STREAMS, "only {answered} are answered at once, so they stall nothing");
