@@ -5,7 +5,7 @@
 //! | `ancestor` | the tests of the ancestor, for this system |
 //! | `healing` | cold keys, failover, repairs, recovery of actors, observers |
 //! | `startup` | nodes that start with many keys on their disks |
-//! | `partition` | links that are cut |
+//! | `partition`, `silence` | links that are cut, also within a response |
 //! | `drain`, `removal` | members that leave, for a while or for good |
 //! | `full`, `hot`, `fairness` | disks that fill up, keys that all want, origins that hang |
 //! | `freshness` | keys follow their origin |
@@ -33,4 +33,5 @@ mod partition;
 mod relay;
 mod removal;
 mod settings;
+mod silence;
 mod startup;

@@ -126,7 +126,7 @@ async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Req
     }
     let peer = shared.peers.peer(node).await.ok().filter(|peer| peer.revision >= REVISION_RELAY)?;
     match peer.exchange(key, Purpose::Part, request).await {
-        Ok(response) => prebuffer(response, &shared.context.limits).await.ok(),
+        Ok(response) => prebuffer(response, &shared.context.limits, std::future::ready(false)).await.ok(),
         Err(error) => {
             debug!(%key, %node, %error, "no part of it yet");
             None

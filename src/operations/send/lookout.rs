@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use tokio::time::{Sleep, timeout};
+use tokio::time::{Instant, Sleep, timeout, timeout_at};
 
 use super::holders::holders;
 use crate::{
@@ -95,6 +95,13 @@ impl Lookout {
             self.probing = Some((self.probe)());
         }
     }
+}
+
+/// Whether `node` misses two checks in a row before `deadline`, while another node has `key`.
+pub(super) async fn is_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName, deadline: Instant) -> bool {
+    let misses = async || has_another(shared, key, node) && !answers(shared, key, node).await;
+    let misses_two = async { misses().await && misses().await };
+    *node != shared.context.name && timeout_at(deadline, misses_two).await.unwrap_or(false)
 }
 
 /// The result of `waits`, which waits for a response of `node` about `key`. Meanwhile the node gets

@@ -26,7 +26,7 @@ use super::{
     better::{Whole, has_same_bytes, is_surpassed},
     failure::Failure,
     holders::{PAUSE, ranked, reachable, to_ask, until_reachable, waits_in_vain},
-    lookout::Lookout,
+    lookout::{Lookout, is_lost},
     prebuffer::prebuffer,
     preview::preview,
     replay::{Replay, repeats},
@@ -362,9 +362,10 @@ impl RequestAttempts {
     /// The response of an attempt, if it has one.
     async fn take_in(&mut self, ended: Ended) -> Result<Option<Response<Body>>, RouteError> {
         let Ended { node, outcome, paid } = ended;
+        let is_lost = || is_lost(&self.shared, &self.key, &node, self.deadline);
         let failed = match outcome.map(|response| self.judged(response)) {
             Ok(response) if self.may_go_on && response.headers().contains_key(SECOND_OPINION) => {
-                match prebuffer(response, &self.shared.context.limits).await {
+                match prebuffer(response, &self.shared.context.limits, is_lost()).await {
                     Ok(response) => {
                         if self.second_best.as_ref().is_none_or(|(_, best)| is_surpassed(best, &response)) {
                             self.second_best = Some((node.clone(), response));
@@ -377,7 +378,7 @@ impl RequestAttempts {
             Ok(response) if node == self.shared.context.name || !self.repeatable => return Ok(Some(response)),
             // A remote response is held back at first, so that a holder that dies now costs an
             // attempt, not the request.
-            Ok(response) => match prebuffer(response, &self.shared.context.limits).await {
+            Ok(response) => match prebuffer(response, &self.shared.context.limits, is_lost()).await {
                 Ok(response) => return Ok(Some(response)),
                 Err(error) => AttemptError::Unreachable(error.to_string()),
             },
