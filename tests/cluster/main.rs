@@ -9,7 +9,7 @@
 //! | `drain`, `removal` | members that leave, for a while or for good |
 //! | `full`, `hot`, `fairness` | disks that fill up, keys that all want, origins that hang |
 //! | `freshness` | keys follow their origin |
-//! | `catalog`, `explain` | pins and forgets, and why a key is where it is |
+//! | `catalog`, `overtaken`, `explain` | pins and forgets, also during a refresh, and why a key is where it is |
 //! | `containment` | providers and peers that misbehave |
 
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
@@ -29,6 +29,7 @@ mod freshness;
 mod full;
 mod healing;
 mod hot;
+mod overtaken;
 mod partition;
 mod relay;
 mod removal;

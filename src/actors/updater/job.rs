@@ -290,11 +290,14 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
     if claimed != Some(HolderState::Failed) && has_the_newest(parts, key, &from).await {
         return Outcome::Held(Some(Updated { changed: Some(false) }));
     }
+    let is_copy = !from.is_empty();
     match update(parts, provider, task, from).await {
         Ok(updated) => {
             let why = if updated.changed == Some(false) { Why::Checked } else { Why::Refreshed };
             publish(parts, provider, key, Some(updated), why).await
         }
+        // A forget has overtaken the copy: the peers have dropped the key, and this node is about to.
+        Err(_) if is_copy && parts.lookup.policy.standing(key).pending => Outcome::GivenUp,
         Err(error) => Outcome::Failed(error),
     }
 }
