@@ -207,21 +207,26 @@ impl Requests {
     }
 
     /// Checks that no node of `core` has an older version than an update brought to it, unless it lost that or gave it
-    /// up.
+    /// up, or the order of the key's versions is not promised.
     ///
     /// # Errors
     /// One has.
     pub fn none_went_back(&self, cluster: &Cluster, core: &CoreSeen) -> Result<(), Violation> {
-        let truth = cluster.oracle.truth();
         for ((machine, key), (at, version)) in &self.updated {
             let name = &cluster.machines[*machine].name;
-            let kept = core.nodes.contains(name) && truth.has_kept(*machine, key, *at);
-            if let Some(has) = cluster.data.version_at(*machine, key).filter(|has| kept && has < version) {
+            let kept = core.nodes.contains(name) && cluster.oracle.truth().has_kept(*machine, key, *at);
+            let counts = kept && !self.is_misordered(cluster, key);
+            if let Some(has) = cluster.data.version_at(*machine, key).filter(|has| counts && has < version) {
                 let detail = format!("{name} has version {has} of {key}, and had version {version} after an update");
                 return Err(Violation::liveness(20, detail));
             }
         }
         Ok(())
+    }
+
+    /// Whether a partition and a wrong clock have let older data of `key` count as newer.
+    fn is_misordered(&self, cluster: &Cluster, key: &Key) -> bool {
+        self.may_be_misordered && cluster.oracle.truth().order.is_broken(key)
     }
 
     /// Keys for which clients have requested changes since the last call.
@@ -424,8 +429,7 @@ impl Requests {
             self.best.insert(key.clone(), (name, now));
         }
         // Where a request must not be repeated, no other node can be asked for a newer version.
-        let is_misordered = self.may_be_misordered && cluster.oracle.truth().order.is_broken(key);
-        let finds_newer = asked.kind != RequestKind::Once && !is_misordered;
+        let finds_newer = asked.kind != RequestKind::Once && !self.is_misordered(cluster, key);
         let before = self.read.get(&(*machine, key.clone())).filter(|(ended, _)| ended < began && finds_newer);
         if let Some((_, before)) = before {
             let still = asked.newest.filter(|newest| self.newest(cluster, *machine, key) == Some(*newest));
