@@ -15,7 +15,8 @@ const FIXED: [(&str, &[&str]); 7] = [
     (
         "a pace: how often something is looked at or tried again. Latencies, pauses and slow machines vary it",
         &[
-            "actors/balancer/actor TICK LOOK_INTERVAL RENEW_PAUSE",
+            "actors/balancer/actor TICK RENEW_PAUSE",
+            "actors/balancer/relief LOOK_INTERVAL",
             "actors/catalog/actor ROUNDS_BEFORE_PULL TICK MEND_INTERVAL",
             "actors/membership/actor GONE_TICKS GOODBYE_ROUNDS",
             "actors/membership/observer LOST_ROUNDS GONE_TICKS",

@@ -9,12 +9,6 @@ const FILE_LINES_MAX: usize = 500;
 /// Lines of a function beyond which it is hard to read as a whole.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Longer files, with the reasons.
-const LONG_FILES: [(&str, &str); 1] = [(
-    "src/actors/balancer/actor.rs",
-    "one state: what is dirty, queued, vouched for and given up depends on each other",
-)];
-
 /// Longer functions, with the reasons.
 const LONG_FUNCTIONS: [(&str, &str); 2] = [
     ("the_wire_form_of_every_message_is_pinned", "a line or two a message"),
@@ -53,7 +47,7 @@ fn too_long(folder: &str, sources: &Sources) -> Vec<String> {
     let mut found = Vec::new();
     for (name, text) in sources {
         let (file, lines) = (format!("{folder}/{name}"), text.lines().count());
-        if lines > FILE_LINES_MAX && !LONG_FILES.iter().any(|(long, _)| *long == file) {
+        if lines > FILE_LINES_MAX {
             found.push(format!("{file} has {lines} lines"));
         }
         let mut functions = Functions { file: &file, long: Vec::new() };
@@ -67,14 +61,6 @@ fn too_long(folder: &str, sources: &Sources) -> Vec<String> {
 fn files_and_functions_are_short_unless_a_reason_is_given() {
     for folder in ["src", "sim/src"] {
         assert_eq!(too_long(folder, &crate::sources(folder)), Vec::<String>::new());
-    }
-}
-
-#[test]
-fn no_reason_is_given_for_a_file_that_is_short() {
-    for (file, _) in LONG_FILES {
-        let text = std::fs::read_to_string(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
-        assert!(text.lines().count() > FILE_LINES_MAX, "{file}");
     }
 }
 

@@ -17,11 +17,7 @@
 //! that came from here is bounded and leaves room for requests; a node that vouched for a key does
 //! not drop it while other nodes may still rely on that.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
-    time::Duration,
-};
+use std::{collections::BTreeSet, iter, sync::atomic::Ordering, time::Duration};
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng};
@@ -30,15 +26,17 @@ use tracing::debug;
 
 use super::{
     Parts,
-    candidates::{self, Found},
-    eviction,
-    observation::KeyObservation,
+    candidates::{Found, is_still},
+    message::Message,
+    observation::{KeyObservation, awaits_holder},
+    relief::Relief,
+    vouching::{ask_owners, drop_replica, vouch},
 };
 use crate::{
     core::{
         balancer::{
-            Action, BackOffs, Blockers, Candidate, DiskPressure, DiskWatermarks, EvictionBackoff, EvictionReason,
-            PlanInput, PlannedAction, PutOff, Queue, Relays, Shortages, Urgency, giver, planned_action,
+            Action, BackOffs, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, PutOff, Queue, Relays,
+            Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -46,47 +44,16 @@ use crate::{
         updater::Origin,
     },
     key::{Key, NodeName},
-    operations::{
-        disk_watch::look,
-        pages::{Page, page},
-        vouch::ask_to_vouch,
-    },
+    operations::pages::{Page, page},
     provider::UpdateReason,
-    runtime::{
-        mailbox::{Envelope, receives},
-        ports::balancer::{Request, Summary},
-    },
+    runtime::ports::balancer::{Request, Summary},
     util::timers::Timers,
 };
 
 /// How often the actor checks its timers.
 const TICK: Duration = Duration::from_millis(250);
-/// How often the node measures the free space on its disk.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a newer version of a key is copied again.
 const RENEW_PAUSE: Duration = Duration::from_secs(2);
-
-pub(crate) enum Message {
-    /// A request from another actor.
-    Asked(Envelope<Request>),
-    /// The registry answered with a part of all keys, those after `after`.
-    Swept { after: Option<Key>, page: Page },
-    /// Go on with waiting work.
-    Proceed,
-    /// Look at timers.
-    Tick,
-    /// Enough of the other owners vouched for these keys, in time.
-    Vouched { keys: Vec<(Key, EvictionReason)>, until: Duration },
-    /// The node has measured its free space. If its disk is full, the message says how many keys it
-    /// holds.
-    Looked { held: usize },
-    /// These keys may be given up, because the disk is full.
-    Found(Found),
-    /// The origin was asked about the only copies that were found.
-    OriginsAsked,
-}
-
-receives!(Message: Asked(Request));
 
 pub(crate) struct Balancer;
 
@@ -110,22 +77,6 @@ pub(crate) struct State {
     /// Until when other nodes rely on these keys.
     vouched_until: Timers,
     relief: Relief,
-}
-
-/// Measures the free space, and frees some.
-#[derive(Debug, Default)]
-struct Relief {
-    looking: bool,
-    next_look: Duration,
-    /// The free space at the last check.
-    room: Option<DiskWatermarks>,
-    pace: EvictionBackoff,
-    /// Whether a task is looking for keys to give up, or asking their origins about them.
-    finding: bool,
-    /// The key after which the next search begins.
-    after: Option<Key>,
-    /// When this node last gave up a copy because only the origin has to have the key.
-    evicted: Option<Duration>,
 }
 
 impl Actor for Balancer {
@@ -180,7 +131,7 @@ impl Actor for Balancer {
             Message::Vouched { keys, until } => state.trim(keys, until),
             Message::Looked { held } => state.looked(held),
             Message::Found(found) => state.found(found),
-            Message::OriginsAsked => state.relief.finding = false,
+            Message::OriginsAsked => state.relief.origins_asked(),
         }
         Ok(())
     }
@@ -193,7 +144,7 @@ impl State {
             Request::Sweep => self.start_sweep(),
             Request::UpdateFinished(key) => self.update_finished(key),
             Request::PutOff(key, what, pause) => self.put_off(&key, what, pause),
-            Request::Vouch { keys, reply } => drop(reply.send(self.vouch(keys))),
+            Request::Vouch { keys, reply } => drop(reply.send(vouch(&self.parts, keys, &mut self.vouched_until))),
             Request::Explain { key, reply } => drop(reply.send(self.explain(&key))),
             Request::Shortages { prefix, limit, reply } => drop(reply.send(self.shortages.first(&prefix, limit))),
             Request::Summarize(reply) => drop(reply.send(self.summarize())),
@@ -224,13 +175,8 @@ impl State {
 
     fn proceed(&mut self) {
         self.proceeding = false;
-        let mut surplus = Vec::new();
-        for _ in 0..self.parts.context.limits.slice_keys {
-            let Some(key) = self.dirty.pop_first() else { break };
-            self.look_at(key, &mut surplus);
-        }
-        self.ask_owners(surplus);
-        self.launch();
+        let slice = iter::from_fn(|| self.dirty.pop_first()).take(self.parts.context.limits.slice_keys).collect();
+        self.check(slice);
         self.wake();
     }
 
@@ -276,12 +222,7 @@ impl State {
         // The registry does not know keys that no node has any more, and that were lacking before.
         let lacking = self.shortages.between(after, page.next.as_ref());
         let unknown: Vec<Key> = lacking.filter(|key| !self.parts.lookup.index.contains(key)).cloned().collect();
-        let mut surplus = Vec::new();
-        for key in page.keys.into_iter().chain(unknown) {
-            self.look_at(key, &mut surplus);
-        }
-        self.ask_owners(surplus);
-        self.launch();
+        self.check(page.keys.into_iter().chain(unknown).collect());
         match self.sweep.seen(page.next) {
             Next::After(last) => self.ask_for_keys(Some(last)),
             Next::Over { again } => {
@@ -308,9 +249,8 @@ impl State {
             self.parts.updater.remove(key);
         }
         self.mark_dirty(over.into_iter().chain(ripe).chain(relayed));
-        if self.relief.evicted.is_some() && !self.is_evicting() {
+        if self.relief.take_aftermath_end(now) {
             // Checks again keys that were not copied because the space was left for new keys.
-            self.relief.evicted = None;
             self.sweep.schedule(now);
         }
         if self.sweep.is_due(now) || self.queue.take_refused() {
@@ -320,84 +260,22 @@ impl State {
         if self.parts.traffic.judge_heat() {
             self.parts.membership.load_changed();
         }
-        if now >= self.relief.next_look && !self.relief.looking {
-            self.look_at_room();
-        }
-    }
-
-    fn look_at_room(&mut self) {
-        self.relief.looking = true;
-        let (parts, myself) = (self.parts.clone(), self.myself.clone());
-        self.parts.context.spawn(async move {
-            look(&parts.context, &parts.disk, &parts.membership, false).await;
-            let held = if parts.disk.watermarks().pressure() == DiskPressure::Full {
-                candidates::held(&parts).await
-            } else {
-                0
-            };
-            let _ = myself.send_message(Message::Looked { held });
-        });
+        self.relief.look(&self.parts, &self.myself);
     }
 
     fn looked(&mut self, held: usize) {
-        let (now, room) = (self.parts.context.uptime(), self.parts.disk.watermarks());
-        self.relief.looking = false;
-        self.relief.next_look = now + LOOK_INTERVAL;
-        let before = self.relief.room.replace(room).unwrap_or_else(|| DiskWatermarks::new(&self.parts.context.config));
-        if room.is_relieved_since(&before) {
+        if self.relief.looked(&self.parts) {
             // Checks again keys that were not copied because the disk was full.
             self.start_sweep();
         }
-        if self.relief.finding || !self.is_settled() || !self.may_drop() {
-            return;
-        }
-        // The other copies that it gives up are first made elsewhere, which takes time.
-        let urgent = self.is_evicting() && eviction::is_due(&self.parts);
-        if let Some(count) = self.relief.pace.begin(now, &room, held, urgent) {
-            debug!(count, held, "looking for keys to give up");
-            self.relief.finding = true;
-            let (parts, myself, after) = (self.parts.clone(), self.myself.clone(), self.relief.after.take());
-            let vouched: BTreeSet<Key> = self.vouched_until.keys().cloned().collect();
-            self.parts.context.spawn(async move {
-                let found = candidates::find(&parts, after, count, &vouched).await;
-                let _ = myself.send_message(Message::Found(found));
-            });
+        if self.is_settled() && self.may_drop() {
+            self.relief.search(&self.parts, &self.myself, held, &self.vouched_until);
         }
     }
 
-    fn found(&mut self, found: Found) {
-        self.relief.after = found.next;
-        let is_last = |candidate: &Candidate| candidate.grounds == EvictionReason::LastCopy;
-        let (last, parts): (Vec<_>, Vec<_>) = found.candidates.into_iter().partition(is_last);
-        self.ask_owners(parts.into_iter().map(|Candidate { key, grounds, .. }| (key, grounds)).collect());
-        self.ask_origins(last.into_iter().map(|candidate| candidate.key).collect());
-    }
-
-    /// Asks the origins whether they still have these keys, which no other node has. A key that its
-    /// origin confirms is dropped at once.
-    fn ask_origins(&self, keys: Vec<Key>) {
-        let (parts, myself) = (self.parts.clone(), self.myself.clone());
-        self.parts.context.spawn(async move {
-            eviction::confirm(&parts, keys, |key| {
-                let until = parts.context.uptime() + parts.context.limits.vouch_hold / 2;
-                let _ = myself.send_message(Message::Vouched { keys: vec![(key, EvictionReason::LastCopy)], until });
-            })
-            .await;
-            let _ = myself.send_message(Message::OriginsAsked);
-        });
-    }
-
-    /// Whether the free space should be left for new keys.
-    fn is_short_for_new_keys(&self) -> bool {
-        self.is_evicting() && self.parts.disk.watermarks().pressure() != DiskPressure::Low
-    }
-
-    /// Whether this node has lately given up only copies. While free space is low, it then makes no
-    /// replicas of keys that are not pinned: they would take the space of the copies that it gave
-    /// up.
-    fn is_evicting(&self) -> bool {
-        let now = self.parts.context.uptime();
-        self.relief.evicted.is_some_and(|evicted| now < evicted + eviction::AFTERMATH)
+    fn found(&mut self, Found { copies, only_copies, next }: Found) {
+        self.ask_owners(copies);
+        self.relief.ask_origins(&self.parts, &self.myself, only_copies, next);
     }
 
     /// A node that drains or stops drops nothing: it may return with the keys that it has.
@@ -447,6 +325,23 @@ impl State {
         self.back_offs.set(key, what, self.parts.context.uptime() + pause);
     }
 
+    /// Decides about a slice of keys, and begins the work.
+    fn check(&mut self, keys: Vec<Key>) {
+        let mut surplus = Vec::new();
+        keys.into_iter().for_each(|key| self.look_at(key, &mut surplus));
+        self.ask_owners(surplus);
+        self.launch();
+    }
+
+    fn ask_owners(&mut self, keys: Vec<(Key, EvictionReason)>) {
+        // The owners are asked again only if this attempt fails.
+        let again = self.parts.context.uptime() + self.parts.context.config.trim_delay;
+        for (key, _) in keys.iter().filter(|(_, grounds)| *grounds == EvictionReason::Surplus) {
+            self.trim_at.set(key, again);
+        }
+        ask_owners(&self.parts, &self.myself, keys);
+    }
+
     /// Decides about one key and starts what can be done at once.
     fn look_at(&mut self, key: Key, surplus: &mut Vec<(Key, EvictionReason)>) {
         let (action, can_be_repaired, asked) = self.plan(&key);
@@ -466,7 +361,7 @@ impl State {
             }
             Action::Copy if self.is_relayed(&key) => self.queue.forget(&key),
             Action::Copy if !can_be_repaired => self.queue.want(key, Urgency::Move),
-            Action::Fetch if self.awaits_holder(&key) => {
+            Action::Fetch if awaits_holder(&self.parts, &key) => {
                 self.queue.forget(&key);
                 self.back_offs.set(&key, PutOff::Fetches, self.parts.context.config.repair_delay);
             }
@@ -481,13 +376,6 @@ impl State {
                 }
             }
         }
-    }
-
-    /// Whether to wait for the members that have `key` and are not here. A node that has just started does not know for
-    /// how long they have been gone: they may be starting, too.
-    fn awaits_holder(&self, key: &Key) -> bool {
-        let has_started = self.parts.context.uptime() < self.parts.context.config.repair_delay;
-        has_started && self.parts.lookup.holders(key).iter().any(|(_, state)| state.has_it())
     }
 
     /// Whether this node waits for `key` because another owner gets it first, and gives it to this one.
@@ -510,7 +398,7 @@ impl State {
             // A member with other settings may count on this copy.
             Action::Trim if self.parts.gossip.are_owners_disputed() => Action::Nothing,
             Action::Copy
-                if self.is_short_for_new_keys()
+                if self.relief.is_short_for_new_keys(&self.parts)
                     && self.parts.lookup.policy.pinned(key).is_none()
                     && sight.stays_ready(|name| self.parts.lookup.view.load().is_staying(name)) =>
             {
@@ -567,84 +455,17 @@ impl State {
         self.parts.updater.note_ensure(key, origin, reason);
     }
 
-    /// Asks the other owners of each key whether they have it and will keep it: for a surplus copy
-    /// all of them must vouch; if the disk is full, one is enough.
-    fn ask_owners(&mut self, keys: Vec<(Key, EvictionReason)>) {
-        if keys.is_empty() {
-            return;
-        }
-        let now = self.parts.context.uptime();
-        let view = self.parts.lookup.view.snapshot();
-        let mut asked: Vec<(Key, EvictionReason, usize, Vec<NodeName>)> = Vec::new();
-        for (key, grounds) in keys {
-            let mut owners = self.parts.lookup.owners(&view, &key).to_vec();
-            owners.retain(|owner| *owner != self.parts.context.name);
-            let enough = match grounds {
-                // No owner vouches for the key.
-                EvictionReason::LastCopy => continue,
-                EvictionReason::Surplus => {
-                    // The owners are asked again only if this attempt fails.
-                    self.trim_at.set(&key, now + self.parts.context.config.trim_delay);
-                    owners.len().max(1)
-                }
-                EvictionReason::NoRoom => 1,
-            };
-            asked.push((key, grounds, enough, owners));
-        }
-        let (parts, myself) = (self.parts.clone(), self.myself.clone());
-        self.parts.context.spawn(async move {
-            // Part by part: the owners keep their word only for a while.
-            for part in asked.chunks(parts.context.limits.vouch_keys) {
-                let until = parts.context.uptime() + parts.context.limits.vouch_hold / 2;
-                let mut questions: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
-                for (key, _, _, owners) in part {
-                    owners.iter().for_each(|owner| questions.entry(owner).or_default().push(key.clone()));
-                }
-                let mut vouchers: BTreeMap<Key, usize> = BTreeMap::new();
-                for (owner, keys) in questions {
-                    let answers = ask_to_vouch(&parts.peers, &parts.lookup, owner, keys.clone()).await;
-                    for (key, _) in keys.into_iter().zip(answers).filter(|(_, yes)| *yes) {
-                        *vouchers.entry(key).or_default() += 1;
-                    }
-                }
-                let vouched = part.iter().filter(|(key, _, enough, _)| vouchers.get(key).unwrap_or(&0) >= enough);
-                let keys = vouched.map(|(key, grounds, ..)| (key.clone(), *grounds)).collect();
-                let _ = myself.send_message(Message::Vouched { keys, until });
-            }
-        });
-    }
-
-    /// Whether this node is a ready owner of each key by its own view; if so, it will keep it for a
-    /// while.
-    fn vouch(&mut self, keys: Vec<Key>) -> Vec<bool> {
-        let view = self.parts.lookup.view.snapshot();
-        let stays = !self.parts.lifecycle.is_on_its_way_out();
-        let until = self.parts.context.uptime() + self.parts.context.limits.vouch_hold;
-        keys.into_iter()
-            .take(self.parts.context.limits.vouch_keys)
-            .map(|key| {
-                let owner = self.parts.lookup.owners(&view, &key).contains(&self.parts.context.name);
-                let ready = self.parts.lookup.own_claim(&key) == Some(HolderState::Ready);
-                let vouched = owner && ready && stays;
-                if vouched {
-                    self.vouched_until.set(&key, until);
-                }
-                vouched
-            })
-            .collect()
-    }
-
     fn trim(&mut self, keys: Vec<(Key, EvictionReason)>, until: Duration) {
         let now = self.parts.context.uptime();
         for (key, grounds) in keys {
             let held_for_others = self.vouched_until.get(&key).is_some_and(|until| now < until);
             if now < until && !held_for_others && self.stands(&key, grounds) {
                 if grounds == EvictionReason::LastCopy {
-                    self.relief.evicted = Some(now);
+                    self.relief.evicts(now);
                     self.parts.disk.confirmed().set(&key, until);
                 }
                 self.trim_at.remove(&key);
-                self.drop_replica(key, grounds);
+                drop_replica(&self.parts, key, grounds);
             }
         }
     }
@@ -653,32 +474,8 @@ impl State {
     fn stands(&self, key: &Key, grounds: EvictionReason) -> bool {
         match grounds {
             EvictionReason::Surplus => self.plan(key).0 == Action::Trim,
-            EvictionReason::NoRoom | EvictionReason::LastCopy => {
-                let full = self.parts.disk.watermarks().pressure() == DiskPressure::Full;
-                let candidate = candidates::candidate(&self.parts, key);
-                full && self.may_drop() && candidate.is_some_and(|candidate| candidate.grounds == grounds)
-            }
+            EvictionReason::NoRoom | EvictionReason::LastCopy => self.may_drop() && is_still(&self.parts, key, grounds),
         }
-    }
-
-    /// The claim is withdrawn before the data is removed. With etcd that takes a while, and may fail.
-    fn drop_replica(&self, key: Key, grounds: EvictionReason) {
-        let again = self.parts.context.uptime() + self.parts.context.config.trim_delay;
-        let (registry, updater) = (self.parts.registry.clone(), self.parts.updater.clone());
-        let disk = self.parts.disk.clone();
-        let why = match grounds {
-            EvictionReason::Surplus => Why::Surplus,
-            EvictionReason::NoRoom => Why::NoRoom,
-            EvictionReason::LastCopy => Why::LastCopy,
-        };
-        self.parts.context.spawn(async move {
-            let released = registry.release(key.clone(), why).await;
-            // Also after a failure, for the registry may have restarted: a claim that stands keeps the copy.
-            disk.leftovers().set(&key, again);
-            if released.is_ok() {
-                updater.remove(key);
-            }
-        });
     }
 
     fn summarize(&self) -> Summary {

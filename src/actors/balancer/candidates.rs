@@ -8,7 +8,7 @@ use futures::StreamExt;
 use super::{Parts, eviction, observation::KeyObservation};
 use crate::{
     core::{
-        balancer::{Candidate, Choice, EvictionReason, PutOff},
+        balancer::{Candidate, Choice, DiskPressure, EvictionReason, PutOff},
         registry::HolderState,
     },
     key::Key,
@@ -22,7 +22,9 @@ const WALK_KEYS_MAX: usize = 65_536;
 
 /// The keys to give up, best first, and where the next search begins.
 pub(crate) struct Found {
-    pub(super) candidates: Vec<Candidate>,
+    /// Those that another node has, too.
+    pub(super) copies: Vec<(Key, EvictionReason)>,
+    pub(super) only_copies: Vec<Key>,
     pub(super) next: Option<Key>,
 }
 
@@ -42,11 +44,19 @@ pub(super) async fn find(parts: &Parts, after: Option<Key>, count: usize, vouche
         }
         next = page.next;
     }
-    Found { candidates: choice.into_best(), next }
+    let best = choice.into_best().into_iter().map(|Candidate { key, grounds, .. }| (key, grounds));
+    let (only, copies): (Vec<_>, _) = best.partition(|(_, grounds)| *grounds == EvictionReason::LastCopy);
+    Found { copies, only_copies: only.into_iter().map(|(key, _)| key).collect(), next }
+}
+
+/// Whether the disk is still full, and `key` may still be given up on these grounds.
+pub(super) fn is_still(parts: &Parts, key: &Key, grounds: EvictionReason) -> bool {
+    let is_full = parts.disk.watermarks().pressure() == DiskPressure::Full;
+    is_full && candidate(parts, key).is_some_and(|candidate| candidate.grounds == grounds)
 }
 
 /// Returns `key` as a candidate, if there is a reason to give it up.
-pub(super) fn candidate(parts: &Parts, key: &Key) -> Option<Candidate> {
+fn candidate(parts: &Parts, key: &Key) -> Option<Candidate> {
     if !matches!(parts.lookup.own_claim(key)?, HolderState::Ready | HolderState::Stale | HolderState::Failed) {
         return None;
     }

@@ -73,6 +73,13 @@ impl KeyObservation {
     }
 }
 
+/// Whether to wait for the members that have `key` and are not here. A node that has just started does not know for
+/// how long they have been gone: they may be starting, too.
+pub(super) fn awaits_holder(parts: &Parts, key: &Key) -> bool {
+    let has_started = parts.context.uptime() < parts.context.config.repair_delay;
+    has_started && parts.lookup.holders(key).iter().any(|(_, state)| state.has_it())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

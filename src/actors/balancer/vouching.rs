@@ -1,0 +1,117 @@
+//! Before a node drops a copy, the other owners promise to keep theirs for a while.
+//!
+//! ```text
+//!  ask_owners --Vouch--> each other owner: vouch --yes from enough--> Vouched --> drop_replica
+//! ```
+//!
+//! That closes the race of two nodes that disagree about the ring, and would both drop the key.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ractor::ActorRef;
+
+use super::{Parts, message::Message};
+use crate::{
+    core::{balancer::EvictionReason, events::Why, registry::HolderState},
+    key::{Key, NodeName},
+    operations::vouch::ask_to_vouch,
+    util::timers::Timers,
+};
+
+/// A copy that this node wants to drop.
+struct Question {
+    key: Key,
+    grounds: EvictionReason,
+    /// The other owners, and how many of them have to vouch.
+    owners: Vec<NodeName>,
+    enough: usize,
+}
+
+/// Asks the other owners of each key whether they have it and will keep it: for a surplus copy all of them must vouch; if the
+/// disk is full, one is enough. [`Message::Vouched`] follows.
+pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Key, EvictionReason)>) {
+    if keys.is_empty() {
+        return;
+    }
+    let view = parts.lookup.view.snapshot();
+    let question = |(key, grounds): (Key, EvictionReason)| {
+        let mut owners = parts.lookup.owners(&view, &key).to_vec();
+        owners.retain(|owner| *owner != parts.context.name);
+        let enough = match grounds {
+            // No owner vouches for the key.
+            EvictionReason::LastCopy => return None,
+            EvictionReason::Surplus => owners.len().max(1),
+            EvictionReason::NoRoom => 1,
+        };
+        Some(Question { key, grounds, owners, enough })
+    };
+    let questions: Vec<Question> = keys.into_iter().filter_map(question).collect();
+    let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
+    context.spawn(async move {
+        // Part by part: the owners keep their word only for a while.
+        for part in questions.chunks(parts.context.limits.vouch_keys) {
+            let until = relied_on_until(&parts);
+            let _ = actor.send_message(Message::Vouched { keys: vouched(&parts, part).await, until });
+        }
+    });
+}
+
+/// Until when this node relies on a promise for which it asks now.
+pub(super) fn relied_on_until(parts: &Parts) -> Duration {
+    parts.context.uptime() + parts.context.limits.vouch_hold / 2
+}
+
+/// The keys for which enough owners vouch.
+async fn vouched(parts: &Parts, questions: &[Question]) -> Vec<(Key, EvictionReason)> {
+    let mut by_owner: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
+    for Question { key, owners, .. } in questions {
+        owners.iter().for_each(|owner| by_owner.entry(owner).or_default().push(key.clone()));
+    }
+    let mut vouchers: BTreeMap<Key, usize> = BTreeMap::new();
+    for (owner, keys) in by_owner {
+        let answers = ask_to_vouch(&parts.peers, &parts.lookup, owner, keys.clone()).await;
+        for (key, _) in keys.into_iter().zip(answers).filter(|(_, yes)| *yes) {
+            *vouchers.entry(key).or_default() += 1;
+        }
+    }
+    let is_vouched = |Question { key, enough, .. }: &&Question| vouchers.get(key).unwrap_or(&0) >= enough;
+    questions.iter().filter(is_vouched).map(|question| (question.key.clone(), question.grounds)).collect()
+}
+
+/// Whether this node is a ready owner of each key by its own view. If so, `promises` notes until when it has to keep the key.
+pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut Timers) -> Vec<bool> {
+    let view = parts.lookup.view.snapshot();
+    let stays = !parts.lifecycle.is_on_its_way_out();
+    let until = parts.context.uptime() + parts.context.limits.vouch_hold;
+    keys.into_iter()
+        .take(parts.context.limits.vouch_keys)
+        .map(|key| {
+            let owner = parts.lookup.owners(&view, &key).contains(&parts.context.name);
+            let ready = parts.lookup.own_claim(&key) == Some(HolderState::Ready);
+            let vouched = owner && ready && stays;
+            if vouched {
+                promises.set(&key, until);
+            }
+            vouched
+        })
+        .collect()
+}
+
+/// The claim is withdrawn before the data is removed. With etcd that takes a while, and may fail.
+pub(super) fn drop_replica(parts: &Parts, key: Key, grounds: EvictionReason) {
+    let again = parts.context.uptime() + parts.context.config.trim_delay;
+    let (registry, updater, disk) = (parts.registry.clone(), parts.updater.clone(), parts.disk.clone());
+    let why = match grounds {
+        EvictionReason::Surplus => Why::Surplus,
+        EvictionReason::NoRoom => Why::NoRoom,
+        EvictionReason::LastCopy => Why::LastCopy,
+    };
+    parts.context.spawn(async move {
+        let released = registry.release(key.clone(), why).await;
+        // Also after a failure, for the registry may have restarted: a claim that stands keeps the copy.
+        disk.leftovers().set(&key, again);
+        if released.is_ok() {
+            updater.remove(key);
+        }
+    });
+}
