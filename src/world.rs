@@ -58,6 +58,12 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
     /// A fresh seed for a generator. Each call returns a different one.
     fn seed(&self) -> u64;
 
+    /// The version of the program, as the node tells it in gossip and events. It changes the size of messages, and with it their
+    /// timing, so a world whose runs have to repeat across releases returns a fixed one.
+    fn program_version(&self) -> &str {
+        env!("CARGO_PKG_VERSION")
+    }
+
     /// Whether the node uses only messages that the oldest supported version knows, as a node that is not
     /// upgraded yet. For tests of rolling upgrades.
     fn is_behind(&self) -> bool {

@@ -202,7 +202,7 @@ impl State {
     }
 
     async fn start_all(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
-        self.shared.events.note(&What::Started);
+        self.shared.events.note(&What::Started(self.shared.context.world.program_version().to_owned()));
         // The catalog comes first: pending forgets must be known before the registry finds those
         // keys on disk.
         self.start_catalog(myself).await?;
@@ -306,7 +306,7 @@ impl State {
                 .and_then(|provider| provider.kind())
                 .map(|kind| Serves::everywhere(&kind)),
             settings: self.shared.context.shared_settings(),
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            version: Some(self.shared.context.world.program_version().to_owned()),
         }
     }
 }

@@ -164,6 +164,15 @@ fn decisions_name_no_runtime_no_network_and_no_files() {
     }
 }
 
+/// Otherwise each release would give each seed of the simulator another run.
+#[test]
+fn a_node_gets_the_version_of_its_program_from_its_world() {
+    let readers = sources("src").into_iter().filter(|(_, text)| text.contains("CARGO_PKG_VERSION"));
+    // No simulated client asks for metrics, or for the description of the gateway.
+    let allowed = ["gateway/metrics/node.rs", "gateway/operations/description.rs", "world.rs"];
+    assert_eq!(readers.map(|(file, _)| file).collect::<Vec<_>>(), allowed);
+}
+
 #[test]
 fn only_the_assembly_of_a_node_names_its_actors() {
     let imports = Crate::read(&sources("src"), "lib.rs").imports();

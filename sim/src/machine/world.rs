@@ -92,6 +92,12 @@ impl World for SimWorld {
         right.saturating_add_signed(self.skew.load(Ordering::Relaxed))
     }
 
+    /// Any fixed text would do. With another one, each seed has another run, and those in `bugs/` and `regressions/` may stop
+    /// showing their faults.
+    fn program_version(&self) -> &str {
+        "0.2.999"
+    }
+
     fn is_behind(&self) -> bool {
         self.is_behind
     }

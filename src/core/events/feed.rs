@@ -92,7 +92,7 @@ mod tests {
     fn feed(count: u64) -> Feed {
         let (mut feed, mut log, me) = (Feed::default(), EventLog::default(), NodeName::new("n-1").unwrap());
         for now in 1..=count {
-            let event = log.add(&me, now, &What::Started, &[]).unwrap();
+            let event = log.add(&me, now, &What::Stopping, &[]).unwrap();
             feed.push(event.clone());
             // A node that was away for a moment is asked for its events anew.
             feed.push(event);

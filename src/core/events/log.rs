@@ -176,10 +176,10 @@ mod tests {
     fn numbers_grow_whatever_the_clock_does_and_after_a_restart() {
         let (mut log, me) = (EventLog::default(), name("n1"));
         let times = [5_000, 5_000, 1, 6_000];
-        let ids: Vec<u64> = times.iter().map(|now| log.add(&me, *now, &What::Started, &[]).unwrap().id).collect();
+        let ids: Vec<u64> = times.iter().map(|now| log.add(&me, *now, &What::Stopping, &[]).unwrap().id).collect();
         assert_eq!(ids, [5_000_000, 5_000_001, 5_000_002, 6_000_000]);
         let mut again = EventLog::of(log.after(0).into_iter().cloned().collect());
-        assert_eq!(again.add(&me, 2, &What::Started, &[]).unwrap().id, 6_000_001);
+        assert_eq!(again.add(&me, 2, &What::Stopping, &[]).unwrap().id, 6_000_001);
         assert_eq!(again.after(5_000_002).len(), 2);
     }
 

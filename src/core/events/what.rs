@@ -13,8 +13,8 @@ use crate::{
 /// Something that just happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum What {
-    /// This node began.
-    Started,
+    /// This node began, with this version of the program.
+    Started(String),
     /// This node is about to stop.
     Stopping,
     /// This node has read its disk and found this many keys.
@@ -113,7 +113,7 @@ impl What {
     /// The name of its kind.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
-            Self::Started => "started",
+            Self::Started(_) => "started",
             Self::Stopping => "stopping",
             Self::Scanned(_) => "scanned",
             Self::Full(true) => "disk_full",
@@ -186,7 +186,7 @@ impl What {
             format!("was {how}, {why}")
         };
         match self {
-            Self::Started => format!("has started (version {})", env!("CARGO_PKG_VERSION")),
+            Self::Started(version) => format!("has started (version {version})"),
             Self::Stopping => "is about to stop".into(),
             Self::Scanned(keys) => format!("has read its disk: {keys} keys"),
             Self::Full(true) => "takes no new keys, because its disk is full".into(),
