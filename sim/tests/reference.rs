@@ -139,7 +139,7 @@ fn page() -> String {
     section(&mut page, "`[expect]`", types.table("Expect"), &usual.expect);
     page += "\n## `[[request]]`\n\nOne request: `at` a time, to a `node`, for a `key`, and `what`:\n\n";
     choices(&mut page, types.choice("RequestKind"));
-    page += "\n## `[[fault]]`\n\nA fault begins `at` a time and lasts `for` a time; without `for` it is never healed. `kind` is one of:\n\n";
+    page += "\n## `[[fault]]`\n\nA fault begins `at` a time and lasts `for` a time. Without `for`, a crash, a leave, a drain, a pause and a cut from all others are never healed, and any other fault lasts until the script ends. `kind` is one of:\n\n";
     choices(&mut page, types.choice("FaultKind"));
     page += "\nA crash leaves on the `disk`:\n\n";
     choices(&mut page, types.choice("Left"));

@@ -87,6 +87,21 @@ fn a_cluster_whose_machines_are_cut_off_for_good_is_judged_by_its_core() {
 }
 
 #[test]
+fn a_fault_without_an_end_that_leaves_its_node_in_the_cluster_is_no_violation() {
+    for fault in [
+        "kind = 'clock'\nnode = 'n1'\njump_ms = -180000",
+        "kind = 'disk-full'\nnode = 'n1'",
+        "kind = 'slow'\nnode = 'n1'\nevery = '50ms'",
+        "kind = 'cut'\nfrom = ['n1']\nto = ['n2']",
+        "kind = 'crash-between'\nnode = 'n1'\nafter = 'removing'",
+    ] {
+        let text = format!("lasts = '8s'\n[cluster]\nnodes = 3\n[traffic]\n[[fault]]\nat = '5s'\n{fault}");
+        let outcome = run(&Options::new(1, Script::parse(&text).unwrap()));
+        assert!(outcome.violation.is_none(), "{fault}: {}", outcome.line());
+    }
+}
+
+#[test]
 fn a_run_with_branches_is_repeated_by_its_script() {
     let (plain, coverage) = (Options::new(3, draw(3, &shape(20))), Some(Arc::default()));
     let first = run(&Options { coverage, ..plain.clone() });

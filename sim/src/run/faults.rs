@@ -273,15 +273,11 @@ impl Faults {
         cluster.trace.tell(What::Over { number });
     }
 
-    /// Ends all faults that are not permanent.
-    pub(super) fn heal(&mut self, cluster: &mut Cluster) {
-        let numbers: Vec<usize> = self.active.keys().copied().collect();
-        for number in numbers {
-            let fault = &self.active[&number].fault;
-            let for_good = fault.lasts.is_none() && !fault.kind.victims().is_empty();
-            if !for_good {
-                self.end(number, cluster);
-            }
+    /// Ends all faults that are not for good.
+    pub(super) fn heal(&mut self, script: &Script, cluster: &mut Cluster) {
+        let ending = self.active.iter().filter(|(_, active)| !script.is_for_good(&active.fault));
+        for number in ending.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.end(number, cluster);
         }
     }
 

@@ -310,7 +310,7 @@ impl Run {
         self.costs = Some(self.costs_so_far());
         self.cluster.trace.note("heal the core");
         self.cluster.end_workload();
-        self.faults.heal(&mut self.cluster);
+        self.faults.heal(&self.script, &mut self.cluster);
         let healed = self.cluster.clock.now();
         self.healed = healed;
         self.finish_requests()?;

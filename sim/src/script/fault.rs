@@ -13,8 +13,8 @@ pub struct Fault {
     /// When it begins.
     #[serde(with = "humantime_serde")]
     pub at: Duration,
-    /// How long it lasts; without it, for good: not even the end of the run heals it, and the
-    /// affected machines are not part of the core that has to recover.
+    /// How long it lasts; without it, until the script ends. If it then takes machines out of the cluster, it is for good, and
+    /// they are not part of the [core](super::Script::core) that has to recover.
     #[serde(with = "humantime_serde", default, rename = "for", skip_serializing_if = "Option::is_none")]
     pub lasts: Option<Duration>,
     /// What.
@@ -350,7 +350,7 @@ impl FaultKind {
         }
     }
 
-    /// Machines that cannot be part of the core if this never ends.
+    /// The machines that suffer from it: of a cut, the first group.
     #[must_use]
     pub fn victims(&self) -> Vec<&Name> {
         match self {

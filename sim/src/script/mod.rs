@@ -16,12 +16,13 @@ pub mod branch;
 pub mod draw;
 mod fault;
 pub mod guide;
+mod healing;
 mod read;
 pub mod recorded;
 pub mod scenarios;
 pub mod shrink;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use datad_gossip::{config::NodeConfig, limits::Limits};
 use serde::{Deserialize, Serialize};
@@ -384,25 +385,6 @@ impl Script {
         nodes.chain((1..=self.cluster.clients).map(|number| format!("c{number}"))).collect()
     }
 
-    /// The machines that are healthy in the end.
-    #[must_use]
-    pub fn core(&self) -> BTreeSet<Name> {
-        let mut core: BTreeSet<Name> = self.machines().into_iter().collect();
-        for fault in self.faults.iter().filter(|fault| fault.lasts.is_none() && !fault.kind.is_momentary()) {
-            fault.kind.victims().into_iter().for_each(|name| _ = core.remove(name));
-        }
-        let joined: BTreeSet<&Name> = self
-            .faults
-            .iter()
-            .flat_map(|fault| match &fault.kind {
-                FaultKind::Join { nodes } => nodes.as_slice(),
-                _ => &[],
-            })
-            .collect();
-        core.retain(|name| joined.contains(name) || !self.is_later(name));
-        core
-    }
-
     /// Whether nodes only come and go as their operator wants.
     #[must_use]
     pub fn is_orderly(&self) -> bool {
@@ -455,16 +437,6 @@ mod tests {
         assert!(refused(members).starts_with("line 6: ") && refused(members).contains("e1, e2, e3"));
     }
 
-    #[test]
-    fn a_machine_with_a_permanent_fault_is_not_part_of_the_core() {
-        let script = Script::parse(
-            "[[fault]]\nat = \"1s\"\nkind = \"crash\"\nnodes = [\"n1\"]\n\
-             [[fault]]\nat = \"2s\"\nkind = \"cut\"\nfrom = [\"n2\"]\nto = [\"n3\", \"n4\", \"n5\"]\n\
-             [[fault]]\nat = \"2s\"\nfor = \"1s\"\nkind = \"pause\"\nnode = \"n5\"",
-        )
-        .unwrap();
-        assert_eq!(script.core(), ["n3", "n4", "n5"].map(String::from).into());
-    }
     #[test]
     fn a_refusal_names_the_line() {
         let refused = |text: &str| Script::parse(text).expect_err(text).to_string();
