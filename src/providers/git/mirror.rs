@@ -196,8 +196,7 @@ impl Mirrors {
     /// The version that the references of `key` have at this moment, while an update changes them. Clients see new
     /// references before the update ends, and a node has to know that to keep older ones from them afterwards.
     pub(super) async fn unsettled_version(&self, key: &Key) -> Option<DataVersion> {
-        let _turn = self.looks.turns.acquire().await.ok()?;
-        self.data_version(key).await.ok()?
+        self.looks.version(key, async { self.data_version(key).await.ok()? }).await
     }
 
     /// Whether the mirror of `key` has the object with this full name, and references that are not older. While an

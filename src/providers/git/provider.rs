@@ -264,14 +264,17 @@ impl Git {
         }
         // Read before the references: they may change in between, but not become older.
         let version = self.mirrors.shelf.settled_version(key).await;
-        let (backend, named) = match (caller, version) {
-            (Caller::Peer, _) => (&self.exports, version),
-            (Caller::Client, Some(_)) => (&self.backend, version),
-            (Caller::Client, None) => (&self.backend, self.mirrors.unsettled_version(key).await),
+        let wish = path::wish(request.method(), request.uri().path(), request.uri().query());
+        let (backend, named) = match (caller, version, &wish) {
+            (Caller::Peer, ..) => (&self.exports, version),
+            (Caller::Client, None, Wish::Advertisement | Wish::UploadPack) => {
+                (&self.backend, self.mirrors.unsettled_version(key).await)
+            }
+            (Caller::Client, ..) => (&self.backend, version),
         };
         let answers = &self.mirrors.answers;
         let durable = &self.mirrors.shelf.durable;
-        let mut response = match path::wish(request.method(), request.uri().path(), request.uri().query()) {
+        let mut response = match wish {
             Wish::Advertisement => answers.exchange(backend, slot, "/info/refs", version, request).await?,
             Wish::UploadPack => match bundle::asks_for_bundles(request).await? {
                 (_, true) => bundle::list(Bundle::is_offered(durable, &slot).await?),

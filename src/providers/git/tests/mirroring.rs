@@ -71,16 +71,11 @@ exit $status
 
 #[tokio::test]
 async fn head_leads_somewhere_although_the_origin_renames_its_default_branch_during_an_update() {
-    use std::os::unix::fs::PermissionsExt;
     let lab = Lab::new().await;
     lab.provider("a").update(&key("org/repo"), alone()).await.unwrap();
     let path = |name: &str| lab.path(name).display().to_string();
-    let (program, heads) = (lab.path("renaming-git"), path("heads"));
-    fs::write(&program, RENAMES.replace("UP", &path("up/org/repo")).replace("HEADS", &heads)).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let mut config = GitConfig::new(lab.template(), lab.path("a"));
-    config.program = program;
-    let provider = Git::open(config).unwrap();
+    let heads = path("heads");
+    let provider = lab.provider_with("a", &RENAMES.replace("UP", &path("up/org/repo")).replace("HEADS", &heads));
     lab.commit("two").await;
     lab.push("trunk").await;
     provider.update(&key("org/repo"), alone()).await.unwrap();

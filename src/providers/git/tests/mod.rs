@@ -93,6 +93,16 @@ impl Lab {
         self.provider_of(name, &self.template())
     }
 
+    /// The same, with a shell script in place of git.
+    fn provider_with(&self, name: &str, script: &str) -> Git {
+        use std::os::unix::fs::PermissionsExt;
+        let mut config = GitConfig::new(self.template(), self.path(name));
+        config.program = self.path("scripted-git");
+        fs::write(&config.program, script).unwrap();
+        fs::set_permissions(&config.program, fs::Permissions::from_mode(0o755)).unwrap();
+        Git::open(config).unwrap()
+    }
+
     fn template(&self) -> String {
         format!("file://{}/{{key}}", self.path("up").display())
     }

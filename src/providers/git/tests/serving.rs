@@ -1,7 +1,10 @@
 //! What clients are served, and which of them are refused.
 
 use super::*;
-use crate::{provider::version_in, providers::versions::announce_version};
+use crate::{
+    provider::{AskedAt, DataVersion, version_in},
+    providers::versions::announce_version,
+};
 
 #[tokio::test]
 async fn clients_clone_shallow_partial_and_whole() {
@@ -29,16 +32,18 @@ async fn clients_clone_shallow_partial_and_whole() {
     assert!(!pushed && output.contains("403"), "{output}");
 }
 
+/// The version that the references of `org/repo` come with.
+async fn named(provider: &Git) -> Option<DataVersion> {
+    let request = request(Method::GET, "/org/repo/info/refs?service=git-upload-pack");
+    version_in(provider.serve(&key("org/repo"), request).await.unwrap().headers())
+}
+
 #[tokio::test]
 async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_references() {
     let (lab, key) = (Lab::new().await, key("org/repo"));
     let provider = lab.provider("a");
-    let named = async || {
-        let request = request(Method::GET, "/org/repo/info/refs?service=git-upload-pack");
-        version_in(provider.serve(&key, request).await.unwrap().headers())
-    };
     provider.update(&key, alone()).await.unwrap();
-    let (old, shelf) = (named().await.unwrap(), &provider.mirrors.shelf);
+    let (old, shelf) = (named(&provider).await.unwrap(), &provider.mirrors.shelf);
     lab.commit("two").await;
     lab.push("trunk").await;
     let ahead = lab.provider("b");
@@ -48,9 +53,40 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
 
     let slot = shelf.slot(&key);
     announce_version(&shelf.durable, &slot, new).unwrap();
-    assert_eq!(named().await, Some(old));
+    assert_eq!(named(&provider).await, Some(old));
     lab.git(&["--git-dir", slot.to_str().unwrap(), "fetch", "-q", "up/org/repo", "+refs/*:refs/*"]).await;
-    assert_eq!(named().await, Some(new));
+    assert_eq!(named(&provider).await, Some(new));
+}
+
+/// A git that stands still after it has pointed HEAD somewhere, for as long as the file that it then makes is there.
+const WAITS: &str = r#"#!/bin/sh
+case "$*" in *symbolic-ref*) ;; *) exec git "$@" ;; esac
+git "$@" && touch FILE
+while [ -e FILE ]; do sleep 0.02; done
+"#;
+
+#[tokio::test]
+async fn a_new_default_branch_that_clients_see_before_the_other_references_has_a_version_between_the_two() {
+    let (lab, key) = (Lab::new().await, key("org/repo"));
+    lab.provider("a").update(&key, alone()).await.unwrap();
+    let waits = lab.path("waits");
+    let provider = lab.provider_with("a", &WAITS.replace("FILE", waits.to_str().unwrap()));
+    let old = named(&provider).await.unwrap();
+    lab.commit("two").await;
+    lab.push("trunk").await;
+    lab.push("trunk:next").await;
+    lab.git(&["-C", "up/org/repo", "symbolic-ref", "HEAD", "refs/heads/next"]).await;
+    let meanwhile = async {
+        eventually("HEAD has changed", || waits.exists()).await;
+        let between = named(&provider).await.unwrap();
+        fs::remove_file(&waits).unwrap();
+        between
+    };
+    let (updated, between) =
+        tokio::join!(provider.update(&key, alone().asked_at(AskedAt::after(1 << 40, old))), meanwhile);
+    updated.unwrap();
+    let new = named(&provider).await.unwrap();
+    assert!(old.is_older_than(between) && between.is_older_than(new), "{old}, {between}, {new}");
 }
 
 #[tokio::test]
