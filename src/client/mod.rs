@@ -177,6 +177,9 @@ impl Client {
     /// # Errors
     /// See [`RemoveError`].
     pub async fn remove_member(&self, name: &NodeName) -> Result<RemovedMember, RemoveError> {
+        if self.shared.context.provider.is_none() {
+            return Err(RemoveError::Observer(name.clone()));
+        }
         let known = self.shared.lookup.view.load().member(name).map(|member| member.state.is_alive());
         match known {
             None => return Err(RemoveError::Unknown(name.clone())),

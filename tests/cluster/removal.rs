@@ -56,14 +56,13 @@ async fn no_node_lists_a_removed_member_until_it_starts_again() {
 
     let observer = cluster.builder("watcher").join().await.unwrap();
     observer.view_when(|view| view.is_alive(&name("n4"))).await;
+    assert_eq!(observer.remove_member(&name("n4")).await, Err(RemoveError::Observer(name("n4"))));
     let memory = cluster.kill("n4");
     until_seen(&cluster, "n4", Some(MemberState::Dead)).await;
     let removed = client.remove_member(&name("n4")).await.unwrap();
     assert_eq!((removed.node, removed.only_there), (name("n4"), only_there.len() as u64));
     assert_eq!(state_at(&client, "n4"), None, "at once where the removal was requested");
     until_seen(&cluster, "n4", None).await;
-    let refused = observer.remove_member(&name("n4")).await;
-    assert!(matches!(refused, Err(RemoveError::Observer(_) | RemoveError::Unknown(_))), "{refused:?}");
     eventually("the observer does not list it either", || async { state_at(&observer, "n4").is_none() }).await;
     observer.leave().await;
     for Member { node, .. } in cluster.members.values() {

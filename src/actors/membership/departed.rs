@@ -85,9 +85,6 @@ pub(super) fn told(outlook: &Outlook) -> GoneMembers {
 
 /// Removes `name` from the list.
 pub(super) fn remove(outlook: &mut Outlook, name: &NodeName) -> Result<(), RemoveError> {
-    if outlook.parts.context.provider.is_none() {
-        return Err(RemoveError::Observer(name.clone()));
-    }
     outlook.roster.remove(outlook.parts.context.uptime(), name)?;
     info!(member = %name, "removed from the list of members; the removal spreads to the others");
     Ok(())

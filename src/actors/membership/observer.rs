@@ -30,7 +30,7 @@ use super::{
     seeking::Seeking,
 };
 use crate::{
-    core::membership::{NodeInfo, TOLD_EVERY},
+    core::membership::{NodeInfo, RemoveError, TOLD_EVERY},
     net::{CallError, Net, wire::REVISION_RELAY},
     operations::followed::{Told, merge},
     runtime::{gossip::SharedMark, ports::membership::Request},
@@ -135,7 +135,7 @@ impl State {
             // No member keeps state of an observer.
             Request::Leave { reply, .. } => drop(reply.send(())),
             Request::TellGone(reply) => drop(reply.send(departed::told(&self.outlook))),
-            Request::Remove { name, reply } => drop(reply.send(departed::remove(&mut self.outlook, &name))),
+            Request::Remove { name, reply } => drop(reply.send(Err(RemoveError::Observer(name)))),
             Request::LoadChanged => {}
         }
     }
