@@ -18,9 +18,13 @@ use super::{eventually, port, send};
 /// The lines of a log that are shown when a test fails.
 const LOG_LINES_SHOWN: usize = 40;
 
-/// The program under test.
+/// The program under test. `DATAD_TEST_PROGRAM` selects another build, for instance to see a new test fail before its fix.
 pub(crate) fn command() -> &'static str {
-    env!("CARGO_BIN_EXE_datad-gossip")
+    static OTHER: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
+    OTHER
+        .get_or_init(|| std::env::var("DATAD_TEST_PROGRAM").ok())
+        .as_deref()
+        .unwrap_or(env!("CARGO_BIN_EXE_datad-gossip"))
 }
 
 /// A `datad-gossip serve`, running or not.
