@@ -19,6 +19,7 @@
 //! `shared` holds all parts, for clients and for the operations that need most of them.
 
 pub(crate) mod admission;
+mod cache_key;
 pub(crate) mod context;
 pub(crate) mod counts;
 pub(crate) mod disk;
@@ -40,6 +41,7 @@ mod underway;
 pub(crate) mod watches;
 
 pub(crate) use self::{
+    cache_key::CacheKey,
     context::Context,
     lifecycle::Handover,
     lookup::Names,

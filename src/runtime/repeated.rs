@@ -4,10 +4,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    hash::{DefaultHasher, Hasher},
+    hash::{DefaultHasher, Hash, Hasher},
     time::Duration,
 };
 
+use super::cache_key::CacheKey;
 use bytes::Bytes;
 use http::response;
 use tokio::time::Instant;
@@ -26,9 +27,9 @@ pub(super) type Complete = (response::Parts, Bytes);
 /// The responses, by their requests.
 #[derive(Debug, Default)]
 pub(super) struct Repeated {
-    kept: BTreeMap<Vec<u8>, Kept>,
+    kept: BTreeMap<CacheKey, Kept>,
     /// When each one is over, the earliest first.
-    ends: VecDeque<(Instant, Vec<u8>)>,
+    ends: VecDeque<(Instant, CacheKey)>,
     bytes: usize,
     /// The hashes of the last requests for what this node has.
     asked: Vec<u64>,
@@ -46,28 +47,28 @@ struct Kept {
 
 impl Repeated {
     /// The response to an equal request, if it still stands. `changes`: the number of changes of the key that this node knows.
-    pub(super) fn get(&mut self, same: &[u8], changes: u64) -> Option<Complete> {
+    pub(super) fn get(&mut self, same: &CacheKey, changes: u64) -> Option<Complete> {
         let kept = self.kept.get_mut(same).filter(|kept| kept.changes == changes && Instant::now() < kept.end)?;
         kept.uses += 1;
         Some(kept.response.clone())
     }
 
     /// How many clients have got the last response since this was called last.
-    pub(super) fn take_uses(&mut self, same: &[u8]) -> usize {
+    pub(super) fn take_uses(&mut self, same: &CacheKey) -> usize {
         self.kept.get_mut(same).map_or(0, |kept| std::mem::take(&mut kept.uses))
     }
 
     /// Whether there was an equal request lately. Remembers this one.
-    pub(super) fn is_asked_again(&mut self, same: &[u8]) -> bool {
+    pub(super) fn is_asked_again(&mut self, same: &CacheKey) -> bool {
         let mut hasher = DefaultHasher::new();
-        hasher.write(same);
+        same.hash(&mut hasher);
         let hash = hasher.finish();
         self.asked.resize(ASKED_MAX, 0);
         std::mem::replace(&mut self.asked[hash as usize % ASKED_MAX], hash) == hash
     }
 
     /// Keeps a response for this time. `changes`: the number from before its request was sent.
-    pub(super) fn keep(&mut self, same: &[u8], response: &Complete, changes: u64, lasts: Duration) {
+    pub(super) fn keep(&mut self, same: &CacheKey, response: &Complete, changes: u64, lasts: Duration) {
         let now = Instant::now();
         let over = self.ends.partition_point(|(end, _)| *end <= now);
         for (end, old) in self.ends.drain(..over).collect::<Vec<_>>() {
@@ -82,19 +83,19 @@ impl Repeated {
         }
         let end = now + lasts;
         self.bytes += bytes;
-        self.ends.push_back((end, same.to_vec()));
-        self.kept.insert(same.to_vec(), Kept { response: response.clone(), changes, end, uses: 0 });
+        self.ends.push_back((end, same.clone()));
+        self.kept.insert(same.clone(), Kept { response: response.clone(), changes, end, uses: 0 });
     }
 
-    fn drop_one(&mut self, same: &[u8]) {
+    fn drop_one(&mut self, same: &CacheKey) {
         if let Some(kept) = self.kept.remove(same) {
             self.bytes -= size(same, &kept.response);
         }
     }
 }
 
-fn size(same: &[u8], (_, body): &Complete) -> usize {
-    2 * same.len() + body.len() + ENTRY_BYTES
+fn size(same: &CacheKey, (_, body): &Complete) -> usize {
+    2 * same.bytes() + body.len() + ENTRY_BYTES
 }
 
 #[cfg(test)]
@@ -112,21 +113,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_response_is_repeated_for_a_moment_until_its_key_changes() {
         let mut repeated = Repeated::default();
-        repeated.keep(b"a", &response(5), 3, LASTS);
-        assert_eq!(repeated.get(b"a", 3).unwrap().1.len(), 5);
-        assert!(repeated.get(b"a", 4).is_none() && repeated.get(b"b", 3).is_none());
-        assert_eq!((repeated.take_uses(b"a"), repeated.take_uses(b"a")), (1, 0));
+        repeated.keep(&CacheKey::of("a"), &response(5), 3, LASTS);
+        assert_eq!(repeated.get(&CacheKey::of("a"), 3).unwrap().1.len(), 5);
+        assert!(repeated.get(&CacheKey::of("a"), 4).is_none() && repeated.get(&CacheKey::of("b"), 3).is_none());
+        assert_eq!((repeated.take_uses(&CacheKey::of("a")), repeated.take_uses(&CacheKey::of("a"))), (1, 0));
         tokio::time::advance(LASTS).await;
-        assert!(repeated.get(b"a", 3).is_none());
-        repeated.keep(b"a", &response(5), 3, Duration::ZERO);
-        assert!(repeated.get(b"a", 3).is_none());
+        assert!(repeated.get(&CacheKey::of("a"), 3).is_none());
+        repeated.keep(&CacheKey::of("a"), &response(5), 3, Duration::ZERO);
+        assert!(repeated.get(&CacheKey::of("a"), 3).is_none());
     }
 
     #[test]
     fn requests_that_come_again_are_known() {
         let mut repeated = Repeated::default();
         assert_eq!(
-            [b"a", b"a", b"b", b"a", b"b"].map(|same| repeated.is_asked_again(same)),
+            [&CacheKey::of("a"), &CacheKey::of("a"), &CacheKey::of("b"), &CacheKey::of("a"), &CacheKey::of("b")]
+                .map(|same| repeated.is_asked_again(same)),
             [false, true, false, true, true]
         );
     }
@@ -136,13 +138,16 @@ mod tests {
         let mut repeated = Repeated::default();
         for round in 0..3 {
             for number in 0..40u8 {
-                repeated.keep(&[number], &response(1 << 20), 0, LASTS);
-                repeated.keep(&[number], &response(1 << 20), 0, LASTS);
+                repeated.keep(&CacheKey::of(&number.to_string()), &response(1 << 20), 0, LASTS);
+                repeated.keep(&CacheKey::of(&number.to_string()), &response(1 << 20), 0, LASTS);
             }
             assert!(repeated.bytes <= BYTES_MAX && repeated.kept.len() == 15, "{round}: {}", repeated.bytes);
             tokio::time::advance(LASTS).await;
         }
-        repeated.keep(b"a", &response(1), 0, LASTS);
-        assert_eq!((repeated.kept.len(), repeated.ends.len(), repeated.bytes), (1, 1, 1 + 2 + ENTRY_BYTES));
+        repeated.keep(&CacheKey::of("a"), &response(1), 0, LASTS);
+        assert_eq!(
+            (repeated.kept.len(), repeated.ends.len(), repeated.bytes),
+            (1, 1, 1 + 2 * CacheKey::of("a").bytes() + ENTRY_BYTES)
+        );
     }
 }

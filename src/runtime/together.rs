@@ -25,7 +25,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::repeated::{Complete, Repeated};
+use super::{
+    cache_key::CacheKey,
+    repeated::{Complete, Repeated},
+};
 use crate::{
     limits::Limits,
     provider::{self, Body, BodyError, Prefixed, set_aside},
@@ -41,7 +44,7 @@ const HELD_BACK: usize = 4;
 /// The requests that are under way and could be shared, and the last responses.
 #[derive(Debug, Default)]
 pub(crate) struct Together {
-    groups: Mutex<BTreeMap<Vec<u8>, Group>>,
+    groups: Mutex<BTreeMap<CacheKey, Group>>,
     repeated: Mutex<Repeated>,
 }
 
@@ -81,7 +84,7 @@ enum Role {
 /// A client of a group.
 struct Client<'a> {
     all: &'a Together,
-    same: Vec<u8>,
+    same: CacheKey,
 }
 
 impl Drop for Client<'_> {
@@ -105,7 +108,7 @@ pub(crate) fn uses_of(request: &mut Request<Body>) -> usize {
 
 impl Together {
     /// The last response to an equal request, if it was a moment ago and still is `standing`.
-    pub(crate) fn repeat(&self, same: &[u8], standing: &impl Standing) -> Option<Response<Body>> {
+    pub(crate) fn repeat(&self, same: &CacheKey, standing: &impl Standing) -> Option<Response<Body>> {
         let (head, bytes) = self.repeated().get(same, standing.changes())?;
         standing.stands(&head.headers, &head.extensions).then(|| Response::from_parts(head, provider::full(bytes)))
     }
@@ -117,7 +120,7 @@ impl Together {
     pub(crate) async fn send_alone<E>(
         &self,
         limits: &Limits,
-        same: &[u8],
+        same: &CacheKey,
         standing: &impl Standing,
         sent: impl Future<Output = Result<Response<Body>, E>>,
     ) -> Result<Response<Body>, E> {
@@ -144,7 +147,7 @@ impl Together {
     pub(crate) async fn share<E, F: Future<Output = Result<Response<Body>, E>>>(
         &self,
         limits: &Limits,
-        same: Vec<u8>,
+        same: CacheKey,
         standing: &impl Standing,
         send: impl FnOnce(Option<(HeaderName, HeaderValue)>) -> F,
     ) -> Result<Response<Body>, E> {
@@ -189,11 +192,11 @@ impl Together {
         }
     }
 
-    fn enter(&self, same: &[u8]) -> Role {
+    fn enter(&self, same: &CacheKey) -> Role {
         let mut groups = self.lock();
         let group = match groups.get_mut(same) {
             Some(group) => group,
-            None => groups.entry(same.to_vec()).or_default(),
+            None => groups.entry(same.clone()).or_default(),
         };
         group.clients += 1;
         match &group.next {
@@ -212,14 +215,14 @@ impl Together {
     }
 
     /// The next request is sent now. Returns how many others wait for its response.
-    fn begin(&self, same: &[u8]) -> usize {
+    fn begin(&self, same: &CacheKey) -> usize {
         let mut groups = self.lock();
         let Some(group) = groups.get_mut(same) else { return 0 };
         group.next = None;
         std::mem::take(&mut group.waiting)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Group>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<CacheKey, Group>> {
         self.groups.lock().expect("no panic under this lock")
     }
 
@@ -297,10 +300,10 @@ mod tests {
     impl Holder {
         async fn ask(&self, together: &Together, same: &str, length: usize) -> Result<(usize, usize), ()> {
             let limits = Limits::default();
-            if let Some(response) = together.repeat(same.as_bytes(), &self.value) {
+            if let Some(response) = together.repeat(&CacheKey::of(same), &self.value) {
                 return Self::read(response).await;
             }
-            let response = together.share(&limits, same.as_bytes().to_vec(), &self.value, |uses| async move {
+            let response = together.share(&limits, CacheKey::of(same), &self.value, |uses| async move {
                 self.asked.fetch_add(1, Ordering::SeqCst);
                 let mut request = Request::new(provider::empty());
                 request.headers_mut().extend(uses);
@@ -365,7 +368,7 @@ mod tests {
         let standing = AtomicUsize::new(0);
         let began = Instant::now();
         let ask = || {
-            together.share(&limits, b"a".to_vec(), &standing, |_| async {
+            together.share(&limits, CacheKey::of("a"), &standing, |_| async {
                 tokio::time::sleep(patience).await;
                 Err::<Response<Body>, ()>(())
             })

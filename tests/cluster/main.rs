@@ -29,6 +29,7 @@ mod freshness;
 mod full;
 mod healing;
 mod hot;
+mod identity;
 mod overtaken;
 mod partition;
 mod relay;

@@ -19,7 +19,7 @@ mod tests;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use http::{Extensions, HeaderMap, HeaderName, Request, Response, request::Parts};
+use http::{Extensions, HeaderMap, Request, Response, request::Parts};
 use http_body::Body as _;
 use tokio::sync::oneshot;
 use tracing::Instrument;
@@ -34,9 +34,9 @@ use self::{attempt::attempt_at, failure::Failure, run::RequestAttempts};
 use crate::{
     core::registry::HolderState,
     key::{Key, NodeName},
-    provider::{AT_LEAST, AtLeast, Body, CLIENT, ToHandler, version_in},
+    provider::{AT_LEAST, AtLeast, Body, ToHandler, version_in},
     route_error::{AttemptError, RouteError},
-    runtime::{self, Shared},
+    runtime::{self, CacheKey, Shared},
     util::trace,
 };
 
@@ -163,21 +163,10 @@ impl runtime::Standing for Standing<'_> {
 }
 
 /// What requests have in common that get the same response. `None`: the request goes alone.
-fn same(shared: &Shared, key: &Key, head: &Parts, body: &Body) -> Option<Vec<u8>> {
+fn same(shared: &Shared, key: &Key, head: &Parts, body: &Body) -> Option<CacheKey> {
     let is_shared = shared.context.provider.as_ref().is_some_and(|provider| provider.is_shared(head));
     if !is_shared || !body.is_end_stream() || shared.lookup.ready_holders(key).is_empty() {
         return None;
     }
-    Some(text_of(head))
-}
-
-/// A request as text, as far as its response depends on it.
-fn text_of(head: &Parts) -> Vec<u8> {
-    let mut same = head.uri.to_string().into_bytes();
-    // Each request has its own place in a trace and its own client, and the same response.
-    let matters = |name: &HeaderName| *name != CLIENT && !trace::FIELDS.contains(name);
-    for (name, value) in head.headers.iter().filter(|(name, _)| matters(name)) {
-        same.extend([b"\n", name.as_str().as_bytes(), b":", value.as_bytes()].concat());
-    }
-    same
+    Some(CacheKey::new(key, head))
 }

@@ -18,7 +18,7 @@ use crate::{
     key::{Key, NodeName},
     net::identity::{ClusterKey, Credentials},
     node::Node,
-    operations::send::{route, run::refetch, text_of},
+    operations::send::{route, run::refetch},
     provider::{self, Body, Provider, ProviderError, SECOND_OPINION, ServeError, UpdateContext, UpdateError, VERSION},
 };
 
@@ -185,12 +185,4 @@ async fn the_rest_of_a_response_comes_from_a_holder_of_the_same_bytes_and_lets_n
         assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
         assert_eq!(shared.routing.seen.is_older(&key, OLD.2.parse().unwrap()), seen == NEW.2);
     }
-}
-
-#[test]
-fn requests_are_the_same_in_whichever_traces_they_are() {
-    let text =
-        |name: &str, value: &str| text_of(&Request::get("/a").header(name, value).body(()).unwrap().into_parts().0);
-    assert_eq!(text("traceparent", "00-1"), text("traceparent", "00-2"));
-    assert_ne!(text("range", "bytes=1-"), text("range", "bytes=2-"));
 }
