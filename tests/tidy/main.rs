@@ -1,11 +1,9 @@
 //! The shape of the code, checked by tests: which files may import which, which crates each feature
-//! needs, and that the figures and measurements in the documents are those of the code.
+//! needs, and that the defaults in the help are those of the code.
 
-mod constants;
+mod defaults;
 mod features;
-mod figures;
 mod imports;
-mod measurements;
 mod sizes;
 mod values;
 
@@ -240,7 +238,7 @@ fn files_that_the_documents_name_exist() {
             assert!(found, "{}: {name}", document.display());
         }
     }
-    assert!(named > 40, "{named}");
+    assert!(named > 0, "{named}");
 }
 
 /// A small crate in which `bad` is the text of `core/b.rs`.

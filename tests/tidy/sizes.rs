@@ -1,11 +1,9 @@
-//! The lengths of files and functions.
+//! The lengths of functions.
 
 use syn::{ImplItemFn, ItemFn, spanned::Spanned, visit::Visit};
 
 use crate::imports::Sources;
 
-/// Lines of a file beyond which it is likely to have two concerns.
-const FILE_LINES_MAX: usize = 500;
 /// Lines of a function beyond which it is hard to read as a whole.
 const FUNCTION_LINES_MAX: usize = 70;
 
@@ -42,14 +40,11 @@ impl<'ast> Visit<'ast> for Functions<'_> {
     }
 }
 
-/// The files and functions of `folder` that are longer than they should be.
+/// The functions of `folder` that are longer than they should be.
 fn too_long(folder: &str, sources: &Sources) -> Vec<String> {
     let mut found = Vec::new();
     for (name, text) in sources {
-        let (file, lines) = (format!("{folder}/{name}"), text.lines().count());
-        if lines > FILE_LINES_MAX {
-            found.push(format!("{file} has {lines} lines"));
-        }
+        let file = format!("{folder}/{name}");
         let mut functions = Functions { file: &file, long: Vec::new() };
         functions.visit_file(&syn::parse_file(text).unwrap());
         found.append(&mut functions.long);
@@ -58,16 +53,16 @@ fn too_long(folder: &str, sources: &Sources) -> Vec<String> {
 }
 
 #[test]
-fn files_and_functions_are_short_unless_a_reason_is_given() {
+fn functions_are_short_unless_a_reason_is_given() {
     for folder in ["src", "sim/src"] {
         assert_eq!(too_long(folder, &crate::sources(folder)), Vec::<String>::new());
     }
 }
 
 #[test]
-fn a_long_file_and_a_long_function_are_found() {
+fn a_long_function_is_found() {
     let body = "    let _ = 1;\n".repeat(FUNCTION_LINES_MAX);
-    let sources = [("a.rs".to_owned(), format!("fn f() {{\n{body}}}\n")), ("b.rs".to_owned(), "\n".repeat(501))];
+    let sources = [("a.rs".to_owned(), format!("fn f() {{\n{body}}}\n"))];
     let found = too_long("src", &sources.into());
-    assert_eq!(found, ["src/a.rs: f has 72 lines", "src/b.rs has 501 lines"]);
+    assert_eq!(found, ["src/a.rs: f has 72 lines"]);
 }

@@ -1,5 +1,4 @@
-//! What a figure in a document means, and the value of a constant in the sources: most are private
-//! to their modules.
+//! Reads a default from a help text, and the value of a private constant from the sources.
 
 use std::path::Path;
 
@@ -55,21 +54,6 @@ pub(crate) fn first_value(text: &str) -> Option<f64> {
     value(&text[..two]).or_else(|| value(&text[..word]))
 }
 
-/// Where the figures in `text` begin, and their values. An article counts nothing here.
-pub(crate) fn figures(text: &str) -> Vec<(usize, f64)> {
-    let begins = std::iter::once(0).chain(text.match_indices(' ').map(|(at, _)| at + 1));
-    let counts = |at: &usize| !["a ", "an ", "one "].iter().any(|article| text[*at..].starts_with(article));
-    begins.filter(counts).filter_map(|at| Some((at, first_value(&text[at..])?))).collect()
-}
-
-/// A document in one line, without its blocks, and without code other than options.
-pub(crate) fn prose(document: &str) -> String {
-    let text: String = document.split("```").step_by(2).collect();
-    let spans = text.split('`').enumerate();
-    let spans = spans.map(|(at, span)| if at % 2 == 0 || span.starts_with("--") { span } else { "_" });
-    spans.collect::<Vec<_>>().join("`").split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
 /// The value of the constant `name` in `file`; of a duration, its seconds.
 pub(crate) fn constant(file: &str, name: &str) -> f64 {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).expect(file);
@@ -121,12 +105,9 @@ fn constants_are_evaluated() {
 }
 
 #[test]
-fn figures_are_found_with_their_units() {
-    let text = "Within a day, 4,096 requests (90 % of them) wait for two minutes, or 0.5 s.";
-    let found: Vec<_> = figures(text).into_iter().map(|(_, value)| value).collect();
-    assert_eq!(found, [4_096.0, 0.9, 120.0, 0.5]);
+fn values_are_read_with_their_units() {
     assert_eq!(
-        (value("an hour"), value("7days"), value("16 KiB."), value("soon")),
-        (Some(3_600.0), Some(604_800.0), Some(16_384.0), None)
+        ["90 %", "4,096 requests", "an hour", "none"].map(first_value),
+        [Some(0.9), Some(4_096.0), Some(3_600.0), None]
     );
 }
