@@ -16,8 +16,8 @@ use datad_gossip::{
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
     provider::{
-        Body, BoxError, DataVersion, Provider, ProviderError, Reading, ServeError, UpdateContext, UpdateError, VERSION,
-        empty, full,
+        Body, BoxError, DataVersion, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        VERSION, empty, full,
     },
     providers::Origin,
 };
@@ -122,7 +122,7 @@ impl<O: Origin> Provider for Sqlite<O> {
     }
 
     /// The version contains a checksum of the value.
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         let (value, version) = self.read(key).await?;
         reading.note(value.len()).await;
         let is_sound = version.parse().is_ok_and(|version| DataVersion::of_unknown_age(value).is_same_data(version));

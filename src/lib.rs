@@ -145,6 +145,7 @@ mod node;
 mod operations;
 pub mod provider;
 pub mod providers;
+mod request;
 mod route_error;
 mod runtime;
 pub mod testing;

@@ -16,8 +16,8 @@ use tower::Service;
 
 use crate::{
     key::{Key, KeyError},
-    operations::send::route,
     provider::{self, Body, BoxError},
+    request::route,
     route_error::RouteError,
     runtime::{Names, Shared},
 };

@@ -191,7 +191,7 @@ impl State {
             if holders.first() != Some(&self.parts.context.name) {
                 continue;
             }
-            if self.parts.routing.underway.is_running(&key) {
+            if self.parts.routing.running_updates.is_running(&key) {
                 // That update may make this one needless. If it is a copy, its source looks outdated until its claim arrives.
                 self.schedule.hasten(&key, now + TICK);
             } else {

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::output;
 
 /// How long a child may take to stop. A little more than it needs to finish its requests.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long to read the rest of its standard error after its end; another process may hold it open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -122,7 +122,7 @@ async fn tend(index: usize, child: &mut Child, said: &mpsc::Sender<(usize, Said)
             status = child.wait() => break status,
             () = stop.gently.cancelled(), if deadline.is_none() => {
                 terminate(child);
-                deadline = Some(Instant::now() + STOP_PATIENCE);
+                deadline = Some(Instant::now() + STOP_TIMEOUT);
             }
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => break kill(child).await,
             () = stop.now.cancelled() => break kill(child).await,

@@ -11,7 +11,7 @@ use crate::{core::registry::HoldingState, key::Key, operations::explain::size, r
 const EXPLAINED: usize = 16;
 const ASKED_AT_ONCE: usize = 8;
 /// How long this node collects sizes. Each may cost a run of git on the node that has the key.
-const SIZES_PATIENCE: Duration = Duration::from_secs(5);
+const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is said of a key to list it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Client {
         if sizes {
             let asked = listed.iter_mut().map(|one| async { one.bytes = size(&self.shared, &one.key).await });
             let all = futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked);
-            let _ = tokio::time::timeout(SIZES_PATIENCE, all).await;
+            let _ = tokio::time::timeout(SIZES_TIMEOUT, all).await;
         }
         listed
     }

@@ -7,7 +7,7 @@ use crate::{
     core::{membership::Member, router::Nature, updater::Backlog},
     key::NodeName,
     net::Link,
-    provider::Measure,
+    provider::Metric,
     runtime::{
         counts::{Fetches, Source},
         lifecycle::ActorKind,
@@ -30,7 +30,7 @@ pub(crate) struct Measured {
     pub(crate) attempts: [(Nature, u64); 4],
     pub(crate) links: BTreeMap<NodeName, Link>,
     pub(crate) actors: [Actor; 7],
-    pub(crate) provider: Vec<Measure>,
+    pub(crate) provider: Vec<Metric>,
 }
 
 /// One of the actors of a node.

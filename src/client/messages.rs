@@ -11,8 +11,8 @@ use http_body_util::BodyExt;
 use super::Client;
 use crate::{
     key::{Key, NodeName},
-    operations::send::{AnsweredBy, Undelivered, deliver, deliver_to},
     provider::{Body, Message, ToHandler, full, path_of, replies},
+    request::{ServedBy, Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
 
@@ -166,7 +166,7 @@ impl Client {
         text: Bytes,
     ) -> Result<(NodeName, BoxStream<'static, Replied<M>>), MessageError> {
         let response = deliver(&self.shared, key, request::<M>(text)).await?;
-        let answered = response.extensions().get::<AnsweredBy>();
+        let answered = response.extensions().get::<ServedBy>();
         let node = answered.map_or_else(|| self.shared.context.name.clone(), |answered| answered.node.clone());
         Ok((node.clone(), read::<M>(node, response).await?))
     }

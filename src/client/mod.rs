@@ -62,7 +62,7 @@ use crate::{
 /// Sizes of keys that a client requests at once, and how long it does so in all. Each size may cost
 /// a run of git on the node that has the key.
 const SIZES_AT_ONCE: usize = 8;
-const SIZES_PATIENCE: Duration = Duration::from_secs(5);
+const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A few node names, inline.
@@ -359,7 +359,7 @@ impl Client {
             let shared = self.shared.clone();
             async move { size(&shared, &key).await }
         });
-        let in_time = sizes.buffer_unordered(SIZES_AT_ONCE).take_until(Box::pin(tokio::time::sleep(SIZES_PATIENCE)));
+        let in_time = sizes.buffer_unordered(SIZES_AT_ONCE).take_until(Box::pin(tokio::time::sleep(SIZES_TIMEOUT)));
         in_time.filter_map(std::future::ready).collect().await
     }
 

@@ -93,7 +93,7 @@ impl Client {
 
     fn updates(&self) -> Vec<RunningUpdate> {
         let now = self.shared.context.uptime();
-        let running = self.shared.routing.underway.all().into_iter();
+        let running = self.shared.routing.running_updates.all().into_iter();
         let update = |(key, Received { began, bytes, expected }): (Key, Received)| RunningUpdate {
             key,
             seconds: now.saturating_sub(began).as_secs(),

@@ -36,7 +36,7 @@ use crate::{
             ClaimState, Freshness, IndexWriter, Versions,
             follow::{Arrival, Company},
         },
-        updater::Origin,
+        updater::OriginAccess,
     },
     key::{Key, NodeName},
     net::wire::Ensured,
@@ -57,7 +57,7 @@ const ASSIGNED_MAX: usize = 256;
 /// Pause before work that the updater had no place for is offered again.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long an intent waits for etcd to come back: longer than an election takes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) enum Message {
     /// A request from another actor.
@@ -270,7 +270,7 @@ impl State {
     }
 
     fn is_out_of_patience(&self) -> bool {
-        self.away_since.is_some_and(|since| since.elapsed() >= PATIENCE)
+        self.away_since.is_some_and(|since| since.elapsed() >= TIMEOUT)
     }
 
     /// Why nothing can be recorded now.
@@ -391,7 +391,7 @@ impl State {
         self.writes = 0;
         self.claims.disconnected();
         self.away_since.get_or_insert_with(Instant::now);
-        self.myself.send_after(PATIENCE, || Message::LosePatience);
+        self.myself.send_after(TIMEOUT, || Message::LosePatience);
     }
 
     /// Writes what etcd does not have yet.
@@ -448,7 +448,7 @@ impl State {
             let ensured = if held {
                 updater.join_refresh(key.clone(), Vec::new())
             } else {
-                updater.join(key.clone(), Origin::Heeding, UpdateReason::Request)
+                updater.join(key.clone(), OriginAccess::Cached, UpdateReason::Request)
             };
             let myself = self.myself.clone();
             self.parts.context.spawn(async move {

@@ -31,7 +31,7 @@ use super::{
         asker::{Asker, Who},
     },
 };
-use crate::util::accounts::subscriber;
+use crate::util::rate_limiter::subscriber;
 
 /// Longest part of a wrong name that the answer repeats.
 const NAME_CHARS_SHOWN: usize = 100;

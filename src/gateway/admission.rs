@@ -41,7 +41,7 @@ const LISTINGS_MAX: usize = 4;
 /// Webhooks at once: the body of each is kept until its signature is verified.
 const WEBHOOKS_MAX: usize = 16;
 /// How long an operation waits for its turn: longer than most operations take.
-const TURN_PATIENCE: Duration = Duration::from_secs(1);
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bounds of one gateway.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Turns {
 
     /// Waits a moment for a turn, which lasts until the permit is dropped.
     pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        match tokio::time::timeout(TURN_PATIENCE, self.permits.clone().acquire_owned()).await {
+        match tokio::time::timeout(TURN_TIMEOUT, self.permits.clone().acquire_owned()).await {
             Ok(Ok(turn)) => Ok(turn),
             _ => Err(Problem::overloaded(format!("too many requests for {} at once; try again", self.what))),
         }

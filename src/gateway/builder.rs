@@ -35,7 +35,7 @@ use super::{
     signature::WebhookSecret,
     state::{Controls, State},
 };
-use crate::{client::Client, util::places::Places};
+use crate::{client::Client, util::fair_semaphore::FairSemaphore};
 
 /// Changes that continue after their request was answered; more are refused.
 const BACKGROUND_CHANGES_MAX: usize = 256;
@@ -44,7 +44,7 @@ const WATCHERS_MAX: usize = 4_096;
 /// Requests for data in progress at once, unless the program sets another number.
 const REQUESTS_MAX: usize = 4_096;
 /// The time within which a client has to send or read 16 KiB.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Settings of a gateway.
 ///
@@ -87,7 +87,7 @@ impl Gateway {
             access: Access::default(),
             webhook_secret: None,
             requests_max: REQUESTS_MAX,
-            client_patience: CLIENT_PATIENCE,
+            client_patience: CLIENT_TIMEOUT,
             limits: Limits { connections_max: 16_384, drain: Duration::from_secs(10) },
             stuck_threads: None,
             control: None,
@@ -314,7 +314,7 @@ impl GatewayBuilder {
             origin: self.origin_rights.map(AtOrigin::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
             control: self.control,
-            requests: Places::new(self.requests_max),
+            requests: FairSemaphore::new(self.requests_max),
             client_limits: ClientLimits::default(),
             responses: Responses::default(),
             client_patience: self.client_patience,
@@ -322,7 +322,7 @@ impl GatewayBuilder {
             background: Background::new(BACKGROUND_CHANGES_MAX),
             refused: Arc::default(),
             answers: Answers::new(),
-            watchers: Places::new(WATCHERS_MAX),
+            watchers: FairSemaphore::new(WATCHERS_MAX),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(self.stuck_threads),
             joined: AtomicBool::new(false),

@@ -19,7 +19,7 @@ use http::HeaderValue;
 use siphasher::sip::SipHasher13;
 use tokio::time::Instant;
 
-use crate::util::accounts::Accounts;
+use crate::util::rate_limiter::KeyedRateLimiter;
 
 /// The time for which the number of new keys is limited.
 const MINUTE: Duration = Duration::from_secs(60);
@@ -70,8 +70,8 @@ pub(super) struct ClientLimits {
     pub(super) requests: AtomicUsize,
     pub(super) new_keys_per_minute: AtomicUsize,
     pub(super) bytes_per_second: AtomicU64,
-    new_keys: Mutex<Accounts<Caller>>,
-    bytes: Mutex<Accounts<Caller>>,
+    new_keys: Mutex<KeyedRateLimiter<Caller>>,
+    bytes: Mutex<KeyedRateLimiter<Caller>>,
 }
 
 impl ClientLimits {
@@ -101,9 +101,9 @@ impl ClientLimits {
         let (now, cost) = (Instant::now(), MINUTE.div_f64(per_minute as f64));
         let mut accounts = self.new_keys.lock().expect("no panic under this lock");
         // After a rest, a whole minute's keys may come at once.
-        let wait = (accounts.ahead(caller, now) + cost).saturating_sub(MINUTE);
+        let wait = (accounts.delay(caller, now) + cost).saturating_sub(MINUTE);
         if wait.is_zero() {
-            accounts.charge(caller, cost, now);
+            accounts.acquire(caller, cost, now);
         }
         if wait.is_zero() { Ok(()) } else { Err(wait) }
     }
@@ -121,7 +121,7 @@ impl ClientLimits {
         }
         let cost = Duration::from_secs_f64(bytes as f64 / per_second as f64);
         let mut accounts = self.bytes.lock().expect("no panic under this lock");
-        accounts.charge(caller, cost, Instant::now()).saturating_sub(BURST)
+        accounts.acquire(caller, cost, Instant::now()).saturating_sub(BURST)
     }
 }
 

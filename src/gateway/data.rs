@@ -25,19 +25,19 @@ use super::{
 };
 use crate::{
     core::membership::MemberState,
-    operations::{GuardedBody, send::AnsweredBy},
     provider::{AT_LEAST, CLIENT},
-    util::places::Full,
+    request::ServedBy,
+    util::{body::GuardedBody, fair_semaphore::Full},
 };
 
 /// How long a request waits for a node that is still joining. Joining takes a moment, so few
 /// clients see the 503 after it.
-const JOIN_PATIENCE: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers one request for data; a limit applies to the number at once.
 pub(super) async fn answer(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Response {
     let most = state.client_limits.requests_of(&asker.caller);
-    let place = match state.requests.admit_within(&asker.caller, most) {
+    let place = match state.requests.try_acquire_within(&asker.caller, most) {
         Ok(place) => place,
         Err(Full::ForCaller) => {
             state.held(&asker.caller, "requests");
@@ -115,7 +115,7 @@ async fn route(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Res
     if is_private {
         headers::keep_private(response.headers_mut());
     }
-    if let Some(answered) = response.extensions().get::<AnsweredBy>().cloned() {
+    if let Some(answered) = response.extensions().get::<ServedBy>().cloned() {
         headers::describe(response.headers_mut(), &answered);
     }
     let response = response.map(Body::new);
@@ -143,7 +143,7 @@ async fn joined(state: &State) -> Result<(), Problem> {
     let has_joined = state.client.view_when(|view| {
         view.member(view.me()).is_some_and(|me| me.state.is_alive() && me.state != MemberState::Joining)
     });
-    match tokio::time::timeout(JOIN_PATIENCE, has_joined).await {
+    match tokio::time::timeout(JOIN_TIMEOUT, has_joined).await {
         Ok(_) => state.joined.store(true, Ordering::Relaxed),
         Err(_) => return Err(Problem::not_ready("the node is still joining the cluster")),
     }

@@ -7,8 +7,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::{
     hop,
     key::NodeName,
-    operations::send::{AnsweredBy, Found},
     provider::AT_LEAST,
+    request::{Found, ServedBy},
 };
 
 /// Fields with this prefix belong to this system.
@@ -54,7 +54,7 @@ pub(super) fn keep_private(fields: &mut HeaderMap) {
 }
 
 /// Adds which node answered, and whether it had the key already.
-pub(super) fn describe(fields: &mut HeaderMap, answered: &AnsweredBy) {
+pub(super) fn describe(fields: &mut HeaderMap, answered: &ServedBy) {
     fields.insert(NODE, name_value(&answered.node));
     let is_miss = answered.found == Found::Fetched;
     let status = if is_miss { "datad-gossip; fwd=miss; stored" } else { "datad-gossip; hit" };
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn the_response_names_the_node_that_answered_after_the_caches_before_it() {
-        let answered = |found| AnsweredBy { node: NodeName::new("n1").unwrap(), found };
+        let answered = |found| ServedBy { node: NodeName::new("n1").unwrap(), found };
         let mut map = fields(&[("cache-status", "Origin; hit"), ("x-datad-node", "forged")]);
         describe(&mut map, &answered(Found::Fetched));
         assert_eq!(map.get_all("x-datad-node").iter().collect::<Vec<_>>(), ["n1"]);

@@ -23,7 +23,7 @@ use super::{
     rights::{Rights, asker::Asker, origin::AtOrigin},
     signature::WebhookSecret,
 };
-use crate::{client::Client, transport::PathTransport, util::places::Places};
+use crate::{client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
 
 /// Cancelled when a listener begins to close, which ends the responses that would last for ever. An extension of
 /// requests.
@@ -53,7 +53,7 @@ pub(super) struct State {
     pub(super) webhook_secret: ArcSwapOption<WebhookSecret>,
     pub(super) control: Option<Controls>,
     /// Places for requests for data.
-    pub(super) requests: Places<Caller>,
+    pub(super) requests: FairSemaphore<Caller>,
     /// What each client may cost.
     pub(super) client_limits: ClientLimits,
     pub(super) responses: Responses,
@@ -64,7 +64,7 @@ pub(super) struct State {
     pub(super) refused: Arc<Refused>,
     pub(super) answers: Answers,
     /// Places for clients that watch events or requests.
-    pub(super) watchers: Places<Caller>,
+    pub(super) watchers: FairSemaphore<Caller>,
     #[cfg(feature = "metrics")]
     pub(super) metrics: Metrics,
     /// Whether the node has joined; it stays true.

@@ -27,7 +27,7 @@ use crate::{api::Started, key::Key};
 /// Longest body. A push of many commits takes a few hundred kilobytes.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
 /// Time for a body to arrive.
-const BODY_PATIENCE: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fields that name the event, and the events after which a repository may have new commits.
 const EVENTS: [&str; 5] = ["x-github-event", "x-gitea-event", "x-forgejo-event", "x-gogs-event", "x-gitlab-event"];
@@ -71,14 +71,14 @@ fn update(state: &State, key: &Key) -> Result<Response, Problem> {
 }
 
 async fn read(body: Body) -> Result<Bytes, Problem> {
-    match tokio::time::timeout(BODY_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             let detail = format!("the body of a webhook may have {BODY_BYTES_MAX} bytes");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The request is too large", detail))
         }
         Ok(Err(error)) => Err(Problem::bad_request(error.to_string())),
-        Err(_) => Err(Problem::bad_request(format!("the body did not arrive within {BODY_PATIENCE:?}"))),
+        Err(_) => Err(Problem::bad_request(format!("the body did not arrive within {BODY_TIMEOUT:?}"))),
     }
 }
 

@@ -31,16 +31,16 @@ use crate::{
 /// Time between two looks at which instances are idle, or belong on another node.
 const TEND_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a new instance waits for what the one before it hands over.
-const GIVE_UP_PATIENCE: Duration = Duration::from_secs(2);
+const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node waits for an instance to hand over, and then for its end.
-const END_PATIENCE: Duration = Duration::from_secs(1);
+const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that starts an instance may keep another one waiting that wants it. Two that start one for the same key wait for
 /// each other.
-const BUSY_PATIENCE: Duration = Duration::from_millis(200);
+const BUSY_TIMEOUT: Duration = Duration::from_millis(200);
 /// A node that has given an instance up waits for so long to learn why, before it starts one again.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(10);
 /// How long a node that stops hands its instances over.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before it tries again where that failed.
 const LEAVE_PAUSE: Duration = Duration::from_millis(100);
 /// So many instances move at once.
@@ -114,9 +114,9 @@ impl<A: KeyActor> Slot<A> {
         let Some(running) = self.running.take() else { return self.left.take() };
         let (reply, replied) = oneshot::channel();
         let is_asked = A::hand_over(reply.into()).is_some_and(|message| running.actor.send_message(message).is_ok());
-        let memory = if is_asked { tokio::time::timeout(END_PATIENCE, replied).await.ok() } else { None };
+        let memory = if is_asked { tokio::time::timeout(END_TIMEOUT, replied).await.ok() } else { None };
         let memory = memory.and_then(Result::ok).and_then(|memory| serde_json::to_value(memory).ok());
-        if running.actor.stop_and_wait(None, Some(END_PATIENCE)).await.is_err() {
+        if running.actor.stop_and_wait(None, Some(END_TIMEOUT)).await.is_err() {
             running.actor.kill();
         }
         Some(Left { fence: running.fence, memory })
@@ -136,7 +136,7 @@ impl<A: KeyActor> Host<A> {
             Order::GiveUp(to) => {
                 let (slot, now) = (self.slot(&key), shared.context.uptime());
                 let end = async move {
-                    let mut slot = tokio::time::timeout(BUSY_PATIENCE, slot.write()).await.ok()?;
+                    let mut slot = tokio::time::timeout(BUSY_TIMEOUT, slot.write()).await.ok()?;
                     slot.given = Some((to, now));
                     slot.end().await
                 };
@@ -221,7 +221,7 @@ impl<A: KeyActor> Host<A> {
             let (client, text) = (&client, text.clone());
             async move { client.call_at::<Order<A>>(&node, key, text).await }
         });
-        let asked = asked.map(|told| tokio::time::timeout(GIVE_UP_PATIENCE, told));
+        let asked = asked.map(|told| tokio::time::timeout(GIVE_UP_TIMEOUT, told));
         let told = futures::future::join_all(asked).await.into_iter().flatten().flatten();
         let left = told.filter_map(|told| if let Ok(Told::GaveUp(left)) = told { left } else { None });
         left.max_by_key(|left| left.fence).unwrap_or_default()
@@ -278,7 +278,7 @@ impl<A: KeyActor> Host<A> {
         });
         if is_idle && let Some(running) = slot.running.take() {
             debug!(%key, actor = A::NAME, "nobody asks it any more");
-            let _ = running.actor.stop_and_wait(None, Some(END_PATIENCE)).await;
+            let _ = running.actor.stop_and_wait(None, Some(END_TIMEOUT)).await;
         }
     }
 
@@ -358,7 +358,7 @@ impl<A: KeyActor> Hosting for Host<A> {
                 tokio::time::sleep(LEAVE_PAUSE).await;
             }
         };
-        if tokio::time::timeout(LEAVE_PATIENCE, moved).await.is_err() {
+        if tokio::time::timeout(LEAVE_TIMEOUT, moved).await.is_err() {
             warn!(actor = A::NAME, "not all actors could be handed over");
         }
     }

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     config::Profile,
     key::NodeName,
-    util::accounts::Accounts,
+    util::rate_limiter::KeyedRateLimiter,
     world::{Sessions, World},
 };
 
@@ -68,7 +68,7 @@ pub(crate) struct Net {
     pub(super) gossip_largest: AtomicU64,
     pub(super) handshakes: Arc<Semaphore>,
     /// How much of them each address has had.
-    pub(super) handshakes_had: Mutex<Accounts<IpAddr>>,
+    pub(super) handshakes_had: Mutex<KeyedRateLimiter<IpAddr>>,
     pub(super) refused: watch::Sender<Option<HelloRefusal>>,
     /// How this node proves its membership, now: to those that dial it, and in its own dials.
     proof: ArcSwap<Proof>,

@@ -27,8 +27,8 @@ use tracing::{Instrument, Span};
 
 use super::{
     errors::{CallError, code},
-    fields::{list, map},
-    peer::{Peer, StreamRoom},
+    headers::{list, map},
+    peer::{Peer, StreamPermit},
     peer_service::PeerService,
     wire::{Purpose, Rejection, RequestHead, ResponseHead, StreamHeader},
 };
@@ -99,7 +99,7 @@ impl Peer {
         };
         // Held until the answer has been read to its end, or is dropped.
         let client = request.headers().get(CLIENT).cloned();
-        let Some(room) = room.admit(&client) else { return Err(Rejection::Overloaded.into()) };
+        let Some(room) = room.try_acquire(&client) else { return Err(Rejection::Overloaded.into()) };
         let (mut send, mut recv) = self.open().await?;
         let (mut parts, body) = request.into_parts();
         trace::pass_on(span, &mut parts.headers);
@@ -150,7 +150,7 @@ fn response(
     status: u16,
     headers: Vec<(String, Vec<u8>)>,
     recv: quinn::RecvStream,
-    room: StreamRoom,
+    room: StreamPermit,
 ) -> Result<Response<Body>, String> {
     let mut response = Response::new(ReceivedBody::of_response(recv, &headers, room));
     *response.status_mut() = StatusCode::from_u16(status).map_err(|error| error.to_string())?;
@@ -269,16 +269,16 @@ struct ReceivedBody {
     started: bool,
     ended: bool,
     /// The place of this answer among those of its connection.
-    _room: Option<StreamRoom>,
+    _room: Option<StreamPermit>,
 }
 
 impl ReceivedBody {
-    fn new(recv: quinn::RecvStream, length: Option<u64>, room: Option<StreamRoom>) -> Self {
+    fn new(recv: quinn::RecvStream, length: Option<u64>, room: Option<StreamPermit>) -> Self {
         Self { recv, buffer: BytesMut::new(), remaining: length, started: false, ended: false, _room: room }
     }
 
     /// A response body. If the head states its length, HTTP/1.1 can pass it on unchunked.
-    fn of_response(recv: quinn::RecvStream, headers: &[(String, Vec<u8>)], room: StreamRoom) -> Body {
+    fn of_response(recv: quinn::RecvStream, headers: &[(String, Vec<u8>)], room: StreamPermit) -> Body {
         let length = headers
             .iter()
             .find(|(name, _)| name == "content-length")

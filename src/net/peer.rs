@@ -14,7 +14,7 @@ use tracing::Instrument;
 
 use super::{
     errors::CallError,
-    fields::list,
+    headers::list,
     transport::DIAL_TIMEOUT,
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader},
 };
@@ -22,7 +22,7 @@ use crate::{
     key::NodeName,
     util::{
         codec,
-        places::{Place, Places},
+        fair_semaphore::{FairSemaphore, Permit},
         trace,
     },
 };
@@ -47,7 +47,7 @@ pub(crate) struct Peer {
     pub(super) connection: quinn::Connection,
     /// When the connection was accepted, by this node or by the peer.
     pub(super) since: Instant,
-    pub(super) rooms: StreamRooms,
+    pub(super) rooms: StreamLimits,
     /// When the peer last answered on this connection, in milliseconds after `since`; 0 if never.
     answered_ms: AtomicU64,
     /// Likewise, when this node last probed it.
@@ -56,21 +56,21 @@ pub(crate) struct Peer {
 
 /// Places for streams of data on one connection.
 #[derive(Debug)]
-pub(super) struct StreamRooms {
-    pub(super) clients: Places<Option<HeaderValue>>,
-    pub(super) exports: Places<Option<HeaderValue>>,
-    pub(super) parts: Places<Option<HeaderValue>>,
+pub(super) struct StreamLimits {
+    pub(super) clients: FairSemaphore<Option<HeaderValue>>,
+    pub(super) exports: FairSemaphore<Option<HeaderValue>>,
+    pub(super) parts: FairSemaphore<Option<HeaderValue>>,
 }
 
 /// A place on a connection, by the [`CLIENT`](crate::provider::CLIENT) whose request it is for.
-pub(super) type StreamRoom = Place<Option<HeaderValue>>;
+pub(super) type StreamPermit = Permit<Option<HeaderValue>>;
 
-impl Default for StreamRooms {
+impl Default for StreamLimits {
     fn default() -> Self {
         Self {
-            clients: Places::new(CLIENT_STREAMS_MAX),
-            exports: Places::new(EXPORT_STREAMS_MAX),
-            parts: Places::new(PART_STREAMS_MAX),
+            clients: FairSemaphore::new(CLIENT_STREAMS_MAX),
+            exports: FairSemaphore::new(EXPORT_STREAMS_MAX),
+            parts: FairSemaphore::new(PART_STREAMS_MAX),
         }
     }
 }
@@ -80,7 +80,7 @@ impl Peer {
     pub(super) fn new(hello: Hello, revision: u16, connection: quinn::Connection) -> Self {
         let Hello { revision: theirs, name, incarnation, advertise } = hello;
         let revision = revision.min(theirs);
-        let rooms = StreamRooms::default();
+        let rooms = StreamLimits::default();
         let (since, answered_ms, probed_ms) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
         Self { name, incarnation, revision, advertise, connection, since, rooms, answered_ms, probed_ms }
     }

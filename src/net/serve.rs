@@ -16,7 +16,7 @@ use super::{
     endpoint::Net,
     errors::code,
     exchange,
-    fields::{self, Fields},
+    headers::{self, HeaderList},
     identity,
     peer::Peer,
     peer_service::PeerService,
@@ -29,8 +29,8 @@ use super::{
     },
 };
 use crate::util::{
-    accounts::subscriber,
     codec::{self, CodecError, FRAME_BYTES_MAX, OPENING_BYTES_MAX},
+    rate_limiter::subscriber,
     trace,
 };
 
@@ -79,7 +79,7 @@ impl Net {
     fn admit(&self, incoming: quinn::Incoming) -> Option<(quinn::Incoming, OwnedSemaphorePermit)> {
         let (from, now) = (subscriber(incoming.remote_address().ip()), Instant::now());
         let mut had = self.handshakes_had.lock().expect("no panic under this lock");
-        let ahead = had.ahead(&from, now);
+        let ahead = had.delay(&from, now);
         let busy = self.handshakes.available_permits() <= HANDSHAKES_MAX / 2 || ahead > HANDSHAKES_AHEAD / 2;
         // A sender of forged addresses never receives the retry, and so cannot take all places, nor those of another.
         if busy && !incoming.remote_address_validated() && incoming.may_retry() {
@@ -95,7 +95,7 @@ impl Net {
             incoming.refuse();
             return None;
         };
-        had.charge(&from, HANDSHAKE_COST, now);
+        had.acquire(&from, HANDSHAKE_COST, now);
         Some((incoming, permit))
     }
 
@@ -243,7 +243,7 @@ async fn answer(
 ) -> Result<(), CodecError> {
     let opening = tokio::time::timeout(
         OPENING_TIMEOUT,
-        codec::read_frame_with::<StreamHeader, Fields>(&mut recv, OPENING_BYTES_MAX),
+        codec::read_frame_with::<StreamHeader, HeaderList>(&mut recv, OPENING_BYTES_MAX),
     );
     let known = opening.await.map(|opening| match opening? {
         Some((opening, _)) if opening.since() > peer.revision => {
@@ -251,7 +251,7 @@ async fn answer(
         }
         opening => Ok(opening),
     });
-    let (opening, fields) = match known {
+    let (opening, headers) = match known {
         Ok(Ok(Some(opening))) => opening,
         Ok(Ok(None)) => return Ok(()),
         Ok(Err(error)) => {
@@ -269,8 +269,8 @@ async fn answer(
     match opening {
         StreamHeader::Hello(_) => Err(CodecError::Malformed("a second hello".into())),
         StreamHeader::Call(call) => {
-            let span = if fields.is_empty() { Span::none() } else { trace::span!("answer", peer = %peer.name) };
-            trace::continue_from(&span, &fields::map(fields).unwrap_or_default());
+            let span = if headers.is_empty() { Span::none() } else { trace::span!("answer", peer = %peer.name) };
+            trace::continue_from(&span, &headers::map(headers).unwrap_or_default());
             let reply = tokio::select! {
                 reply = inbound.call(&peer, call).instrument(span) => reply.for_revision(peer.revision),
                 _ = send.stopped() => return Ok(()),

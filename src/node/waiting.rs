@@ -13,7 +13,7 @@ use crate::{
 
 /// How long a node whose name is in use waits for its namesake to leave: longer than nodes take to
 /// notice that the namesake died.
-const NAME_PATIENCE: Duration = Duration::from_secs(10);
+const NAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Waits until this node has announced that it serves, unless other nodes report that its name
@@ -31,7 +31,7 @@ impl Node {
             match refusal {
                 Some(HelloRefusal::NameInUse { .. }) => {
                     let since = *refused_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= NAME_PATIENCE {
+                    if since.elapsed() >= NAME_TIMEOUT {
                         let refusal = refusal.map(|refusal| refusal.to_string()).unwrap_or_default();
                         return Err(StartError::NameInUse(refusal));
                     }

@@ -32,9 +32,9 @@ const LATE_MS: u64 = 10_000;
 /// How long it takes until the other nodes have told their past.
 const SETTLING: Duration = Duration::from_secs(10);
 /// How long a member that has no news waits before it says so.
-const NEWS_PATIENCE: Duration = Duration::from_secs(20);
+const NEWS_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much longer this node waits for that.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a member did not answer.
 const RETRY: Duration = Duration::from_secs(2);
 /// How often this node looks which members and readers there are.
@@ -153,15 +153,15 @@ async fn ask_one(shared: Arc<Shared>, name: NodeName) {
     let mut after = shared.context.world.unix_ms().saturating_sub(RECENT_MS) * 1_000;
     loop {
         let asked = Instant::now();
-        match of_member(&shared, &name, after, None, NEWS_PATIENCE).await {
+        match of_member(&shared, &name, after, None, NEWS_TIMEOUT).await {
             // It has answered at once, with events that this version cannot read.
-            Ok(events) if events.is_empty() && asked.elapsed() < RETRY => tokio::time::sleep(NEWS_PATIENCE).await,
+            Ok(events) if events.is_empty() && asked.elapsed() < RETRY => tokio::time::sleep(NEWS_TIMEOUT).await,
             Ok(events) => {
                 after = events.last().map_or(after, |event| event.id);
                 events.into_iter().for_each(|event| shared.events.hear(event));
             }
             // It may be upgraded.
-            Err(CallError::Unknown) => tokio::time::sleep(NEWS_PATIENCE).await,
+            Err(CallError::Unknown) => tokio::time::sleep(NEWS_TIMEOUT).await,
             Err(error) => {
                 debug!(member = %name, %error, "it does not tell its events");
                 tokio::time::sleep(RETRY).await;
@@ -179,7 +179,7 @@ async fn of_member(
 ) -> Result<Vec<Event>, CallError> {
     let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
     let question = calls::Events { after, key, patience_ms };
-    let lines = shared.peers.peer(name).await?.call(question, patience + ANSWER_PATIENCE).await?;
+    let lines = shared.peers.peer(name).await?.call(question, patience + ANSWER_TIMEOUT).await?;
     // A later version may send a line that this one cannot read.
     Ok(lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }

@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// How long other nodes have to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a provider has to describe a key: the rest of the answer should still be in time.
-const DESCRIBE_PATIENCE: Duration = Duration::from_secs(2);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a key is, where it should be, why, and what is about to happen to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -165,7 +165,7 @@ fn places(shared: &Shared, key: &Key) -> Vec<RingStep> {
 }
 
 async fn ask(shared: &Arc<Shared>, node: &NodeName, key: &Key) -> Result<NodeReport, String> {
-    let asked = async { shared.peers.peer(node).await?.call(Explain { key: key.clone() }, PATIENCE).await };
+    let asked = async { shared.peers.peer(node).await?.call(Explain { key: key.clone() }, TIMEOUT).await };
     asked.await.map(|report| NodeReport::from(*report)).map_err(|error: CallError| error.to_string())
 }
 
@@ -203,7 +203,7 @@ pub(crate) async fn insight(shared: &Arc<Shared>, key: &Key) -> Result<NodeRepor
 
 /// `intention`, and how far the update of `key` has come, if one runs.
 fn with_progress(shared: &Shared, key: &Key, mut intention: PlannedAction) -> PlannedAction {
-    if let Some(received) = shared.routing.underway.received(key) {
+    if let Some(received) = shared.routing.running_updates.received(key) {
         intention.waits_for = Some(progress_text(shared.context.uptime(), received));
     }
     intention
@@ -243,7 +243,7 @@ pub(crate) async fn describe(shared: &Shared, key: &Key) -> Option<Description> 
         }
         Some(provider.describe(key).await)
     };
-    match tokio::time::timeout(DESCRIBE_PATIENCE, AssertUnwindSafe(asked).catch_unwind()).await {
+    match tokio::time::timeout(DESCRIBE_TIMEOUT, AssertUnwindSafe(asked).catch_unwind()).await {
         Ok(Ok(described)) => match described? {
             Ok(description) => Some(description),
             Err(error) => {
@@ -311,7 +311,7 @@ mod tests {
         let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
         for text in ["mute", "panic"] {
             let key = Key::new(text).unwrap();
-            let explained = tokio::time::timeout(4 * PATIENCE, node.client().explain(&key)).await.unwrap();
+            let explained = tokio::time::timeout(4 * TIMEOUT, node.client().explain(&key)).await.unwrap();
             assert_eq!(explained.nodes.len() + explained.silent.len(), 1);
         }
     }

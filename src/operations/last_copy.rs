@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How long an origin may take to answer whether it has a key.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Asks the origin whether it has `key`, and remembers doubts about it. `None` if the provider cannot ask.
 pub(crate) async fn ask_origin(
@@ -23,10 +23,10 @@ pub(crate) async fn ask_origin(
 ) -> Result<Option<bool>, UpdateError> {
     let Some(provider) = &context.provider else { return Ok(None) };
     let asked = AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind();
-    let answer = match tokio::time::timeout(ANSWER_PATIENCE, asked).await {
+    let answer = match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => Err(UpdateError::Failed("the provider panicked when it was asked".into())),
-        Err(_) => Err(UpdateError::Unavailable(format!("no answer within {ANSWER_PATIENCE:?}"))),
+        Err(_) => Err(UpdateError::Unavailable(format!("no answer within {ANSWER_TIMEOUT:?}"))),
     };
     disk.doubts().answered(context.uptime(), origin, key, &answer);
     answer

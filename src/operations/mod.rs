@@ -2,13 +2,8 @@
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `send` | one request, from the first attempt to an answer |
-//! | `ensure` | a key that no node holds is fetched, by the node that leads |
-//! | `serve` | a request is answered by this node alone |
-//! | `correct` | a claim is corrected, because the data is not as claimed |
 //! | `peer_client`, `rate_limited` | an update copies from other nodes, within the rate limit |
 //! | `update` | all replicas of a key are brought up to date |
-//! | `renew` | a client needs more than any holder has |
 //! | `spread` | an intent is written down everywhere |
 //! | `pull` | ledgers of other members are read |
 //! | `disk_watch` | how much space there is |
@@ -17,39 +12,28 @@
 //! | `explain` | why a key is where it is |
 //! | `pages` | all known keys, page by page |
 //! | `scan` | the local data is read and registered |
-//! | `scrub`, `served` | damage to the local data is found |
-//! | `regain` | the version of a damaged copy comes back from the origin |
+//! | `scrub` | damage to the local data is found |
 //! | `publish` | a new view of the members becomes the current one |
 //! | `vouch` | another node will keep what this one gives up |
 //! | `last_copy` | the origin still has what only this node has |
 //! | `watch`, `followed` | what this node sees of the members is sent to observers, which merge it |
 //! | `sole_copies` | which keys exist only on members that are gone |
 
-pub(crate) mod correct;
 pub(crate) mod disk_watch;
 pub(crate) mod drain;
-pub(crate) mod ensure;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod followed;
-mod guarded;
 pub(crate) mod last_copy;
 pub(crate) mod pages;
 pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
 mod rate_limited;
-mod regain;
-pub(crate) mod renew;
 pub(crate) mod scan;
 pub(crate) mod scrub;
-pub(crate) mod send;
-pub(crate) mod serve;
-mod served;
 pub(crate) mod sole_copies;
 pub(crate) mod spread;
 pub(crate) mod update;
 pub(crate) mod vouch;
 pub(crate) mod watch;
-
-pub(crate) use self::guarded::GuardedBody;

@@ -13,11 +13,7 @@ use std::{
 use futures::FutureExt;
 use tracing::{debug, error, info, warn};
 
-use super::{
-    correct::correct_claim,
-    ensure::{Wanted, ensure},
-    pages::page,
-};
+use super::pages::page;
 use crate::{
     core::{
         registry::HolderState,
@@ -26,7 +22,11 @@ use crate::{
     },
     key::Key,
     net::wire::{Ensured, Rejection},
-    provider::{Provider, Reading, ServeError},
+    provider::{Provider, ScrubThrottle, ServeError},
+    request::{
+        correct_claim::correct_claim,
+        fetch_on_miss::{Wanted, ensure},
+    },
     runtime::Shared,
     util::codec,
 };
@@ -71,10 +71,10 @@ pub(crate) async fn scrub(shared: Arc<Shared>) {
 }
 
 /// The rate at which all checks read together.
-fn reading(shared: &Arc<Shared>) -> Reading {
+fn reading(shared: &Arc<Shared>) -> ScrubThrottle {
     let limiter = CopyRateLimiter::new(shared.context.config.scrub_bytes_per_second);
     let (context, disk) = (shared.context.clone(), shared.disk.clone());
-    Reading::new(move |bytes| {
+    ScrubThrottle::new(move |bytes| {
         disk.integrity.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         limiter.take(context.uptime(), bytes)
     })
@@ -96,9 +96,9 @@ async fn heal(shared: &Arc<Shared>, key: &Key) {
     }
 }
 
-async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Why, reading: &Reading) {
+async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Why, reading: &ScrubThrottle) {
     let is_there = || shared.lookup.own_claim(key).is_some_and(HolderState::has_it);
-    if !is_there() || shared.routing.underway.is_running(key) {
+    if !is_there() || shared.routing.running_updates.is_running(key) {
         return;
     }
     shared.disk.integrity.note_check(shared.context.uptime(), key, why);
@@ -121,7 +121,7 @@ async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Wh
     };
     // An update may have replaced what was read.
     let has_changed = provider.version(key).await.ok().flatten() != before;
-    if !has_changed && is_there() && !shared.routing.underway.is_running(key) {
+    if !has_changed && is_there() && !shared.routing.running_updates.is_running(key) {
         warn!(%key, %why, "the copy is damaged");
         correct_claim(shared, key, &Rejection::Failed(why.to_string())).await;
     }

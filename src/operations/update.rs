@@ -5,14 +5,10 @@ use std::{sync::Arc, time::Duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{
-    ensure::{Found, RETRY, Wanted, find_or_fetch},
-    renew::{Renewed, refreshed, renew},
-};
 use crate::{
     core::{
         registry::HolderState,
-        updater::{FETCH_MAX, Origin},
+        updater::{FETCH_MAX, OriginAccess},
     },
     key::{Key, NodeName},
     net::{
@@ -20,6 +16,10 @@ use crate::{
         wire::{Ensured, Rejection, calls},
     },
     provider::AtLeast,
+    request::{
+        fetch_missing::{Renewed, refreshed, renew},
+        fetch_on_miss::{Found, RETRY, Wanted, find_or_fetch},
+    },
     route_error::{Attempt, AttemptError, RouteError, retry_after},
     runtime::{Shared, lookup::Lookup, mailbox::Mailbox, ports::updater::Request, shared::parts},
 };
@@ -173,7 +173,7 @@ async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<UpdatedReplica>, 
     // A fetch ends by itself if it stands still.
     let deadline = started + FETCH_MAX;
     let failed = |attempts, retry_after| RouteError::Failed { key: key.clone(), attempts, retry_after };
-    let wanted = Wanted { deadline, origin: Origin::Afresh, ..Wanted::for_request(key, 0) };
+    let wanted = Wanted { deadline, origin: OriginAccess::Bypass, ..Wanted::for_request(key, 0) };
     match create_at_leader(shared, &wanted).await {
         Ok(Ensured::Ready(nodes)) => Ok(nodes.into_iter().map(|node| UpdatedReplica { node, error: None }).collect()),
         Ok(Ensured::NotFound) => Err(RouteError::NotFound { key: key.clone() }),

@@ -17,11 +17,11 @@ mod at_least;
 mod body;
 mod client;
 mod errors;
-mod meanwhile;
-mod measure;
 mod messages;
+mod metric;
+mod miss_policy;
 mod ownership;
-mod reading;
+mod scrub_throttle;
 mod update;
 mod version;
 
@@ -46,13 +46,19 @@ pub use self::{
     body::{Body, BodyError, BoxError, body, empty, full},
     client::CLIENT,
     errors::{Damaged, ProviderError, ServeError, Unchecked, UpdateError},
-    meanwhile::{Awaited, Meanwhile},
-    measure::Measure,
     messages::{Handlers, Message},
+    metric::Metric,
+    miss_policy::{MissPolicy, PendingResponse},
     ownership::{Ownership, WatchOwnership},
-    reading::Reading,
+    scrub_throttle::ScrubThrottle,
     update::{PeerFetch, UpdateContext, UpdateReason},
     version::{DataVersion, NotAVersion},
+};
+// Former names. Unlike a type alias, a re-export also works in `use Meanwhile::*`.
+pub use self::{
+    metric::Metric as Measure,
+    miss_policy::{MissPolicy as Meanwhile, PendingResponse as Awaited},
+    scrub_throttle::ScrubThrottle as Reading,
 };
 use crate::key::{Key, KeyError};
 
@@ -183,13 +189,13 @@ pub trait Provider: Send + Sync + 'static {
     }
 
     /// Reads all data of the key on this machine, and compares it with what was written, such as by hashes.
-    /// Call [`Reading::note`] for all bytes that are read. The node does this for every key within the scrub
+    /// Call [`ScrubThrottle::note`] for all bytes that are read. The node does this for every key within the scrub
     /// interval, and earlier if reading it failed. By default there is nothing to compare.
     ///
     /// # Errors
     /// [`ServeError::Failed`]: the data is damaged. The node has it made anew by an update with
     /// [`UpdateContext::is_damaged`].
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         let _ = (key, reading);
         Ok(())
     }
@@ -238,12 +244,12 @@ pub trait Provider: Send + Sync + 'static {
     /// What a node can do about a request while a node still fetches its key. `body` is the whole
     /// body of the request. Requests with longer bodies, and requests that may not be repeated,
     /// only wait. By default every request only waits.
-    fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Meanwhile {
+    fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         let _ = (key, request, body);
-        Meanwhile::Wait
+        MissPolicy::Wait
     }
 
-    /// Answers a request of the kind [`Meanwhile::Part`] on the node whose [`Provider::update`] of
+    /// Answers a request of the kind [`MissPolicy::Part`] on the node whose [`Provider::update`] of
     /// `key` runs, from the data that the update has brought so far. The call may wait until there
     /// is enough data, and is dropped when the update ends. `None`, the default: the provider has
     /// no answer now; the node calls it again in a moment. The answer has to be what
@@ -256,13 +262,18 @@ pub trait Provider: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Begins the response to a request of the kind [`Meanwhile::Begin`], before any node has the
+    /// Begins the response to a request of the kind [`MissPolicy::Begin`], before any node has the
     /// key. The body of the response continues with that of the awaited one, or reports why there
     /// is none.
     ///
     /// # Errors
     /// The response cannot be begun; the node awaits the returned value without it.
-    fn begin(&self, key: &Key, request: &Request<Bytes>, awaited: Awaited) -> Result<Response<Body>, Awaited> {
+    fn begin(
+        &self,
+        key: &Key,
+        request: &Request<Bytes>,
+        awaited: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
         let _ = (key, request);
         Err(awaited)
     }
@@ -326,7 +337,7 @@ pub trait Provider: Send + Sync + 'static {
 
     /// What this provider tells about itself in numbers, such as the programs that it runs. They are among the metrics of
     /// the node, and read at each scrape, so the call has to be cheap. By default there are none.
-    fn measures(&self) -> Vec<Measure> {
+    fn measures(&self) -> Vec<Metric> {
         Vec::new()
     }
 

@@ -10,8 +10,8 @@ use http::{HeaderValue, Request, Response, Uri, request::Parts};
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Awaited, Body, Capacity, DataVersion, Description, Meanwhile, Measure, Ownership, Provider,
-        ProviderError, Reading, ServeError, UpdateContext, UpdateError, WatchOwnership,
+        Admission, Body, Capacity, DataVersion, Description, Metric, MissPolicy, Ownership, PendingResponse, Provider,
+        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, WatchOwnership,
     },
 };
 
@@ -144,7 +144,7 @@ impl Provider for ByPrefix {
         self.of(key).has_part(key, part).await
     }
 
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         self.of(key).verify(key, reading).await
     }
 
@@ -175,7 +175,7 @@ impl Provider for ByPrefix {
         self.of(key).preview(key, request).await
     }
 
-    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> Meanwhile {
+    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
         self.of(key).meanwhile(key, request, body)
     }
 
@@ -183,7 +183,12 @@ impl Provider for ByPrefix {
         self.of(key).serve_part(key, request).await
     }
 
-    fn begin(&self, key: &Key, request: &Request<Bytes>, awaited: Awaited) -> Result<Response<Body>, Awaited> {
+    fn begin(
+        &self,
+        key: &Key,
+        request: &Request<Bytes>,
+        awaited: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
         self.of(key).begin(key, request, awaited)
     }
 
@@ -214,7 +219,7 @@ impl Provider for ByPrefix {
         self.of(key).describe(key).await
     }
 
-    fn measures(&self) -> Vec<Measure> {
+    fn measures(&self) -> Vec<Metric> {
         self.all().flat_map(|provider| provider.measures()).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use tokio::sync::Semaphore;
 
-use crate::{key::NodeName, util::places::Places};
+use crate::{key::NodeName, util::fair_semaphore::FairSemaphore};
 
 /// Requests of clients at peers, and copies for peers, that are answered at once; further ones are
 /// refused as overload and go elsewhere.
@@ -20,11 +20,11 @@ pub(crate) const DESCRIBING_MAX: usize = 4;
 /// its answer.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    pub(crate) requests: Places<NodeName>,
+    pub(crate) requests: FairSemaphore<NodeName>,
     /// Places for copies.
-    pub(crate) exports: Places<NodeName>,
+    pub(crate) exports: FairSemaphore<NodeName>,
     /// Places for answers from a part of a key.
-    pub(crate) parts: Places<NodeName>,
+    pub(crate) parts: FairSemaphore<NodeName>,
     pub(crate) describing: Semaphore,
     /// Intents that are written at once.
     pub(crate) intents: Semaphore,
@@ -33,9 +33,9 @@ pub(crate) struct Admission {
 impl Default for Admission {
     fn default() -> Self {
         Self {
-            requests: Places::new(PEER_REQUESTS_MAX),
-            exports: Places::new(PEER_EXPORTS_MAX),
-            parts: Places::new(PEER_PARTS_MAX),
+            requests: FairSemaphore::new(PEER_REQUESTS_MAX),
+            exports: FairSemaphore::new(PEER_EXPORTS_MAX),
+            parts: FairSemaphore::new(PEER_PARTS_MAX),
             describing: Semaphore::new(DESCRIBING_MAX),
             intents: Semaphore::new(PEER_INTENTS_MAX),
         }

@@ -16,7 +16,7 @@ use crate::{
     },
     key::Key,
     provider::Capacity,
-    util::timers::Timers,
+    util::expiry_map::ExpiryMap,
 };
 
 /// The state of the local data.
@@ -30,9 +30,9 @@ pub(crate) struct DiskState {
     /// Keys whose claim is withdrawn and whose data is about to be removed, and when the updater is asked
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
-    leftovers: Mutex<Timers>,
+    leftovers: Mutex<ExpiryMap>,
     /// Those of them that are only copies, and until when their origin's confirmation holds.
-    confirmed: Mutex<Timers>,
+    confirmed: Mutex<ExpiryMap>,
     /// Which data is damaged, and what is checked for that.
     pub(crate) integrity: Integrity,
     /// Whether the first scan of the local data ended.
@@ -60,12 +60,12 @@ impl DiskState {
     }
 
     /// Keys whose data is about to be removed.
-    pub(crate) fn leftovers(&self) -> MutexGuard<'_, Timers> {
+    pub(crate) fn leftovers(&self) -> MutexGuard<'_, ExpiryMap> {
         self.leftovers.lock().expect("no panic under this lock")
     }
 
     /// Only copies that are about to be removed, and until when their origin's confirmation holds.
-    pub(crate) fn confirmed(&self) -> MutexGuard<'_, Timers> {
+    pub(crate) fn confirmed(&self) -> MutexGuard<'_, ExpiryMap> {
         self.confirmed.lock().expect("no panic under this lock")
     }
 

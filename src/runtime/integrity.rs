@@ -15,7 +15,7 @@ use super::context::Context;
 use crate::{
     core::scrub::{Pass, Suspects, Why},
     key::Key,
-    util::{codec, published::Published, timers::Timers},
+    util::{codec, expiry_map::ExpiryMap, published::Published},
 };
 
 /// The record with the damaged keys. After a restart, a damaged copy must not count as a good one.
@@ -27,7 +27,7 @@ const RECORDED_MAX: usize = 2_048;
 #[derive(Debug)]
 pub(crate) struct Integrity {
     /// The damaged keys, and when each is to be made anew from its origin if no other node has it.
-    damaged: Mutex<Timers>,
+    damaged: Mutex<ExpiryMap>,
     /// How many damaged copies were found since the start.
     found: AtomicU64,
     /// How often that set has changed, and how many of the changes are written down.
@@ -140,7 +140,7 @@ impl Integrity {
         self.suspects().note(now, key, why);
     }
 
-    fn damaged(&self) -> MutexGuard<'_, Timers> {
+    fn damaged(&self) -> MutexGuard<'_, ExpiryMap> {
         self.damaged.lock().expect("no panic under this lock")
     }
 

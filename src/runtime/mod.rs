@@ -11,7 +11,7 @@
 //! | `events` | what happened, and who reads it |
 //! | `integrity` | damage to the local data; a part of `disk` |
 //! | `traffic` | the use of keys by clients |
-//! | `routing` | what all requests share: `counts`, `previews`, `together`, `underway` |
+//! | `routing` | what all requests share: `counts`, `origin_heads`, `together`, `running_updates` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, degraded, leaving |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -29,15 +29,15 @@ pub(crate) mod integrity;
 pub(crate) mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
+mod origin_heads;
 pub(crate) mod peers;
 pub(crate) mod ports;
-mod previews;
 mod repeated;
 pub(crate) mod routing;
+mod running_updates;
 pub(crate) mod shared;
 mod together;
 pub(crate) mod traffic;
-mod underway;
 pub(crate) mod watches;
 
 pub(crate) use self::{
@@ -45,7 +45,7 @@ pub(crate) use self::{
     context::Context,
     lifecycle::Handover,
     lookup::Names,
+    running_updates::Received,
     shared::Shared,
     together::{Standing, uses_of},
-    underway::Received,
 };

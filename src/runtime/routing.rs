@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{counts::Counts, previews::Previews, together::Together, underway::Underway};
+use super::{counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates, together::Together};
 use crate::{
     config::NodeConfig,
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions, Sought},
     key::Key,
-    util::{places::Places, published::Published},
+    util::{fair_semaphore::FairSemaphore, published::Published},
 };
 
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
@@ -23,11 +23,11 @@ pub(crate) struct Routing {
     /// The rate limit for copies that no client waits for.
     pub(crate) copy_rate: Arc<CopyRateLimiter>,
     /// HEAD requests to origins.
-    pub(crate) previews: Previews,
+    pub(crate) origin_heads: OriginHeads,
     /// Requests that wait while a fetch makes progress. No key has all of them.
-    pub(crate) long_waits: Places<Key>,
+    pub(crate) long_waits: FairSemaphore<Key>,
     /// The updates that run here, and their progress.
-    pub(crate) underway: Underway,
+    pub(crate) running_updates: RunningUpdates,
     /// The versions that clients got last.
     pub(crate) seen: SeenVersions,
     /// What origins lack.
@@ -44,9 +44,9 @@ impl Routing {
             peer_stats: Published::new(PeerStats::default()),
             retry_budget: RetryBudget::default(),
             copy_rate: Arc::new(CopyRateLimiter::new(config.repair_bytes_per_second)),
-            previews: Previews::default(),
-            long_waits: Places::new(LONG_WAITS_MAX),
-            underway: Underway::default(),
+            origin_heads: OriginHeads::default(),
+            long_waits: FairSemaphore::new(LONG_WAITS_MAX),
+            running_updates: RunningUpdates::default(),
             seen: SeenVersions::default(),
             sought: Sought::default(),
             together: Together::default(),

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Reading, ServeError, UpdateError},
+    provider::{ScrubThrottle, ServeError, UpdateError},
 };
 
 /// At how many of its awaits an update is stopped, spread over all of them.
@@ -55,7 +55,7 @@ async fn holds_what_was_updated(suite: &ProviderSuite) -> Result<(), BrokenRule>
         opened.fetch(key).await?;
         has(key, true, Rule::KnowsWhatItHas, "after its update has succeeded").await?;
         let verified =
-            suite.within(&format!("verify({key})"), opened.provider.verify(key, &Reading::unlimited())).await?;
+            suite.within(&format!("verify({key})"), opened.provider.verify(key, &ScrubThrottle::unlimited())).await?;
         let sound = || format!("verify({key}) finds nothing after an update");
         expect(verified.is_ok(), Rule::FindsNoFalseDamage, sound, || format!("{verified:?}"))?;
     }

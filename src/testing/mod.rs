@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// How long one call may take, unless the test says otherwise.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks every [`Rule`] for the provider that `open` returns; see the [module](self). Await the result.
 pub fn provider_suite<O, F, P>(open: O) -> ProviderSuite
@@ -62,7 +62,7 @@ where
         judge: None,
         first: Default::default(),
         is_volatile: false,
-        patience: PATIENCE,
+        patience: TIMEOUT,
     }
 }
 

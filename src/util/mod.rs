@@ -4,9 +4,10 @@
 //! that one task replaces and all others read, `places` shares places out among callers, `timers` keeps one time for each
 //! key, and `trace` links what several nodes do for one request.
 
-pub(crate) mod accounts;
+pub(crate) mod body;
 pub(crate) mod codec;
-pub(crate) mod places;
+pub(crate) mod expiry_map;
+pub(crate) mod fair_semaphore;
 pub(crate) mod published;
-pub(crate) mod timers;
+pub(crate) mod rate_limiter;
 pub(crate) mod trace;

@@ -10,7 +10,7 @@ use futures::stream::BoxStream;
 use http::{Request, Response};
 
 use crate::{
-    core::{catalog::HlcTimestamp, updater::Origin},
+    core::{catalog::HlcTimestamp, updater::OriginAccess},
     key::{Key, NodeName},
     net::{
         Peer, PeerService,
@@ -19,22 +19,24 @@ use crate::{
             Record, Rejection, Reply, RequestHead, calls,
         },
     },
-    operations::watch::watch,
     operations::{
-        GuardedBody,
-        correct::correct_claim,
         drain::{Drained, drain},
-        ensure::{Wanted, ensure},
         events,
         explain::insight,
         pull::feed,
-        renew::renew_here,
-        send::pass_on,
-        serve::{serve_local, serve_part},
         update::{create_at_leader, refresh},
+        watch::watch,
     },
     provider::{self, Body, UpdateReason},
+    request::{
+        correct_claim::correct_claim,
+        fetch_missing::renew_here,
+        fetch_on_miss::{Wanted, ensure},
+        local::{serve_local, serve_part},
+        pass_on,
+    },
     runtime::Shared,
+    util::body::GuardedBody,
 };
 
 pub(crate) struct PeerServer(pub(crate) Arc<Shared>);
@@ -77,7 +79,7 @@ impl PeerService for PeerServer {
                 calls::Ensure::respond(ensured(shared, from, &wanted, ring).await)
             }
             Call::Create(calls::Create { key, patience_ms, hops, ring }) => {
-                let wanted = Wanted { hops, origin: Origin::Afresh, ..Wanted::for_request(&key, patience_ms) };
+                let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, patience_ms) };
                 calls::Create::respond(ensured(shared, from, &wanted, ring).await)
             }
             Call::Explain(calls::Explain { key }) => {
@@ -111,7 +113,9 @@ impl PeerService for PeerServer {
                 calls::Drain::respond(Ok(calls::Drained { left, remaining, keys }))
             }
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
-            Call::Progress(calls::Progress { key }) => calls::Progress::respond(Ok(shared.routing.underway.mark(&key))),
+            Call::Progress(calls::Progress { key }) => {
+                calls::Progress::respond(Ok(shared.routing.running_updates.progress(&key)))
+            }
             Call::Events(calls::Events { after, key, patience_ms }) => {
                 let patience = Duration::from_millis(patience_ms.into());
                 calls::Events::respond(Ok(events::tell(shared, after, key.as_ref(), patience).await))
@@ -150,7 +154,7 @@ impl PeerService for PeerServer {
             Purpose::Part => &self.0.admission.parts,
             Purpose::Export => &self.0.admission.exports,
         };
-        let Some(place) = room.admit(from) else { return Err(Rejection::Overloaded) };
+        let Some(place) = room.try_acquire(from) else { return Err(Rejection::Overloaded) };
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
         let answer = match (onward, &head.purpose) {
             (Some((to, purpose)), _) => pass_on(&self.0, to, &head.key, purpose, request).await,
@@ -183,7 +187,7 @@ impl PeerServer {
 /// Ensures a key for `peer`, which sent the call by the ring with this fingerprint.
 async fn ensured(shared: &Arc<Shared>, peer: &Peer, wanted: &Wanted<'_>, ring: u64) -> Result<Ensured, Rejection> {
     let ensured = match wanted.origin {
-        Origin::Afresh => create_at_leader(shared, wanted).await,
+        OriginAccess::Bypass => create_at_leader(shared, wanted).await,
         _ => ensure(shared, wanted).await,
     };
     if let Err(Rejection::Elsewhere { ring: known }) = &ensured {
@@ -199,7 +203,12 @@ async fn copy(shared: &Arc<Shared>, key: Key) -> Result<Ensured, Rejection> {
     if shared.lifecycle.is_on_its_way_out() || !shared.disk.accepts() {
         return Err(Rejection::Overloaded);
     }
-    shared.ports.updater.ensure(key, Origin::Never, UpdateReason::Repair).await.map_err(|_| Rejection::Stopping)
+    shared
+        .ports
+        .updater
+        .ensure(key, OriginAccess::PeersOnly, UpdateReason::Repair)
+        .await
+        .map_err(|_| Rejection::Stopping)
 }
 
 /// Writes intents of a peer down. Returns the time of a later intent for the same key, if this node

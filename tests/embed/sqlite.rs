@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use datad_gossip::{
     key::Key,
-    provider::{DataVersion, Provider, Reading, ServeError, UpdateError},
+    provider::{DataVersion, Provider, ScrubThrottle, ServeError, UpdateError},
     testing::provider_suite,
 };
 
@@ -31,7 +31,7 @@ async fn the_example_finds_a_value_that_is_not_that_of_its_version() {
         let row = (name, version.to_string(), value.as_bytes());
         database.execute("INSERT INTO held VALUES (?1, ?2, ?3)", row).unwrap();
     }
-    assert!(sqlite.verify(&key("sound"), &Reading::unlimited()).await.is_ok());
-    let damaged = sqlite.verify(&key("damaged"), &Reading::unlimited()).await;
+    assert!(sqlite.verify(&key("sound"), &ScrubThrottle::unlimited()).await.is_ok());
+    let damaged = sqlite.verify(&key("damaged"), &ScrubThrottle::unlimited()).await;
     assert!(matches!(damaged, Err(ServeError::Failed(_))), "{damaged:?}");
 }

@@ -17,7 +17,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 26] = [
+const LIBRARY: [&str; 27] = [
     "key",
     "limits",
     "hop",
@@ -31,6 +31,7 @@ const LIBRARY: [&str; 26] = [
     "core",
     "net",
     "runtime",
+    "request",
     "operations",
     "transport",
     "client",

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use datad_gossip::{
     key::Key,
     provider::{
-        Body, BoxError, Capacity, DataVersion, Provider, ProviderError, Reading, ServeError, UpdateContext,
+        Body, BoxError, Capacity, DataVersion, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext,
         UpdateError, VERSION, empty, full,
     },
     providers::Memory,
@@ -362,7 +362,7 @@ impl Provider for Shelf {
         }
     }
 
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         let value = self.sound(key).await?;
         reading.note(value.len()).await;
         Ok(())

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use datad_gossip::{
     key::{Key, KeyError},
     provider::{
-        Awaited, Body, Capacity, DataVersion, Description, Meanwhile, Provider, ProviderError, Reading, ServeError,
-        UpdateContext, UpdateError, WatchOwnership,
+        Body, Capacity, DataVersion, Description, MissPolicy, PendingResponse, Provider, ProviderError, ScrubThrottle,
+        ServeError, UpdateContext, UpdateError, WatchOwnership,
     },
 };
 use futures::stream::BoxStream;
@@ -100,7 +100,7 @@ impl Provider for Watched {
         self.inner.has_part(key, part).await
     }
 
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         let verdict = self.inner.verify(key, reading).await;
         self.oracle.truth().note_check(self.machine, key);
         verdict
@@ -147,7 +147,7 @@ impl Provider for Watched {
         self.inner.preview(key, request).await
     }
 
-    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> Meanwhile {
+    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
         self.inner.meanwhile(key, request, body)
     }
 
@@ -155,7 +155,12 @@ impl Provider for Watched {
         self.inner.serve_part(key, request).await
     }
 
-    fn begin(&self, key: &Key, request: &Request<Bytes>, awaited: Awaited) -> Result<Response<Body>, Awaited> {
+    fn begin(
+        &self,
+        key: &Key,
+        request: &Request<Bytes>,
+        awaited: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
         self.inner.begin(key, request, awaited)
     }
 

@@ -41,13 +41,13 @@ use crate::{
         },
         events::Why,
         registry::HolderState,
-        updater::Origin,
+        updater::OriginAccess,
     },
     key::{Key, NodeName},
     operations::pages::{Page, page},
     provider::UpdateReason,
     runtime::ports::balancer::{Request, Summary},
-    util::timers::Timers,
+    util::expiry_map::ExpiryMap,
 };
 
 /// How often the actor checks its timers.
@@ -70,12 +70,12 @@ pub(crate) struct State {
     /// When the balancer tries failed keys again.
     back_offs: BackOffs,
     /// When surplus keys may go.
-    trim_at: Timers,
+    trim_at: ExpiryMap,
     relays: Relays,
     /// Keys of which a newer version is being copied.
     renewed: BTreeSet<Key>,
     /// Until when other nodes rely on these keys.
-    vouched_until: Timers,
+    vouched_until: ExpiryMap,
     relief: Relief,
 }
 
@@ -103,10 +103,10 @@ impl Actor for Balancer {
             rng,
             shortages: Shortages::default(),
             back_offs: BackOffs::default(),
-            trim_at: Timers::default(),
+            trim_at: ExpiryMap::default(),
             relays: Relays::default(),
             renewed: BTreeSet::new(),
-            vouched_until: Timers::default(),
+            vouched_until: ExpiryMap::default(),
             relief: Relief::default(),
         })
     }
@@ -313,9 +313,9 @@ impl State {
             match self.plan(&key) {
                 // With all its replicas elsewhere, the key only moves here; missing ones are more
                 // urgent.
-                (Action::Copy, false, _) => self.ensure(key, Origin::Never, UpdateReason::Rebalance),
-                (Action::Copy, true, _) => self.ensure(key, Origin::Never, UpdateReason::Repair),
-                (Action::Fetch, _, _) => self.ensure(key, Origin::Heeding, UpdateReason::Repair),
+                (Action::Copy, false, _) => self.ensure(key, OriginAccess::PeersOnly, UpdateReason::Rebalance),
+                (Action::Copy, true, _) => self.ensure(key, OriginAccess::PeersOnly, UpdateReason::Repair),
+                (Action::Fetch, _, _) => self.ensure(key, OriginAccess::Cached, UpdateReason::Repair),
                 (Action::Nothing | Action::Trim | Action::Renew, _, _) => self.queue.finished(&key),
             }
         }
@@ -450,7 +450,7 @@ impl State {
         }
     }
 
-    fn ensure(&self, key: Key, origin: Origin, reason: UpdateReason) {
+    fn ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) {
         debug!(%key, ?origin, ?reason, "a replica is missing here");
         self.parts.updater.note_ensure(key, origin, reason);
     }

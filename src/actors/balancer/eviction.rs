@@ -33,7 +33,7 @@ use crate::{
 /// that are not pinned: they would take the space.
 pub(super) const AFTERMATH: Duration = Duration::from_secs(600);
 /// How long all questions of a round may take.
-const ROUND_PATIENCE: Duration = Duration::from_secs(30);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Origins that are asked at once.
 const ORIGINS_AT_ONCE: usize = 4;
 
@@ -88,5 +88,5 @@ pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key
         }
     });
     let asked = futures::stream::iter(asked).buffer_unordered(ORIGINS_AT_ONCE);
-    asked.take_until(Box::pin(tokio::time::sleep(ROUND_PATIENCE))).collect().await
+    asked.take_until(Box::pin(tokio::time::sleep(ROUND_TIMEOUT))).collect().await
 }

@@ -16,7 +16,7 @@ use crate::{
     core::balancer::{DiskPressure, DiskWatermarks, EvictionBackoff, EvictionReason},
     key::Key,
     operations::disk_watch::look,
-    util::timers::Timers,
+    util::expiry_map::ExpiryMap,
 };
 
 /// How often the node measures the free space on its disk.
@@ -62,7 +62,7 @@ impl Relief {
     }
 
     /// Looks among the `held` keys for some to give up, if that is due; not for `vouched` ones. [`Message::Found`] follows.
-    pub(super) fn search(&mut self, parts: &Parts, actor: &ActorRef<Message>, held: usize, vouched: &Timers) {
+    pub(super) fn search(&mut self, parts: &Parts, actor: &ActorRef<Message>, held: usize, vouched: &ExpiryMap) {
         if self.finding {
             return;
         }

@@ -15,7 +15,7 @@ use crate::{
     core::{balancer::EvictionReason, events::Why, registry::HolderState},
     key::{Key, NodeName},
     operations::vouch::ask_to_vouch,
-    util::timers::Timers,
+    util::expiry_map::ExpiryMap,
 };
 
 /// A copy that this node wants to drop.
@@ -79,7 +79,7 @@ async fn vouched(parts: &Parts, questions: &[Question]) -> Vec<(Key, EvictionRea
 }
 
 /// Whether this node is a ready owner of each key by its own view. If so, `promises` notes until when it has to keep the key.
-pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut Timers) -> Vec<bool> {
+pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> Vec<bool> {
     let view = parts.lookup.view.snapshot();
     let stays = !parts.lifecycle.is_on_its_way_out();
     let until = parts.context.uptime() + parts.context.limits.vouch_hold;

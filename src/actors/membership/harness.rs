@@ -45,7 +45,7 @@ const STEADY: Duration = Duration::from_secs(20);
 const BRIEFLY: Duration = Duration::from_secs(3);
 /// The test fails if it takes longer than this until all members know a new member, or notice a
 /// death.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Letter = (SocketAddr, Vec<u8>);
 
@@ -174,7 +174,7 @@ impl Members {
             if right == alive.len() {
                 return (half.unwrap(), start.elapsed());
             }
-            assert!(start.elapsed() < PATIENCE, "{right} of {} see {expected} alive", alive.len());
+            assert!(start.elapsed() < TIMEOUT, "{right} of {} see {expected} alive", alive.len());
             sleep(Duration::from_millis(200)).await;
         }
     }

@@ -26,7 +26,7 @@ use crate::{
         balancer::PutOff,
         events::{What, Why},
         registry::{ClaimState, HolderState},
-        updater::{Admission, Flights, LATER_MAX, Origin, Shares, Upstreams, Work},
+        updater::{Admission, Flights, LATER_MAX, OriginAccess, Shares, Upstreams, Work},
     },
     key::Key,
     net::wire::Ensured,
@@ -97,7 +97,7 @@ impl Actor for Updater {
     type Arguments = Parts;
 
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
-        parts.routing.underway.clear();
+        parts.routing.running_updates.clear();
         parts.registry.withdraw_fetching();
         let flights = Flights::new(parts.context.config.update_queue);
         let rng = parts.context.rng();
@@ -208,7 +208,7 @@ impl State {
                 cancel: cancel.clone(),
                 not_held: NotHeld::default(),
             };
-            self.parts.routing.underway.begin(&key, progress.clone(), now, self.spawn(job));
+            self.parts.routing.running_updates.begin(&key, progress.clone(), now, self.spawn(job));
             let running = Running { progress, seen: 0, cancel, gives_way: false };
             self.running.insert(key, running);
         }
@@ -284,7 +284,7 @@ impl State {
         }
         self.call_in();
         // A caller asked for the key at the last moment.
-        self.fetch_for(key, waiters, Origin::Heeding);
+        self.fetch_for(key, waiters, OriginAccess::Cached);
     }
 
     fn call_later(&mut self) {
@@ -313,7 +313,7 @@ impl State {
 
     fn finish(&mut self, key: &Key, work: &Work, reason: UpdateReason, outcome: Outcome) {
         self.upstreams.leave(key);
-        self.parts.routing.underway.end(key);
+        self.parts.routing.running_updates.end(key);
         let gives_way = self.running.remove(key).is_some_and(|running| running.gives_way);
         if matches!(outcome, Outcome::Cancelled) && gives_way {
             self.shares.put_back(key, reason);
@@ -341,7 +341,7 @@ impl State {
             }
             // A caller asked for the key, or for a refresh of it, and still has to get it. The copy may
             // not be removed yet, and is as old as before.
-            Outcome::GivenUp if !waiters.is_empty() => return self.fetch_for(key, waiters, Origin::Afresh),
+            Outcome::GivenUp if !waiters.is_empty() => return self.fetch_for(key, waiters, OriginAccess::Bypass),
             Outcome::GivenUp => {
                 // Its removal may have been requested while the refresh blocked it.
                 self.admit(key.clone(), Work::Remove, UpdateReason::Rebalance, None);
@@ -349,13 +349,13 @@ impl State {
             }
             // A caller may have asked for the key meanwhile.
             Outcome::Removed | Outcome::Declined | Outcome::Cancelled => {
-                return self.fetch_for(key, waiters, Origin::Heeding);
+                return self.fetch_for(key, waiters, OriginAccess::Cached);
             }
             Outcome::Failed(error) => {
                 let answer = self.record(key, work, reason, error);
                 // A caller asked while the job asked only peers.
-                if *work == (Work::Ensure { origin: Origin::Never }) && !waiters.is_empty() {
-                    return self.fetch_for(key, waiters, Origin::Heeding);
+                if *work == (Work::Ensure { origin: OriginAccess::PeersOnly }) && !waiters.is_empty() {
+                    return self.fetch_for(key, waiters, OriginAccess::Cached);
                 }
                 answer
             }
@@ -366,7 +366,7 @@ impl State {
         self.parts.balancer.update_finished(key.clone());
     }
 
-    fn fetch_for(&mut self, key: &Key, waiters: Vec<Waiter>, origin: Origin) {
+    fn fetch_for(&mut self, key: &Key, waiters: Vec<Waiter>, origin: OriginAccess) {
         for waiter in waiters {
             self.admit(key.clone(), Work::Ensure { origin }, UpdateReason::Request, Some(waiter));
         }

@@ -26,7 +26,7 @@ use crate::{
         events::Why,
         registry::{ClaimState, HolderState, Versions},
         updater::{
-            FETCH_MAX, Origin, Work,
+            FETCH_MAX, OriginAccess, Work,
             fetch_plan::{self, Did, Ended, Others, Seen, Step, Stop, Wish},
         },
     },
@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// How long a cancelled job may take to end; then it is dropped.
-const CANCEL_PATIENCE: Duration = Duration::from_secs(5);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often progress is checked within the period in which an update must make some.
 const LOOKS: u32 = 8;
 
@@ -98,7 +98,7 @@ pub(super) async fn run(parts: &Parts, task: &Task) -> Outcome {
     };
     let given_up = async {
         task.cancel.cancelled().await;
-        tokio::time::sleep(CANCEL_PATIENCE).await;
+        tokio::time::sleep(CANCEL_TIMEOUT).await;
     };
     tokio::select! {
         biased;
@@ -110,7 +110,7 @@ pub(super) async fn run(parts: &Parts, task: &Task) -> Outcome {
     }
 }
 
-async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin: Origin) -> Outcome {
+async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin: OriginAccess) -> Outcome {
     let (key, reason) = (&task.key, task.reason);
     if !carry_out_forget(parts, provider, key).await {
         return Outcome::Failed(UpdateError::Failed("a copy with a pending forget cannot be removed".into()));
@@ -123,14 +123,14 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
             Some(HolderState::Stale) => renew(parts, provider, task).await,
             _ => publish(parts, provider, key, None, Why::Found).await,
         };
-        let is_old = origin == Origin::Afresh && matches!(published, Outcome::Held(_));
+        let is_old = origin == OriginAccess::Bypass && matches!(published, Outcome::Held(_));
         return if is_old { refresh(parts, provider, task, Vec::new()).await } else { published };
     }
     if reason != UpdateReason::Request {
         // Many copies for the balancer may wait here, while the disk fills up.
         look(&parts.context, &parts.disk, &parts.membership, false).await;
     }
-    let wish = Wish { from_origin: origin != Origin::Never, reason };
+    let wish = Wish { from_origin: origin != OriginAccess::PeersOnly, reason };
     let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
     loop {
         did = match fetch_plan::next(wish, did, seen(parts, key, has_waited), || ready_peers(parts, key)) {
@@ -172,8 +172,9 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
                 let why = if matches!(did, Did::Copied(..)) { Why::Copied(reason) } else { Why::Fetched(reason) };
                 let published = publish(parts, provider, key, Some(Updated { changed: None }), why).await;
                 // Another node got the key meanwhile, and may have had it for long.
-                let is_old =
-                    origin == Origin::Afresh && matches!(did, Did::Copied(..)) && matches!(published, Outcome::Held(_));
+                let is_old = origin == OriginAccess::Bypass
+                    && matches!(did, Did::Copied(..))
+                    && matches!(published, Outcome::Held(_));
                 return if is_old { refresh(parts, provider, task, Vec::new()).await } else { published };
             }
             Step::Stop(stop) => return stopped(parts, key, unreadable, stop, failure).await,
@@ -379,7 +380,7 @@ async fn update(
         Err(why) => {
             // The next update of the key may begin at once, and two must not run.
             running.abort();
-            let _ = tokio::time::timeout(CANCEL_PATIENCE, &mut running).await;
+            let _ = tokio::time::timeout(CANCEL_TIMEOUT, &mut running).await;
             Err(UpdateError::Unavailable(why))
         }
     };

@@ -11,7 +11,8 @@ use crate::{
         updater::fetch_plan::{Others, WaitedForElder, is_fetched},
     },
     key::{Key, NodeName},
-    operations::{last_copy, pull::pull_through, send::progress_at_peer},
+    operations::{last_copy, pull::pull_through},
+    request::progress_at_peer,
 };
 
 /// Two nodes may each consider themselves the one that asks the origin: while members come and go,
@@ -120,7 +121,7 @@ mod tests {
         provider::{Body, Provider, ProviderError, ServeError, UpdateContext, UpdateError, UpdateReason},
     };
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// An origin that sends a byte now and then until `ends` is set.
     #[derive(Default)]
@@ -173,7 +174,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, holds).await.unwrap_or_else(|_| panic!("never happened: {what}"));
+        tokio::time::timeout(TIMEOUT, holds).await.unwrap_or_else(|_| panic!("never happened: {what}"));
     }
 
     #[tokio::test]
@@ -192,12 +193,12 @@ mod tests {
         }
         for node in &nodes {
             let on_ring = |view: &crate::core::membership::View| view.ring().nodes().len() == 2;
-            tokio::time::timeout(PATIENCE, node.client().view_when(on_ring)).await.unwrap();
+            tokio::time::timeout(TIMEOUT, node.client().view_when(on_ring)).await.unwrap();
         }
         let key = Key::new("k").unwrap();
         let fetch = |node: &Node| {
             let (shared, key) = (node.shared().clone(), key.clone());
-            let (origin, reason) = (crate::core::updater::Origin::Heeding, UpdateReason::Request);
+            let (origin, reason) = (crate::core::updater::OriginAccess::Cached, UpdateReason::Request);
             tokio::spawn(async move { shared.ports.updater.ensure(key, origin, reason).await.unwrap() })
         };
         let first = fetch(&nodes[0]);
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(origin.asks.load(Ordering::SeqCst), 1);
         origin.ends.store(true, Ordering::SeqCst);
         for fetched in [first, second] {
-            let ensured = tokio::time::timeout(PATIENCE, fetched).await.unwrap().unwrap();
+            let ensured = tokio::time::timeout(TIMEOUT, fetched).await.unwrap().unwrap();
             assert!(matches!(ensured, Ensured::Ready(_)), "{ensured:?}");
         }
         assert_eq!(origin.asks.load(Ordering::SeqCst), 1);

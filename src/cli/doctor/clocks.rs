@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cli::endpoint::{client_for, gateway_url};
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// As nodes that gossip, see `core/membership/clocks.rs`.
 const APART: Duration = Duration::from_secs(60);
 
@@ -18,7 +18,7 @@ const APART: Duration = Duration::from_secs(60);
 pub(super) async fn compare(members: &[Member]) -> Vec<Clock> {
     let asked = members.iter().map(async |member| {
         let url = format!("{}/-/healthz", gateway_url(member.http.as_deref()?));
-        let answer = client_for(&url).timeout(PATIENCE).build().ok()?.get(url).send().await.ok()?;
+        let answer = client_for(&url).timeout(TIMEOUT).build().ok()?.get(url).send().await.ok()?;
         let date = httpdate::parse_http_date(answer.headers().get("date")?.to_str().ok()?).ok()?;
         let (now, seconds) = (SystemTime::now(), |apart: Duration| i64::try_from(apart.as_secs()).ok());
         let ahead = match date.duration_since(now) {

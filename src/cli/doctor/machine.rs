@@ -27,7 +27,7 @@ const SOCKET_BYTES_USUAL: usize = 212_992;
 /// The oldest git that serves and fetches mirrors.
 const GIT_MIN: (u32, u32) = (2, 31);
 /// How long an origin may take to accept a connection.
-const ORIGIN_PATIENCE: Duration = Duration::from_secs(5);
+const ORIGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stands for a key in a URL.
 const ANY_KEY: &str = "any-key";
@@ -127,11 +127,11 @@ pub(super) async fn reach(what: &str, url: &str) -> Option<Finding> {
     if host.contains(ANY_KEY) || !matches!(url.scheme(), "http" | "https") {
         return None;
     }
-    let connected = tokio::time::timeout(ORIGIN_PATIENCE, TcpStream::connect((host.as_str(), port))).await;
+    let connected = tokio::time::timeout(ORIGIN_TIMEOUT, TcpStream::connect((host.as_str(), port))).await;
     let error = match connected {
         Ok(Ok(_)) => return None,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", ORIGIN_PATIENCE.as_secs()),
+        Err(_) => format!("no answer within {} s", ORIGIN_TIMEOUT.as_secs()),
     };
     let wrong = format!("{what} {host}:{port} cannot be reached: {error}");
     Some(Finding::new(wrong, "start it, correct its URL, or let this machine connect to it"))

@@ -12,7 +12,7 @@ use super::{cluster, finding::Finding};
 use crate::cli::setup::Plan;
 
 /// How long the cluster may take to answer. Connections to machines that do not answer fail sooner.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// How long clocks and members are listened to once a seed has answered.
 const LISTENING: Duration = Duration::from_secs(3);
 
@@ -48,7 +48,7 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     let may_meet = !plan.config.seeds.is_empty();
     if may_meet {
         let met = client.view_when(|view| view.alive().count() > 1);
-        if tokio::time::timeout(PATIENCE, met).await.is_ok() {
+        if tokio::time::timeout(TIMEOUT, met).await.is_ok() {
             tokio::time::sleep(LISTENING).await;
         }
     }

@@ -22,7 +22,7 @@ const UNKNOWN_VERSION: [u8; 6] = [0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
 const SHORT_FORM: u8 = 0x40;
 /// Packets get lost now and then, so each is sent several times.
 const TRIES: usize = 4;
-const PATIENCE: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_millis(400);
 /// Members that are asked at the same time.
 const AT_ONCE: usize = 64;
 
@@ -91,7 +91,7 @@ async fn is_answered(to: SocketAddr, packet: &[u8]) -> io::Result<bool> {
     for _ in 0..TRIES {
         // An earlier packet may have been refused on its way.
         let _ = socket.send(packet).await;
-        if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, socket.recv(&mut [0; LARGE_BYTES])).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, socket.recv(&mut [0; LARGE_BYTES])).await {
             return Ok(true);
         }
     }

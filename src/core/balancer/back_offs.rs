@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use super::plan::{Action, PutOff};
-use crate::{key::Key, util::timers::Timers};
+use crate::{key::Key, util::expiry_map::ExpiryMap};
 
 /// Until when each key waits.
 #[derive(Debug, Default)]
 pub(crate) struct BackOffs {
-    fetches: Timers,
-    all: Timers,
+    fetches: ExpiryMap,
+    all: ExpiryMap,
 }
 
 impl BackOffs {

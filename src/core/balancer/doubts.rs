@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{key::Key, provider::UpdateError, util::timers::Timers};
+use crate::{key::Key, provider::UpdateError, util::expiry_map::ExpiryMap};
 
 /// How long the origin is not asked again about a key that it did not confirm.
 const DOUBT: Duration = Duration::from_secs(3600);
@@ -25,7 +25,7 @@ const ORIGINS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Doubts {
     /// When each key may be asked about again.
-    keys: Timers,
+    keys: ExpiryMap,
     origins: BTreeMap<String, Errors>,
 }
 

@@ -11,15 +11,15 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     core::registry::HolderState,
     key::{Key, NodeName},
-    util::timers::Timers,
+    util::expiry_map::ExpiryMap,
 };
 
 /// The first owners copy from any holder.
 const FIRST: usize = 3;
 /// How long an owner waits for another one to begin copying the key that it gets from there.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(2);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it waits for the end of that copy. A slow one must not delay all that come after it.
-const COPY_PATIENCE: Duration = Duration::from_secs(60);
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The owner that gives a key to `me`; `None` if `me` may copy it from any holder, also because all other owners
 /// have it. `owners` has the best first.
@@ -39,7 +39,7 @@ pub(crate) fn giver<'o>(
 pub(crate) struct Relays {
     since: BTreeMap<Key, Duration>,
     /// When to look at a key again.
-    looks: Timers,
+    looks: ExpiryMap,
 }
 
 impl Relays {
@@ -51,12 +51,12 @@ impl Relays {
                 self.remove(key);
                 return false;
             }
-            Some(Some(HolderState::Fetching)) => COPY_PATIENCE,
-            Some(_) => BEGIN_PATIENCE,
+            Some(Some(HolderState::Fetching)) => COPY_TIMEOUT,
+            Some(_) => BEGIN_TIMEOUT,
         };
         let waits = now < *self.since.entry(key.clone()).or_insert(now) + patience;
         if waits {
-            self.looks.set(key, now + BEGIN_PATIENCE);
+            self.looks.set(key, now + BEGIN_TIMEOUT);
         } else {
             self.looks.remove(key);
         }

@@ -7,12 +7,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{config::RefreshPolicy, key::Key, util::timers::Timers};
+use crate::{config::RefreshPolicy, key::Key, util::expiry_map::ExpiryMap};
 
 /// The times at which keys are due, on a monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
-    due: Timers,
+    due: ExpiryMap,
     intervals: BTreeMap<Key, Duration>,
     /// Since when the origin has keys no more.
     deleted: BTreeMap<Key, Duration>,

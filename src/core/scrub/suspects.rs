@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::{key::Key, util::timers::Timers};
+use crate::{key::Key, util::expiry_map::ExpiryMap};
 
 /// Keys that may wait. Further ones have to wait for their turn.
 const WAITING_MAX: usize = 1_024;
@@ -30,9 +30,9 @@ const FAILED_CALM: Duration = Duration::from_secs(60);
 pub(crate) struct Suspects {
     waiting: VecDeque<(Key, Why)>,
     /// When keys were checked last.
-    checked: Timers,
+    checked: ExpiryMap,
     /// And when because of a failure.
-    failed: Timers,
+    failed: ExpiryMap,
 }
 
 impl Suspects {

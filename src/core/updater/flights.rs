@@ -14,7 +14,7 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{key::Key, net::wire::Ensured, provider::UpdateReason, util::timers::Timers};
+use crate::{key::Key, net::wire::Ensured, provider::UpdateReason, util::expiry_map::ExpiryMap};
 
 /// How long an update may take although it makes progress: an origin that sends a byte now and then
 /// would never end.
@@ -38,7 +38,7 @@ pub(crate) const LATER_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Hold it: fetch it unless it is here.
-    Ensure { origin: Origin },
+    Ensure { origin: OriginAccess },
     /// Bring it up to date from these nodes, or from the origin if there are none.
     Refresh { from: Vec<crate::key::NodeName> },
     /// Delete it; its claim is withdrawn already.
@@ -48,20 +48,20 @@ pub(crate) enum Work {
 /// Whether the origin may be asked for a key that no peer has. Each variant includes the one
 /// before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Origin {
+pub(crate) enum OriginAccess {
     /// No: the key is only copied.
-    Never,
+    PeersOnly,
     /// Yes, unless its answer is remembered.
-    Heeding,
+    Cached,
     /// Yes, whatever is remembered: the caller may know that the key exists now.
-    Afresh,
+    Bypass,
 }
 
 impl Work {
     /// Whether the work may ask the origin.
     pub(crate) fn may_ask_origin(&self) -> bool {
         match self {
-            Self::Ensure { origin } => *origin != Origin::Never,
+            Self::Ensure { origin } => *origin != OriginAccess::PeersOnly,
             Self::Refresh { from } => from.is_empty(),
             Self::Remove => false,
         }
@@ -72,8 +72,8 @@ impl Work {
         match (planned, self) {
             (Self::Ensure { origin: a }, Self::Ensure { origin: b }) => Self::Ensure { origin: a.max(b) },
             // A copy that is here meanwhile, or comes from some peer, may be old.
-            (afresh @ Self::Ensure { origin: Origin::Afresh }, _)
-            | (_, afresh @ Self::Ensure { origin: Origin::Afresh }) => afresh,
+            (afresh @ Self::Ensure { origin: OriginAccess::Bypass }, _)
+            | (_, afresh @ Self::Ensure { origin: OriginAccess::Bypass }) => afresh,
             (Self::Ensure { .. }, wanted @ Self::Refresh { .. }) | (Self::Remove, wanted) => wanted,
             // Each caller names a node that was brought up to date a moment before, the later one after the earlier one.
             (Self::Refresh { from: planned }, Self::Refresh { from }) if !planned.is_empty() => Self::Refresh { from },
@@ -142,12 +142,12 @@ pub(crate) struct Flights<W> {
     queued: usize,
     flights: BTreeMap<Key, Flight<W>>,
     memories: BTreeMap<Key, Memory>,
-    expiries: Timers,
+    expiries: ExpiryMap,
 }
 
 impl<W> Flights<W> {
     pub(crate) fn new(bound: usize) -> Self {
-        Self { bound, queued: 0, flights: BTreeMap::new(), memories: BTreeMap::new(), expiries: Timers::default() }
+        Self { bound, queued: 0, flights: BTreeMap::new(), memories: BTreeMap::new(), expiries: ExpiryMap::default() }
     }
 
     /// Requests `work`. A waiter that is not accepted is returned.
@@ -162,7 +162,7 @@ impl<W> Flights<W> {
         let known = self.known(now, key, &work, reason);
         if let Some(flight) = self.flights.get_mut(key) {
             // A copy or a removal that is planned does not make the origin be asked before its time.
-            let work = if known.is_some() { Work::Ensure { origin: Origin::Never } } else { work };
+            let work = if known.is_some() { Work::Ensure { origin: OriginAccess::PeersOnly } } else { work };
             if !flight.has_missed(&work) {
                 return flight.join(work, reason, waiter);
             }
@@ -195,12 +195,12 @@ impl<W> Flights<W> {
         let origin = match work {
             Work::Ensure { origin } => *origin,
             // A client needs what may have come to the origin since.
-            Work::Refresh { .. } if reason == UpdateReason::Request => Origin::Heeding,
+            Work::Refresh { .. } if reason == UpdateReason::Request => OriginAccess::Cached,
             Work::Refresh { .. } | Work::Remove => return None,
         };
         let memory = self.memories.get(key)?;
         let until = if reason == UpdateReason::Request { memory.requests_until } else { memory.until };
-        let applies = origin != Origin::Afresh && memory.asked_origin == work.may_ask_origin() && now < until;
+        let applies = origin != OriginAccess::Bypass && memory.asked_origin == work.may_ask_origin() && now < until;
         applies.then(|| memory.answer.clone())
     }
 
@@ -393,7 +393,7 @@ impl<W> Flight<W> {
     /// it fails. Those who wait for a removal get any copy afterwards, which is not enough for an update.
     fn has_missed(&self, work: &Work) -> bool {
         let joins = match work {
-            Work::Ensure { origin } => *origin != Origin::Afresh,
+            Work::Ensure { origin } => *origin != OriginAccess::Bypass,
             Work::Refresh { .. } => false,
             Work::Remove => self.work == Work::Remove,
         };

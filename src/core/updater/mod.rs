@@ -13,7 +13,7 @@ mod shares;
 
 pub(crate) use self::{
     ensured::Ensured,
-    flights::{Admission, Backlog, FETCH_MAX, Flights, LATER_MAX, Origin, Work},
+    flights::{Admission, Backlog, FETCH_MAX, Flights, LATER_MAX, OriginAccess, Work},
     origin_limits::Upstreams,
     shares::Shares,
 };

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     const NOW: Duration = Duration::from_secs(100);
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn key(origin: u8, number: u32) -> Key {
         Key::new(format!("{origin}/{number}")).unwrap()
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn one_origin_alone_has_all_updaters_and_a_second_one_half_of_them() {
-        let mut shares = Shares::new(4, PATIENCE);
+        let mut shares = Shares::new(4, TIMEOUT);
         queue(&mut shares, 1, 0..40);
         assert_eq!(fill(&mut shares, NOW).len(), 4);
         queue(&mut shares, 2, 0..1);
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_stalled_update_beyond_the_fair_share_gives_way_and_a_moving_one_does_not() {
-        let mut shares = Shares::new(4, PATIENCE);
+        let mut shares = Shares::new(4, TIMEOUT);
         queue(&mut shares, 1, 0..40);
         fill(&mut shares, NOW);
         let later = NOW + SLOW_AFTER;
@@ -292,16 +292,16 @@ mod tests {
         queue(&mut shares, 1, 0..1);
         assert_eq!(fill(&mut shares, later), [key(2, 0)]);
         assert_eq!(shares.to_give_way(later), None, "the others move");
-        let later = later + PATIENCE;
+        let later = later + TIMEOUT;
         shares.moved(later, &key(2, 0));
         shares.leave(later, &shares.to_give_way(later).unwrap().clone());
         assert_eq!(fill(&mut shares, later), [key(2, 1)]);
-        assert_eq!(shares.to_give_way(later + PATIENCE), None, "each has its share");
+        assert_eq!(shares.to_give_way(later + TIMEOUT), None, "each has its share");
     }
 
     #[test]
     fn copies_wait_for_requests_but_not_for_an_origin_that_hangs() {
-        let mut shares = Shares::new(2, PATIENCE);
+        let mut shares = Shares::new(2, TIMEOUT);
         shares.queue(&key(0, 0), None, UpdateReason::Repair);
         queue(&mut shares, 1, 0..9);
         assert_eq!(fill(&mut shares, NOW), [key(1, 0), key(1, 1)]);
@@ -315,12 +315,12 @@ mod tests {
 
     #[test]
     fn with_more_origins_than_updaters_each_has_its_turn() {
-        let mut shares = Shares::new(1, PATIENCE);
+        let mut shares = Shares::new(1, TIMEOUT);
         queue(&mut shares, 1, 0..9);
         fill(&mut shares, NOW);
         queue(&mut shares, 2, 0..1);
         assert_eq!(shares.to_give_way(NOW + SLOW_AFTER), None);
-        let later = NOW + PATIENCE;
+        let later = NOW + TIMEOUT;
         assert_eq!(shares.to_give_way(later), Some(&key(1, 0)));
         shares.leave(later, &key(1, 0));
         assert_eq!(fill(&mut shares, later), [key(2, 0)]);
@@ -347,7 +347,7 @@ mod tests {
     proptest! {
         #[test]
         fn shares_are_kept_and_no_key_waits_for_ever(steps in steps(), updaters in 1..6usize) {
-            let (mut shares, mut now) = (Shares::new(updaters, PATIENCE), NOW);
+            let (mut shares, mut now) = (Shares::new(updaters, TIMEOUT), NOW);
             for step in steps {
                 match step {
                     Step::Queue(origin, number, urgent) => {
@@ -384,7 +384,7 @@ mod tests {
             let all: Vec<Origin> = shares.lines.keys().cloned().collect();
             for _ in 0..40 {
                 seen.extend(shares.lines.iter().filter(|(_, line)| !line.running.is_empty()).map(|(name, _)| name.clone()));
-                now += PATIENCE;
+                now += TIMEOUT;
                 if let Some(key) = shares.to_give_way(now).cloned() {
                     shares.put_back(&key, UpdateReason::Request);
                 }

@@ -39,10 +39,8 @@ use super::callers::Caller;
 use crate::{
     client::Client,
     key::NodeName,
-    operations::{
-        GuardedBody,
-        send::{AnsweredBy, Found},
-    },
+    request::{Found, ServedBy},
+    util::body::GuardedBody,
 };
 
 /// The content type of the text that [`Metrics::render`] makes.
@@ -238,7 +236,7 @@ impl Observed<'_> {
         let Self { requests, started, in_flight } = self;
         let class = usize::from(response.status().as_u16() / 100);
         requests.ended[class.clamp(2, 5) - 2].inc();
-        let cache = response.extensions().get::<AnsweredBy>().map_or("none", |answered| match answered.found {
+        let cache = response.extensions().get::<ServedBy>().map_or("none", |answered| match answered.found {
             Found::Held if answered.node == *me => "hit",
             Found::Held => "peer",
             Found::Old => "stale",

@@ -96,7 +96,7 @@ fn stream<T: 'static>(
     items: impl Stream<Item = T> + Send + 'static,
     tell: impl Fn(&Asker, T) -> Option<Event> + Send + 'static,
 ) -> Result<Response, Problem> {
-    let place = state.watchers.admit(&asker.caller).ok_or_else(too_many)?;
+    let place = state.watchers.try_acquire(&asker.caller).ok_or_else(too_many)?;
     // A subject comes again, and shows its credential again.
     let lasts = asker.rights.as_ref().map(|_| RIGHTS_LAST);
     let ends = async move {

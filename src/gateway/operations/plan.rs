@@ -25,7 +25,7 @@ const PLAN_NAMES_MAX: usize = 64;
 const WEIGHT_MAX: u32 = 1_000;
 const PLAN_WEIGHT_MAX: u64 = 20_000;
 /// How long a plan may take: less than the program's own commands wait.
-const PLAN_PATIENCE: Duration = Duration::from_secs(25);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(25);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Planning {
@@ -47,13 +47,13 @@ pub(super) async fn plan(
     // up on it.
     let planned = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        runtime.block_on(tokio::time::timeout(PLAN_PATIENCE, client.forecast(&change)))
+        runtime.block_on(tokio::time::timeout(PLAN_TIMEOUT, client.forecast(&change)))
     });
     match planned.await {
         Ok(Ok(Ok(forecast))) => Ok(document(api::Plan::from(forecast))),
         Ok(Ok(Err(error @ ForecastError::Interrupted))) => Err(Problem::overloaded(error.to_string())),
         Ok(Ok(Err(error))) => Err(Problem::bad_request(error.to_string())),
-        Ok(Err(_)) => Err(Problem::overloaded(format!("the plan was not made within {PLAN_PATIENCE:?}"))),
+        Ok(Err(_)) => Err(Problem::overloaded(format!("the plan was not made within {PLAN_TIMEOUT:?}"))),
         Err(error) => {
             Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", "The plan failed", error.to_string()))
         }

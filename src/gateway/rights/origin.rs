@@ -27,11 +27,11 @@ use crate::{
     gateway::{callers::Caller, problem::Problem},
     key::Key,
     provider::{Admission, UpdateError},
-    util::places::Places,
+    util::fair_semaphore::FairSemaphore,
 };
 
 /// How long the origin may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two questions to an origin that does not answer, and between two about a client that may go on meanwhile:
 /// it should not wait for the answer too often.
 const RETRY: Duration = Duration::from_secs(2);
@@ -54,7 +54,7 @@ pub struct OriginRights {
 pub(in crate::gateway) struct AtOrigin {
     settings: OriginRights,
     secret: hmac::Key,
-    places: Places<Caller>,
+    places: FairSemaphore<Caller>,
     answers: Mutex<HashMap<Vec<u8>, Arc<Answer>>>,
 }
 
@@ -84,7 +84,7 @@ impl AtOrigin {
     pub(in crate::gateway) fn new(settings: OriginRights) -> Self {
         let secret = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
         let secret = secret.expect("the system has random numbers");
-        Self { settings, secret, places: Places::new(ASKED_MAX), answers: Mutex::default() }
+        Self { settings, secret, places: FairSemaphore::new(ASKED_MAX), answers: Mutex::default() }
     }
 
     /// Fails unless the origin gives `key` to a client with this credential.
@@ -100,8 +100,8 @@ impl AtOrigin {
         let mut last = *answer.last.lock().expect("no panic under this lock");
         if self.is_due(last) {
             let too_many = || Problem::overloaded("the origins are asked about too many clients; try again");
-            let _place = self.places.admit(caller).ok_or_else(too_many)?;
-            let asked = timeout(PATIENCE, client.admits(key, credential)).await;
+            let _place = self.places.try_acquire(caller).ok_or_else(too_many)?;
+            let asked = timeout(TIMEOUT, client.admits(key, credential)).await;
             match asked.unwrap_or_else(|_| Err(UpdateError::Unavailable("it takes too long".to_owned()))) {
                 Ok(said) => last = Last { said: Some((said, Instant::now())), silent: None },
                 Err(why) => {

@@ -48,7 +48,7 @@ async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
         // Whatever the answer, if there is one: it ends.
         let _ = stream.read_to_end(&mut answer).await;
     }));
-    tokio::time::timeout(PATIENCE, all).await.expect("each request ends");
+    tokio::time::timeout(TIMEOUT, all).await.expect("each request ends");
     let answered = front.get("/-/healthz").await;
     assert_eq!(answered.status(), StatusCode::OK);
     assert_eq!(front.get("/held").await.status(), StatusCode::OK);
@@ -80,7 +80,7 @@ async fn a_request_with_two_lengths_is_refused_or_one_request_at_every_node() {
         stream.write_all(format!("{head}{chunked}").as_bytes()).await.unwrap();
         let mut answer = Vec::new();
         // A server that refuses a request need not read the rest of it.
-        let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("it ends");
+        let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("it ends");
         let answer = String::from_utf8_lossy(&answer);
         assert_eq!(answer.matches("HTTP/1.1 ").count(), 1, "{fields}: {answer}");
         assert_eq!(answer.starts_with("HTTP/1.1 400"), is_refused, "{fields}: {answer}");
@@ -112,13 +112,13 @@ async fn clients_that_read_nothing_are_given_up_and_leave_places_for_others_mean
             assert!(response.into_body().collect().await.is_err());
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.expect("stalled responses end");
+    tokio::time::timeout(TIMEOUT, ended).await.expect("stalled responses end");
     let again = async {
         while front.get("/endless-not").await.status() != StatusCode::OK {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, again).await.expect("the places are free again");
+    tokio::time::timeout(TIMEOUT, again).await.expect("the places are free again");
     front.stop().await;
 }
 
@@ -142,7 +142,7 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
         let mut sent = Vec::new();
         let _ = stream.read_to_end(&mut sent).await;
     };
-    tokio::time::timeout(3 * PATIENCE, begun_and_ended)
+    tokio::time::timeout(3 * TIMEOUT, begun_and_ended)
         .await
         .expect("the connection ends, though its answer never would");
     front.stop().await;
@@ -160,12 +160,12 @@ async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
             waiting.push(client.send_request(get_at(front.address, "/silent")));
         }
     }
-    let answers = tokio::time::timeout(PATIENCE, futures::future::join_all(waiting)).await.expect("all are answered");
+    let answers = tokio::time::timeout(TIMEOUT, futures::future::join_all(waiting)).await.expect("all are answered");
     let answers: Vec<_> = answers.into_iter().map(|answer| answer.unwrap()).collect();
     let refused = answers.iter().filter(|answer| answer.status() == StatusCode::SERVICE_UNAVAILABLE).count();
     // On a busy machine some find one later, when the other node seems dead for a moment.
     assert!((1..=400).contains(&refused), "{refused} of 750 found no place");
-    let recorded = tokio::time::timeout(PATIENCE, front.node.client().pin(&Key::new("silent").unwrap(), None)).await;
+    let recorded = tokio::time::timeout(TIMEOUT, front.node.client().pin(&Key::new("silent").unwrap(), None)).await;
     let confirmed = recorded.expect("a call is answered").unwrap().confirmed;
     assert!(confirmed.contains(holder.name()), "{confirmed:?}");
     assert_eq!(front.get("/-/readyz").await.status(), StatusCode::OK);
@@ -194,7 +194,7 @@ async fn a_long_request_at_a_holder_that_dies_ends_and_hurts_no_other() {
         let _ = stream.read_to_end(&mut answer).await;
         String::from_utf8_lossy(&answer).chars().take(12).collect::<String>()
     }));
-    let answers = tokio::time::timeout(PATIENCE, ends).await.expect("each request ends");
+    let answers = tokio::time::timeout(TIMEOUT, ends).await.expect("each request ends");
     assert!(answers.iter().all(|answer| answer.is_empty() || answer.starts_with("HTTP/1.1 ")), "{answers:?}");
     assert_eq!(front.get("/-/healthz").await.status(), StatusCode::OK);
     front.stop().await;

@@ -10,7 +10,7 @@ async fn an_update_can_be_waited_for_or_not() {
     assert_eq!(json_of(&waited), json!({ "key": "a/b", "replicas": [{ "node": "n1", "error": null }] }));
     let started = front.post("/-/update/c").await;
     assert_eq!(started.status(), StatusCode::ACCEPTED);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while json_of(&front.get("/-/keys").await) != json!(["a/b", "c"]) {
         assert!(tokio::time::Instant::now() < deadline, "the update was not done");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -24,7 +24,7 @@ async fn an_update_can_be_waited_for_or_not() {
 async fn an_accepted_update_outlives_a_failure_of_the_origin() {
     let front = front().await;
     assert_eq!(front.post("/-/update/late").await.status(), StatusCode::ACCEPTED);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while front.echo.begun.load(Ordering::SeqCst) < 2 {
         assert!(tokio::time::Instant::now() < deadline, "the update was given up");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -40,7 +40,7 @@ async fn a_request_after_a_failed_update_makes_one_try_at_once_and_no_more() {
     for number in 1..=3 {
         assert_eq!(front.post("/-/update/no/news").await.status(), StatusCode::ACCEPTED);
         while tries() < number {
-            assert!(began.elapsed() < PATIENCE, "there are {} tries", tries());
+            assert!(began.elapsed() < TIMEOUT, "there are {} tries", tries());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -55,7 +55,7 @@ async fn a_request_after_a_failed_update_makes_one_try_at_once_and_no_more() {
 async fn many_requests_to_update_a_key_make_one_update_and_one_to_follow() {
     let front = front().await;
     let begun = async |count: usize| {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while front.echo.begun.load(Ordering::SeqCst) < count {
             assert!(tokio::time::Instant::now() < deadline, "update {count} did not begin");
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -155,7 +155,7 @@ async fn a_gateway_without_a_token_accepts_changes_over_its_unix_socket_only() {
     assert_eq!(accepted.status(), StatusCode::OK, "{}", text(&accepted));
     stop.send_replace(true);
     for serving in serving {
-        tokio::time::timeout(PATIENCE, serving).await.unwrap().unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, serving).await.unwrap().unwrap().unwrap();
     }
     node.shutdown().await;
     drop(echo);

@@ -59,7 +59,7 @@ async fn requests_beyond_the_limit_are_refused_while_operations_go_on() {
     assert_eq!(front.get("/-/healthz").await.status(), StatusCode::OK);
     assert!(text(&front.get("/-/metrics").await).contains("datad_http_in_flight{kind=\"data\"} 1"));
     drop(busy);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while front.get("/a").await.status() != StatusCode::OK {
         assert!(tokio::time::Instant::now() < deadline, "a request that was broken off still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -86,7 +86,7 @@ async fn idle_connections_give_up_their_slots_to_new_ones_and_busy_ones_do_not()
         assert_eq!(front.get("/-/healthz").await.status(), StatusCode::OK);
     }
     let mut rest = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, idle[0].read_to_end(&mut rest)).await;
+    let ended = tokio::time::timeout(TIMEOUT, idle[0].read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the connection that was idle for the longest time is closed");
     busy.read_u8().await.unwrap();
     drop(busy);
@@ -117,5 +117,5 @@ async fn stopping_breaks_off_requests_that_do_not_end_by_themselves() {
     front.stop().await;
     assert!(TcpStream::connect(address).await.is_err());
     let mut rest = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, busy.read_to_end(&mut rest)).await.expect("the connection was closed");
+    let _ = tokio::time::timeout(TIMEOUT, busy.read_to_end(&mut rest)).await.expect("the connection was closed");
 }

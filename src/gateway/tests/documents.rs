@@ -44,7 +44,7 @@ async fn few_descriptions_run_at_once_for_a_hundred_explanations_and_the_node_st
     front.echo.mute.send_replace(true);
     let asks = futures::future::join_all((0..100).map(|_| front.get("/-/locate/a?explain=true")));
     let others = async {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while front.echo.describing.load(Ordering::SeqCst) < DESCRIBING_MAX {
             assert!(tokio::time::Instant::now() < deadline, "too few descriptions run at once");
             tokio::time::sleep(Duration::from_millis(5)).await;

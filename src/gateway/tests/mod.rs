@@ -42,7 +42,7 @@ use crate::{
     runtime::admission::DESCRIBING_MAX,
 };
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const TOKEN: &str = "secret";
 
 /// Answers with the request itself; fetches every key that does not begin with `no`.
@@ -179,7 +179,7 @@ async fn exchange(
 ) -> Response<Bytes> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
-    let answered = tokio::time::timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap();
+    let answered = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap();
     let (parts, body) = answered.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     connection.abort();
@@ -207,7 +207,7 @@ impl Front {
 
     async fn stop(self) {
         let _ = self.stop.send(());
-        tokio::time::timeout(PATIENCE, self.serving).await.unwrap().unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, self.serving).await.unwrap().unwrap().unwrap();
         self.node.shutdown().await;
     }
 
@@ -216,7 +216,7 @@ impl Front {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
-        tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
         String::from_utf8_lossy(&answer).into_owned()
     }
 }

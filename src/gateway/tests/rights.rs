@@ -202,7 +202,7 @@ async fn events_are_told_to_those_who_may_know_of_their_keys() {
             stream.read_buf(&mut told).await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.unwrap();
+    tokio::time::timeout(TIMEOUT, read).await.unwrap();
     let told = String::from_utf8_lossy(&told);
     assert!(told.contains("a/1") && !told.contains("x/"), "{told}");
     drop(stream);

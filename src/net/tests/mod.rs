@@ -43,7 +43,7 @@ use crate::{
     world::Machine,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CHUNK: &[u8] = &[0; 64 << 10];
 
 /// Answers every call with its own content, and every request with its own body.
@@ -210,7 +210,7 @@ async fn after_a_pause_longer_than_connections_live_they_are_made_anew() {
     let reason = peer.connection.closed().await;
     assert!(matches!(reason, ConnectionError::LocallyClosed | ConnectionError::ApplicationClosed(_)), "{reason}");
     let again = a.net.peer(b.net.advertise(), None).await.unwrap();
-    again.call(Vouch { keys: vec![], ring: 0 }, PATIENCE).await.unwrap();
+    again.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
 }
 
 /// Makes the clock jump, by less than what counts as a pause of the process.
@@ -231,13 +231,13 @@ async fn a_peer_that_dials_again_has_lost_its_end_of_an_older_connection() {
         b.inbound.is_mute.store(true, Ordering::Relaxed);
         b.net.peer(a.net.advertise(), None).await.unwrap();
         if is_replaced {
-            let reason = tokio::time::timeout(PATIENCE, old.connection.closed()).await.unwrap();
+            let reason = tokio::time::timeout(TIMEOUT, old.connection.closed()).await.unwrap();
             assert!(matches!(reason, ConnectionError::LocallyClosed), "{reason}");
         }
         b.inbound.is_mute.store(false, Ordering::Relaxed);
         let now = a.net.peer(b.net.advertise(), None).await.unwrap();
         assert_eq!(!Arc::ptr_eq(&old, &now), is_replaced);
-        now.call(Vouch { keys: vec![], ring: 0 }, PATIENCE).await.unwrap();
+        now.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
     }
 }
 
@@ -255,13 +255,13 @@ async fn a_peer_that_dials_another_address_of_a_node_breaks_nothing_that_is_unde
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, is_asked).await.unwrap();
+    tokio::time::timeout(TIMEOUT, is_asked).await.unwrap();
     let now = a.net.peer(b.net.advertise(), None).await.unwrap();
     assert!(!Arc::ptr_eq(&old, &now));
-    now.call(Vouch { keys: vec![], ring: 0 }, PATIENCE).await.unwrap();
+    now.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
     let mut body = endless.into_body();
     for _ in 0..100 {
-        tokio::time::timeout(PATIENCE, body.frame()).await.unwrap().unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, body.frame()).await.unwrap().unwrap().unwrap();
     }
     assert!(old.is_open());
     drop(kept);
@@ -289,7 +289,7 @@ async fn addresses_that_never_answer_do_not_keep_a_peer_from_connecting() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, half).await.expect("the datagrams begin handshakes");
+    tokio::time::timeout(TIMEOUT, half).await.expect("the datagrams begin handshakes");
     a.net.peer(b.net.advertise(), None).await.unwrap();
 }
 
@@ -342,17 +342,17 @@ async fn a_request_whose_body_breaks_off_is_not_the_fault_of_the_peer() {
 async fn an_address_with_too_many_handshakes_has_to_wait_and_no_forged_address_makes_it_wait() {
     let (a, b) = pair();
     let loopback = std::net::IpAddr::from([127, 0, 0, 1]);
-    let charge = |cost| b.net.handshakes_had.lock().unwrap().charge(&loopback, cost, tokio::time::Instant::now());
-    charge(HANDSHAKES_AHEAD + PATIENCE);
+    let charge = |cost| b.net.handshakes_had.lock().unwrap().acquire(&loopback, cost, tokio::time::Instant::now());
+    charge(HANDSHAKES_AHEAD + TIMEOUT);
     a.net.peer(b.net.advertise(), None).await.unwrap_err();
-    advance(PATIENCE).await;
+    advance(TIMEOUT).await;
     // Now it has had more than the half that others can cause who forge it.
     let again = async {
         while a.net.peer(b.net.advertise(), None).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, again).await.expect("an address that has to prove itself gets through");
+    tokio::time::timeout(TIMEOUT, again).await.expect("an address that has to prove itself gets through");
 }
 
 #[tokio::test]
@@ -369,7 +369,7 @@ async fn readers_that_stand_still_do_not_block_calls_of_a_peer() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, stand).await.expect("each of them is sent what fits its window");
+    tokio::time::timeout(TIMEOUT, stand).await.expect("each of them is sent what fits its window");
     peer.call(Vouch { keys: vec![], ring: 0 }, Duration::from_secs(5)).await.unwrap();
 }
 
@@ -377,13 +377,13 @@ async fn readers_that_stand_still_do_not_block_calls_of_a_peer() {
 async fn a_connection_that_has_ended_is_not_kept() {
     let (a, b) = pair();
     a.net.peer(b.net.advertise(), None).await.unwrap();
-    b.net.close(PATIENCE).await;
+    b.net.close(TIMEOUT).await;
     let forgotten = async {
         while a.net.slots.lock().unwrap().values().any(|slot| matches!(slot, ConnectionState::Up(_))) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("the connection is dropped");
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("the connection is dropped");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ const SHORT_CALLS_MAX: usize = 16;
 /// How many of these requests of clients cause at once. The node itself always has some.
 const SHORT_CALLS_FOR_CLIENTS: usize = 12;
 /// How long such a call may take: one that hangs would keep its place for ever.
-const SHORT_CALL_PATIENCE: Duration = Duration::from_secs(60);
+const SHORT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// What is kept of each output. An answer is a few lines, and of a complaint the end matters.
 const OUTPUT_BYTES_KEPT: usize = 16 << 10;
 /// What is read at once.
@@ -123,7 +123,7 @@ impl Program {
     /// It cannot be run.
     pub(super) async fn ask(&self, command: &str, key: &Key) -> io::Result<Ended> {
         let _turn = self.turns.acquire().await.map_err(io::Error::other)?;
-        let ended = tokio::time::timeout(SHORT_CALL_PATIENCE, self.call(command, key, &[], |_| ())).await;
+        let ended = tokio::time::timeout(SHORT_CALL_TIMEOUT, self.call(command, key, &[], |_| ())).await;
         ended.unwrap_or_else(|_| Err(io::Error::other(format!("`{command}` has not ended within a minute"))))
     }
 

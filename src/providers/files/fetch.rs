@@ -24,7 +24,7 @@ use super::{
 use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
-    provider::{Body, Reading, UpdateContext, UpdateError, empty},
+    provider::{Body, ScrubThrottle, UpdateContext, UpdateError, empty},
     providers::{
         parts::{
             Expected, is_sound,
@@ -74,7 +74,7 @@ impl Files {
         self.cache.forget(key);
         match self.cache.manifest(key).await? {
             Some(manifest) if context.is_damaged() => {
-                let sound = self.cache.sound(key, &manifest, &Reading::unlimited()).await?;
+                let sound = self.cache.sound(key, &manifest, &ScrubThrottle::unlimited()).await?;
                 Ok(Held { contents: sound.into_keys().collect(), manifest: Some(manifest) })
             }
             Some(manifest) => {

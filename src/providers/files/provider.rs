@@ -9,7 +9,7 @@ use super::{cache::MANIFEST, setup::Files, source::Source};
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Body, Capacity, DataVersion, Description, Meanwhile, Provider, ProviderError, Reading, ServeError,
+        Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError, ScrubThrottle, ServeError,
         UpdateContext, UpdateError,
     },
     providers::there_is,
@@ -84,7 +84,7 @@ impl Provider for Files {
         self.cache.shelf.version(key, content).await
     }
 
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         self.compare(key, reading).await
     }
 
@@ -106,9 +106,9 @@ impl Provider for Files {
 
     /// The requested part of an object, or its beginning, may arrive long before the rest; but not
     /// if it is copied from a directory.
-    fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> Meanwhile {
+    fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
         let comes_in_parts = request.method == Method::GET && !matches!(*self.source, Source::Directory { .. });
-        if comes_in_parts { Meanwhile::Part { on: false } } else { Meanwhile::Wait }
+        if comes_in_parts { MissPolicy::Part { on: false } } else { MissPolicy::Wait }
     }
 
     async fn serve_part(&self, _key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {

@@ -299,7 +299,7 @@ async fn a_large_object_is_copied_from_all_holders_at_once_and_what_one_spoils_c
         let context = UpdateContext::new(crate::provider::UpdateReason::Repair, peers, fetch.clone());
         let copy = lab.open(&format!("copy-{}", names.concat()), None);
         copy.update(&key("large"), context).await.unwrap();
-        assert!(copy.verify(&key("large"), &crate::provider::Reading::unlimited()).await.is_ok());
+        assert!(copy.verify(&key("large"), &crate::provider::ScrubThrottle::unlimited()).await.is_ok());
         let sent = std::mem::take(&mut *fetch.1.lock().unwrap());
         let honest = sent.iter().filter(|(name, _)| !["old", few].contains(&name.as_str()));
         let least = if names.contains(&"old") { 0 } else { size / 4 };

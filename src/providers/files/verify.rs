@@ -9,7 +9,7 @@ use std::{
 use super::{cache::Cache, manifest::Manifest, setup::Files};
 use crate::{
     key::Key,
-    provider::{Reading, ServeError, is_shortage},
+    provider::{ScrubThrottle, ServeError, is_shortage},
     providers::parts::sums_of,
 };
 
@@ -18,7 +18,7 @@ impl Files {
     ///
     /// # Errors
     /// It is damaged, or not held.
-    pub(super) async fn compare(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    pub(super) async fn compare(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         self.cache.forget(key);
         if !self.cache.shelf.holds(key, super::cache::MANIFEST).await? {
             return Err(ServeError::NotHeld);
@@ -42,7 +42,7 @@ impl Cache {
         &self,
         key: &Key,
         manifest: &Manifest,
-        reading: &Reading,
+        reading: &ScrubThrottle,
     ) -> io::Result<BTreeMap<String, String>> {
         let mut sound = BTreeMap::new();
         for object in manifest.objects.values() {
@@ -61,7 +61,7 @@ impl Cache {
     }
 
     /// The checksums of a content, unless it is not the one that was written.
-    async fn sums_of(&self, key: &Key, sha256: &str, reading: &Reading) -> io::Result<Option<String>> {
+    async fn sums_of(&self, key: &Key, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
         sums_of(self.open(key, sha256).await?, sha256, reading).await
     }
 

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Awaited, Body, BoxError, Meanwhile, ServeError, body, full},
+    provider::{Body, BoxError, MissPolicy, PendingResponse, ServeError, body, full},
     route_error::RouteError,
 };
 
@@ -41,19 +41,19 @@ const REASON_CHARS_MAX: usize = 1_000;
 const START_BYTES_MAX: usize = 64 << 10;
 
 /// The early response that `request` allows while the mirror is being made.
-pub(super) fn meanwhile(request: &Parts, body: &[u8]) -> Meanwhile {
+pub(super) fn meanwhile(request: &Parts, body: &[u8]) -> MissPolicy {
     if !packets::speaks_version_2(request) {
-        return Meanwhile::Wait;
+        return MissPolicy::Wait;
     }
     match path::wish(&request.method, request.uri.path(), request.uri.query()) {
-        Wish::Advertisement if request.method == Method::GET => Meanwhile::Part { on: true },
+        Wish::Advertisement if request.method == Method::GET => MissPolicy::Part { on: true },
         Wish::UploadPack => match Command::read(request, body) {
-            Some(command) if command.name == "ls-refs" => Meanwhile::Part { on: true },
-            Some(command) if command.name == "fetch" && command.begins_with_pack() => Meanwhile::Begin,
-            Some(command) if command.name == "fetch" => Meanwhile::WaitOn,
-            _ => Meanwhile::Wait,
+            Some(command) if command.name == "ls-refs" => MissPolicy::Part { on: true },
+            Some(command) if command.name == "fetch" && command.begins_with_pack() => MissPolicy::Begin,
+            Some(command) if command.name == "fetch" => MissPolicy::WaitOn,
+            _ => MissPolicy::Wait,
         },
-        _ => Meanwhile::Wait,
+        _ => MissPolicy::Wait,
     }
 }
 
@@ -107,7 +107,7 @@ fn references(
 }
 
 /// Begins the response to a fetch, with the progress of the mirror.
-pub(super) fn begin(request: &Request<Bytes>, awaited: Awaited) -> Result<Response<Body>, Awaited> {
+pub(super) fn begin(request: &Request<Bytes>, awaited: PendingResponse) -> Result<Response<Body>, PendingResponse> {
     let (parts, ()) = request.clone().map(drop).into_parts();
     let Some(command) = Command::read(&parts, request.body()) else { return Err(awaited) };
     let fetch = Fetch { quiet: command.has("no-progress"), step: Step::Begins(awaited) };
@@ -122,8 +122,8 @@ struct Fetch {
 }
 
 enum Step {
-    Begins(Awaited),
-    Waits(Awaited),
+    Begins(PendingResponse),
+    Waits(PendingResponse),
     /// The mirror's answer is passed on.
     Passes(Body),
     Ended,
@@ -236,7 +236,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(12)).await;
             response
         };
-        let awaited = Awaited::new(made, || async { Some(5 << 19) }.boxed());
+        let awaited = PendingResponse::new(made, || async { Some(5 << 19) }.boxed());
         let response = begin(request, awaited).unwrap();
         Ok(String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec())?)
     }
@@ -287,16 +287,16 @@ mod tests {
             let (parts, body) = request.clone().into_parts();
             meanwhile(&parts, &body)
         };
-        assert_eq!(ask(&fetch(&[])), Meanwhile::Begin);
-        assert_eq!(ask(&fetch(&["deepen 1"])), Meanwhile::WaitOn);
+        assert_eq!(ask(&fetch(&[])), MissPolicy::Begin);
+        assert_eq!(ask(&fetch(&["deepen 1"])), MissPolicy::WaitOn);
         let refs = |version: &str| {
             let request = Request::get("/a/info/refs?service=git-upload-pack").header("git-protocol", version);
             request.body(Bytes::new()).unwrap()
         };
-        assert_eq!(ask(&refs("version=2")), Meanwhile::Part { on: true });
-        assert_eq!(ask(&refs("version=1")), Meanwhile::Wait);
+        assert_eq!(ask(&refs("version=2")), MissPolicy::Part { on: true });
+        assert_eq!(ask(&refs("version=1")), MissPolicy::Wait);
         let mut old = fetch(&[]);
         old.headers_mut().clear();
-        assert_eq!(ask(&old), Meanwhile::Wait);
+        assert_eq!(ask(&old), MissPolicy::Wait);
     }
 }

@@ -18,8 +18,8 @@ use super::{
 use crate::{
     key::{Key, KeyError, NodeName},
     provider::{
-        Admission, AtLeast, Awaited, Body, Capacity, DataVersion, Description, Meanwhile, Measure, Provider,
-        ProviderError, Reading, ServeError, Unchecked, UpdateContext, UpdateError, VERSION, full,
+        Admission, AtLeast, Body, Capacity, DataVersion, Description, Metric, MissPolicy, PendingResponse, Provider,
+        ProviderError, ScrubThrottle, ServeError, Unchecked, UpdateContext, UpdateError, VERSION, full,
     },
     providers::{key_store::KEY_FILE, programs::Bridge, there_is},
 };
@@ -150,7 +150,7 @@ impl Provider for Git {
         self.mirrors.has_object(key, object).await
     }
 
-    async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         match Pointer::of(key) {
             Some((_, object)) => self.verify_object(key, &object, reading).await,
             None => self.mirrors.verify(key, reading).await,
@@ -174,9 +174,9 @@ impl Provider for Git {
         self.answer(Caller::Client, key, request).await
     }
 
-    fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> Meanwhile {
+    fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         match path::wish(&request.method, request.uri.path(), request.uri.query()) {
-            Wish::Object if request.method == Method::GET => Meanwhile::Part { on: true },
+            Wish::Object if request.method == Method::GET => MissPolicy::Part { on: true },
             _ => early::meanwhile(request, body),
         }
     }
@@ -189,7 +189,12 @@ impl Provider for Git {
         self.answer_early(key, request).await
     }
 
-    fn begin(&self, _key: &Key, request: &Request<Bytes>, awaited: Awaited) -> Result<Response<Body>, Awaited> {
+    fn begin(
+        &self,
+        _key: &Key,
+        request: &Request<Bytes>,
+        awaited: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
         early::begin(request, awaited)
     }
 
@@ -199,10 +204,10 @@ impl Provider for Git {
         self.answer(Caller::Peer, key, request).await
     }
 
-    fn measures(&self) -> Vec<Measure> {
+    fn measures(&self) -> Vec<Metric> {
         let (running, help) =
             (self.mirrors.program.running(), "Processes of git that run, without those that they started");
-        let processes = Measure { name: "git_processes", help, value: running, is_total: false };
+        let processes = Metric { name: "git_processes", help, value: running, is_total: false };
         std::iter::once(processes).chain(self.mirrors.answers.measures()).collect()
     }
 

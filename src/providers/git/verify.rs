@@ -20,7 +20,7 @@ use super::{
 use crate::{
     durable::{Durable, FileReader},
     key::Key,
-    provider::{Reading, ServeError, is_shortage},
+    provider::{ScrubThrottle, ServeError, is_shortage},
     providers::key_store::KEY_FILE,
 };
 
@@ -34,7 +34,7 @@ impl Mirrors {
     ///
     /// # Errors
     /// It is damaged, or not held.
-    pub(super) async fn verify(&self, key: &Key, reading: &Reading) -> Result<(), ServeError> {
+    pub(super) async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         if !self.shelf.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
@@ -105,7 +105,7 @@ fn is_loose(folder: &str) -> bool {
     name.len() == 2 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-async fn ends_with_its_hash(file: FileReader, is_sha256: bool, reading: &Reading) -> io::Result<bool> {
+async fn ends_with_its_hash(file: FileReader, is_sha256: bool, reading: &ScrubThrottle) -> io::Result<bool> {
     let mut hash: Box<dyn DynDigest + Send> = if is_sha256 { Box::new(Sha256::new()) } else { Box::new(Sha1::new()) };
     let Some(end) = file.length.checked_sub(hash.output_size() as u64) else { return Ok(false) };
     let mut pieces = std::pin::pin!(file.clone().bytes(0..end));
@@ -133,11 +133,11 @@ mod tests {
             }
             std::fs::write(&path, bytes).unwrap();
             let file = durable.open(path.clone()).await.unwrap();
-            let is_sound = ends_with_its_hash(file, false, &Reading::unlimited()).await.unwrap();
+            let is_sound = ends_with_its_hash(file, false, &ScrubThrottle::unlimited()).await.unwrap();
             assert_eq!(is_sound, flipped.is_none(), "{flipped:?}");
         }
         std::fs::write(&path, "short").unwrap();
         let file = durable.open(path).await.unwrap();
-        assert!(!ends_with_its_hash(file, false, &Reading::unlimited()).await.unwrap());
+        assert!(!ends_with_its_hash(file, false, &ScrubThrottle::unlimited()).await.unwrap());
     }
 }

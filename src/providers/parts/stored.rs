@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::sums::{Sums, is_sound};
 use crate::{
     durable::{FileReader, PIECE_BYTES},
-    provider::{Body, BoxError, Damaged, Reading, body, empty, is_shortage},
+    provider::{Body, BoxError, Damaged, ScrubThrottle, body, empty, is_shortage},
 };
 
 /// The bytes of `range`, of which each piece is compared with its checksum before it is sent: the first one
@@ -48,7 +48,7 @@ pub(crate) async fn checked(
 }
 
 /// The checksums of a content, unless it is not the one with this hash.
-pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &Reading) -> io::Result<Option<String>> {
+pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
     let (mut hash, mut sums, length) = (Sha256::new(), Sums::default(), file.length);
     let mut pieces = std::pin::pin!(file.bytes(0..length));
     while let Some(piece) = pieces.try_next().await? {

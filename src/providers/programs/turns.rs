@@ -21,7 +21,7 @@ use crate::provider::ServeError;
 
 /// How long a request waits for its turn before it is refused: shorter than callers wait for a
 /// holder, so that they can ask another one.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest and the longest time after which a client may try again.
 const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -82,7 +82,7 @@ impl Turns {
     /// No turn is free in time, or would be, in which case the error comes at once. It has an estimate of when one will be.
     pub(crate) async fn take(&self, asker: Asker) -> Result<(Turn, Priority), ServeError> {
         let (turn, given) = self.enter(&asker)?;
-        if let Ok(Ok(priority)) = tokio::time::timeout(PATIENCE, given).await {
+        if let Ok(Ok(priority)) = tokio::time::timeout(TIMEOUT, given).await {
             return Ok((turn, priority));
         }
         drop(turn);
@@ -144,7 +144,7 @@ impl Book {
     /// Whether earlier requests of the same client alone take longer than this one would wait.
     fn is_hopeless(&self, asker: &Asker) -> bool {
         let (ahead, share) = self.prospects(asker);
-        asker.client.is_some() && ahead > 0 && self.usual.is_some_and(|usual| estimate(usual, ahead, share) > PATIENCE)
+        asker.client.is_some() && ahead > 0 && self.usual.is_some_and(|usual| estimate(usual, ahead, share) > TIMEOUT)
     }
 
     /// How long a request that arrives now would wait.
@@ -204,7 +204,7 @@ fn estimate(turn: Duration, ahead: usize, at_once: usize) -> Duration {
 
 fn overloaded(retry_after: Duration) -> ServeError {
     ServeError::Overloaded {
-        reason: format!("too many programs run for other requests: no turn within {PATIENCE:?}"),
+        reason: format!("too many programs run for other requests: no turn within {TIMEOUT:?}"),
         retry_after,
     }
 }

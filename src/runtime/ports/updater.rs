@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use tracing::Span;
 
 use crate::{
-    core::updater::{Backlog, Origin},
+    core::updater::{Backlog, OriginAccess},
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::UpdateReason,
@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) enum Request {
     /// Have this node hold the key. The reply comes when it does, or has the reason why not.
-    Ensure { key: Key, origin: Origin, reason: UpdateReason, reply: Option<Waiter> },
+    Ensure { key: Key, origin: OriginAccess, reason: UpdateReason, reply: Option<Waiter> },
     /// Bring a held key up to date. The reply comes when it is, or has the reason why not.
     Refresh { key: Key, from: Vec<NodeName>, reason: UpdateReason, reply: Option<Waiter> },
     /// Delete a key whose claim is withdrawn.
@@ -53,20 +53,20 @@ pub(crate) struct LastFailure {
 impl Mailbox<Request> {
     /// Has this node hold `key`, and returns when it does. The fetch goes on for a while without
     /// its caller.
-    pub(crate) async fn ensure(&self, key: Key, origin: Origin, reason: UpdateReason) -> Result<Ensured, Gone> {
+    pub(crate) async fn ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> Result<Ensured, Gone> {
         self.ask(|reply| Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) }).await
     }
 
     /// As [`ensure`](Self::ensure), and returns at once. The caller counts as waiting until it
     /// drops the receiver.
-    pub(crate) fn join(&self, key: Key, origin: Origin, reason: UpdateReason) -> oneshot::Receiver<Ensured> {
+    pub(crate) fn join(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> oneshot::Receiver<Ensured> {
         let (reply, waiter) = oneshot::channel();
         let _ = self.send(Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) });
         waiter
     }
 
     /// Has this node hold `key` when an updater is free; the caller does not wait.
-    pub(crate) fn note_ensure(&self, key: Key, origin: Origin, reason: UpdateReason) {
+    pub(crate) fn note_ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) {
         let _ = self.send(Request::Ensure { key, origin, reason, reply: None });
     }
 

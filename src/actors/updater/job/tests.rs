@@ -22,7 +22,7 @@ async fn what_a_node_did_not_claim_counts_as_older_than_what_others_got_meanwhil
     tokio::time::timeout(Duration::from_secs(30), scanned).await.expect("the disk is read soon");
     let of_a_clock_that_is_ahead = DataVersion::of(b"data", AskedAt::after(1 << 47, DataVersion::UNKNOWN));
     data.insert_version(key.clone(), "data", of_a_clock_that_is_ahead);
-    shared.ports.updater.ensure(key.clone(), Origin::Never, UpdateReason::Request).await.unwrap();
+    shared.ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, UpdateReason::Request).await.unwrap();
     let claimed = shared.ports.registry.versions(key, vec![name]).await.unwrap().copied;
     assert_eq!(claimed, DataVersion::of_unknown_age("data"));
 }

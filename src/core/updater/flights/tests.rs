@@ -3,7 +3,7 @@
 use super::*;
 
 const NOW: Duration = Duration::from_secs(100);
-const ENSURE: Work = Work::Ensure { origin: Origin::Heeding };
+const ENSURE: Work = Work::Ensure { origin: OriginAccess::Cached };
 
 fn key(text: &str) -> Key {
     Key::new(text).unwrap()
@@ -70,7 +70,7 @@ fn a_flight_that_is_put_back_does_the_work_of_the_one_that_was_to_follow() {
     let mut flights = Flights::new(10);
     admit(&mut flights, "a", UpdateReason::Request, 1);
     flights.start_next(&key("a")).unwrap();
-    let afresh = Work::Ensure { origin: Origin::Afresh };
+    let afresh = Work::Ensure { origin: OriginAccess::Bypass };
     flights.admit(NOW, &key("a"), afresh.clone(), UpdateReason::Request, Some(2));
     flights.put_back(&key("a"));
     assert_eq!(flights.abandoned(|waiter| *waiter == 2), [], "one caller still waits");
@@ -116,7 +116,7 @@ fn failures_are_remembered_longer_each_time_and_forgotten_on_success() {
 #[test]
 fn failed_copies_from_peers_do_not_refuse_callers_that_may_ask_the_origin() {
     let mut flights = Flights::<u32>::new(10);
-    let copy = Work::Ensure { origin: Origin::Never };
+    let copy = Work::Ensure { origin: OriginAccess::PeersOnly };
     flights.remember_failure(NOW, &key("a"), &copy, Ensured::Pending, 0.0);
     let (admission, _) = flights.admit(NOW, &key("a"), copy, UpdateReason::Repair, None);
     assert_eq!(admission, Admission::Known(Ensured::Pending));
@@ -126,7 +126,7 @@ fn failed_copies_from_peers_do_not_refuse_callers_that_may_ask_the_origin() {
 #[test]
 fn an_origin_that_wants_to_be_left_alone_is_not_asked_because_a_copy_or_a_removal_is_planned() {
     let mut flights = Flights::new(10);
-    let (copy, later) = (Work::Ensure { origin: Origin::Never }, Duration::from_secs(30));
+    let (copy, later) = (Work::Ensure { origin: OriginAccess::PeersOnly }, Duration::from_secs(30));
     for (name, planned) in [("a", Work::Remove), ("b", copy.clone())] {
         flights.remember_later(NOW, &key(name), Ensured::Pending, later);
         assert_eq!(flights.admit(NOW, &key(name), planned, UpdateReason::Repair, None).0, Admission::Start);
@@ -146,7 +146,7 @@ fn an_origin_is_not_asked_during_its_wait_unless_the_caller_asks_afresh() {
     let later = NOW + Duration::from_secs(29);
     let (admission, _) = flights.admit(later, &key("a"), ENSURE, UpdateReason::Request, None);
     assert_eq!(admission, Admission::Known(known));
-    let afresh = Work::Ensure { origin: Origin::Afresh };
+    let afresh = Work::Ensure { origin: OriginAccess::Bypass };
     let (admission, _) = flights.admit(later, &key("a"), afresh, UpdateReason::Request, Some(1));
     assert_eq!(admission, Admission::Start);
     flights.finish_flight(&key("a"));
@@ -158,7 +158,7 @@ fn an_origin_is_not_asked_during_its_wait_unless_the_caller_asks_afresh() {
 #[test]
 fn a_copy_from_a_peer_does_not_end_a_wait_that_the_origin_has_imposed() {
     let mut flights = Flights::<u32>::new(10);
-    let (copy, wait) = (Work::Ensure { origin: Origin::Never }, Duration::from_secs(30));
+    let (copy, wait) = (Work::Ensure { origin: OriginAccess::PeersOnly }, Duration::from_secs(30));
     flights.remember_later(NOW, &key("a"), Ensured::Pending, wait);
     let later = NOW + Duration::from_secs(10);
     assert_eq!(flights.succeeded(later, &key("a"), &copy), Some(Duration::from_secs(20)));
@@ -173,7 +173,7 @@ fn a_caller_that_asks_afresh_does_not_join_an_earlier_fetch() {
     let mut flights = Flights::new(10);
     admit(&mut flights, "a", UpdateReason::Request, 1);
     flights.start_next(&key("a")).unwrap();
-    let afresh = Work::Ensure { origin: Origin::Afresh };
+    let afresh = Work::Ensure { origin: OriginAccess::Bypass };
     let (admission, _) = flights.admit(NOW, &key("a"), afresh.clone(), UpdateReason::Request, Some(2));
     assert_eq!(admission, Admission::Joined);
     flights.remember_absence(NOW, &key("a"), PAUSE_MAX);
@@ -224,9 +224,10 @@ fn a_removal_that_is_requested_during_a_fetch_follows_it() {
 
 #[test]
 fn an_update_gets_its_answer_from_a_later_request_to_the_origin_whatever_else_is_to_be_done() {
-    let updates = [Work::Ensure { origin: Origin::Afresh }, Work::Refresh { from: Vec::new() }];
+    let updates = [Work::Ensure { origin: OriginAccess::Bypass }, Work::Refresh { from: Vec::new() }];
     let renewal = Work::Refresh { from: vec![crate::key::NodeName::new("peer").unwrap()] };
-    let all = [&updates[..], &[ENSURE, Work::Ensure { origin: Origin::Never }, renewal, Work::Remove]].concat();
+    let all =
+        [&updates[..], &[ENSURE, Work::Ensure { origin: OriginAccess::PeersOnly }, renewal, Work::Remove]].concat();
     let orders = all.iter().flat_map(|before| all.iter().map(move |after| (before, after)));
     for ((before, after), runs) in orders.flat_map(|order| [(order, false), (order, true)]) {
         for update in &updates {

@@ -38,9 +38,7 @@ use self::spool::{Reader, Space, Writer};
 use super::backend::{AHEAD_BYTES_MAX, Backend};
 use crate::{
     durable::Durable,
-    provider::{
-        Body, CLIENT, DataVersion, Measure, Prefixed, SECOND_OPINION, ServeError, Start, body, start_of, whole,
-    },
+    provider::{Body, CLIENT, DataVersion, Metric, Prefixed, SECOND_OPINION, ServeError, Start, body, start_of, whole},
     providers::programs::Priority,
     util::trace,
 };
@@ -237,18 +235,14 @@ impl Answers {
     }
 
     /// How often an answer served again, how often git had to make one, and the bytes that are kept.
-    pub(super) fn measures(&self) -> [Measure; 3] {
+    pub(super) fn measures(&self) -> [Metric; 3] {
         let Shared { reused, files, in_memory, on_disk, .. } = &*self.0;
-        let count = |name, help, count: &AtomicU64| Measure {
-            name,
-            help,
-            value: count.load(Ordering::Relaxed),
-            is_total: true,
-        };
+        let count =
+            |name, help, count: &AtomicU64| Metric { name, help, value: count.load(Ordering::Relaxed), is_total: true };
         [
             count("git_answers_reused", "Requests that got the answer which git had made for an equal one", reused),
             count("git_answers_made", "Answers that git made for requests which others may share", files),
-            Measure {
+            Metric {
                 name: "git_answers_bytes",
                 help: "Size of the answers that are kept for further requests",
                 value: in_memory.weight() + on_disk.weight(),

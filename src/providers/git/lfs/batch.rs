@@ -23,7 +23,7 @@ use crate::{
 /// Longest question: a thousand objects take half of it.
 const QUESTION_BYTES_MAX: usize = 256 << 10;
 /// How long the client waits for the origin. git-lfs waits for 30 seconds.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Git {
     /// Answers a batch request for objects of `repository`.
@@ -47,7 +47,7 @@ impl Git {
             Ok(objects) => objects,
             Err((status, reason)) => return Ok(messages::refusal(status, &reason)),
         };
-        let asked = timeout(PATIENCE, self.missing(repository, &objects)).await;
+        let asked = timeout(TIMEOUT, self.missing(repository, &objects)).await;
         let missing = match asked.unwrap_or_else(|_| Err(UpdateError::Unavailable("it takes too long".to_owned()))) {
             Ok(missing) => missing,
             Err(UpdateError::NotFound) => all(&objects, 404, "the origin has no Git LFS server for this repository"),

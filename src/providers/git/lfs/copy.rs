@@ -13,7 +13,7 @@ use super::pointer::Pointer;
 use crate::{
     durable::FileReader,
     key::{Key, NodeName},
-    provider::{AtLeast, Body, Description, Reading, ServeError, UpdateContext, UpdateError, VERSION, empty},
+    provider::{AtLeast, Body, Description, ScrubThrottle, ServeError, UpdateContext, UpdateError, VERSION, empty},
     providers::{
         git::{setup::Git, upstream::discreet},
         key_store::KEY_FILE,
@@ -125,7 +125,7 @@ impl Git {
         &self,
         key: &Key,
         object: &Pointer,
-        reading: &Reading,
+        reading: &ScrubThrottle,
     ) -> Result<(), ServeError> {
         let file = self.open_object(key, object).await?;
         self.mirrors.shelf.mend_name(key).await?;

@@ -27,7 +27,7 @@ async fn is_sound(lab: &Lab, provider: &Arc<Git>, name: &str) -> bool {
     let clone = format!("clone-{}", fs::read_dir(lab.dir.path()).unwrap().count());
     lab.git(&["clone", "-q", &front.url(name), &clone]).await;
     lab.git(&["-C", &clone, "fsck", "--strict"]).await;
-    provider.verify(&key(name), &crate::provider::Reading::unlimited()).await.is_ok()
+    provider.verify(&key(name), &crate::provider::ScrubThrottle::unlimited()).await.is_ok()
         && lab.run(&["--git-dir", path.to_str().unwrap(), "fsck"]).await.0
 }
 

@@ -16,27 +16,27 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The accounts, by whose they are. `None` is that of the others.
 #[derive(Debug)]
-pub(crate) struct Accounts<K> {
+pub(crate) struct KeyedRateLimiter<K> {
     paid: BTreeMap<Option<K>, Instant>,
     swept: Option<Instant>,
 }
 
-impl<K> Default for Accounts<K> {
+impl<K> Default for KeyedRateLimiter<K> {
     fn default() -> Self {
         Self { paid: BTreeMap::new(), swept: None }
     }
 }
 
-impl<K: Ord + Clone> Accounts<K> {
+impl<K: Ord + Clone> KeyedRateLimiter<K> {
     /// How far `who` is ahead now.
-    pub(crate) fn ahead(&mut self, who: &K, now: Instant) -> Duration {
+    pub(crate) fn delay(&mut self, who: &K, now: Instant) -> Duration {
         let account = self.account_of(who, now);
         self.paid.get(&account).map_or(Duration::ZERO, |paid| paid.saturating_duration_since(now))
     }
 
     /// Charges `cost` to `who`. Returns how far it is ahead then.
-    pub(crate) fn charge(&mut self, who: &K, cost: Duration, now: Instant) -> Duration {
-        let ahead = self.ahead(who, now) + cost;
+    pub(crate) fn acquire(&mut self, who: &K, cost: Duration, now: Instant) -> Duration {
+        let ahead = self.delay(who, now) + cost;
         let account = self.account_of(who, now);
         self.paid.insert(account, now + ahead);
         ahead
@@ -74,15 +74,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn strangers_without_number_share_one_account() {
-        let (mut accounts, second) = (Accounts::default(), Duration::from_secs(1));
+        let (mut accounts, second) = (KeyedRateLimiter::default(), Duration::from_secs(1));
         for number in 0..ACCOUNTS_MAX {
-            assert_eq!(accounts.charge(&number, second, Instant::now()), second);
+            assert_eq!(accounts.acquire(&number, second, Instant::now()), second);
         }
-        assert_eq!(accounts.charge(&usize::MAX, second, Instant::now()), second);
-        assert_eq!(accounts.charge(&(usize::MAX - 1), second, Instant::now()), 2 * second);
+        assert_eq!(accounts.acquire(&usize::MAX, second, Instant::now()), second);
+        assert_eq!(accounts.acquire(&(usize::MAX - 1), second, Instant::now()), 2 * second);
         assert!(accounts.paid.len() <= ACCOUNTS_MAX + 1);
         tokio::time::advance(2 * second).await;
-        assert_eq!(accounts.charge(&(usize::MAX - 1), second, Instant::now()), second);
+        assert_eq!(accounts.acquire(&(usize::MAX - 1), second, Instant::now()), second);
         assert_eq!(accounts.paid.len(), 1);
     }
 }

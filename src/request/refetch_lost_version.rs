@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tracing::{debug, warn};
 
-use super::renew::{Renewed, renew};
+use super::fetch_missing::{Renewed, renew};
 use crate::{
     key::Key,
     provider::{AtLeast, DataVersion},
@@ -19,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// Makes sure that a holder of `key` has the version `lost`, or a newer one. The other holders then copy it by themselves.
 ///
 /// The origin is asked only if no holder has that version. A key that was forgotten meanwhile does not come back.
-pub(super) async fn regain(shared: Arc<Shared>, key: Key, lost: DataVersion) {
+pub(super) async fn refetch_lost_version(shared: Arc<Shared>, key: Key, lost: DataVersion) {
     let (wanted, mut pause) = (AtLeast::Version(lost), PAUSE_MIN);
     while pause <= PAUSE_MAX {
         tokio::time::sleep(pause).await;

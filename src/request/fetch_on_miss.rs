@@ -19,9 +19,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::send::connected;
+use super::relay::connected;
 use crate::{
-    core::{registry::HolderState, updater::Origin},
+    core::{registry::HolderState, updater::OriginAccess},
     key::{Key, NodeName},
     net::{
         CallError,
@@ -35,13 +35,13 @@ use crate::{
 /// that *it* takes for the leader.
 pub(crate) const HOPS: u8 = 2;
 /// Pause before asking again after no node could be asked.
-pub(super) const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
 
 /// If a node gives up on a key after at least this long, it counts as having worked on the key
 /// until then.
 const SEEN_TO_MIN: Duration = Duration::from_secs(5);
 /// How long a request waits for space while all nodes are full: they may be about to free some.
-const ROOM_PATIENCE: Duration = Duration::from_secs(10);
+const ROOM_TIMEOUT: Duration = Duration::from_secs(10);
 /// When a client may ask again for a key that no node has space for.
 const NO_ROOM_RETRY_MS: u32 = 5_000;
 
@@ -56,20 +56,20 @@ pub(crate) struct Wanted<'a> {
     /// Nodes that do not count as holders, until they have withdrawn their claim and made a new one.
     pub(crate) apart_from: &'a [NodeName],
     /// Whether the leader uses what it remembers of the origin.
-    pub(crate) origin: Origin,
+    pub(crate) origin: OriginAccess,
 }
 
 impl<'a> Wanted<'a> {
     /// Asks that a node holds `key` within `patience_ms`, because a client has asked for it.
     pub(crate) fn for_request(key: &'a Key, patience_ms: u32) -> Self {
         let deadline = Instant::now() + Duration::from_millis(patience_ms.into());
-        Self { key, deadline, hops: HOPS, apart_from: &[], origin: Origin::Heeding }
+        Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached }
     }
 }
 
 /// How it came that nodes hold a key.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// These have it already.
     Held(Vec<NodeName>),
     /// It was fetched, or could not be.
@@ -89,7 +89,7 @@ pub(crate) async fn ensure(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<
 }
 
 /// The same, and tells whether the key had to be fetched.
-pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Found, Rejection> {
+pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Found, Rejection> {
     let fetched = |ensured| Ok(Found::Fetched(ensured));
     let Wanted { key, deadline, hops, .. } = *wanted;
     let apart_from = &mut wanted.apart_from.to_vec();
@@ -103,7 +103,7 @@ pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         }
         let asked_at = Instant::now();
         let answer = match whom_to_ask(shared, key) {
-            None => no_taker(shared).filter(|_| started.elapsed() >= ROOM_PATIENCE),
+            None => no_taker(shared).filter(|_| started.elapsed() >= ROOM_TIMEOUT),
             Some(name) if name == shared.context.name => {
                 match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
@@ -124,7 +124,7 @@ pub(super) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                 tokio::select! {
                     answer = ask_somehow(shared, wanted, &name, &mut seen_to) => answer,
                     // Claims arrive on another path than the answer.
-                    () = until_ready(shared, key, apart_from), if wanted.origin != Origin::Afresh => continue,
+                    () = until_ready(shared, key, apart_from), if wanted.origin != OriginAccess::Bypass => continue,
                 }
             }
         };
@@ -209,7 +209,7 @@ fn whom_to_ask(shared: &Arc<Shared>, key: &Key) -> Option<NodeName> {
 }
 
 /// The live node that claims to fetch the key; the first by name if there are several.
-pub(super) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
+pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
     let holders = shared.lookup.live_holders(key).into_iter();
     holders.filter(|(_, state)| *state == HolderState::Fetching).map(|(name, _)| name).min()
 }
@@ -220,7 +220,7 @@ async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut
     let ensured = shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
     let ensured = tokio::select! {
         ensured = tokio::time::timeout_at(wanted.deadline, ensured) => ensured,
-        () = until_ready(shared, wanted.key, apart_from), if wanted.origin != Origin::Afresh => return None,
+        () = until_ready(shared, wanted.key, apart_from), if wanted.origin != OriginAccess::Bypass => return None,
     };
     Some(match ensured {
         Ok(Ok(ensured)) => ensured,
@@ -283,7 +283,7 @@ async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Resu
         // gives up.
         let patience = patience + RETRY;
         match wanted.origin {
-            Origin::Afresh => peer.call(calls::Create { key, patience_ms, hops, ring }, patience).await,
+            OriginAccess::Bypass => peer.call(calls::Create { key, patience_ms, hops, ring }, patience).await,
             _ => peer.call(calls::Ensure { key, patience_ms, hops, ring }, patience).await,
         }
     };
@@ -308,7 +308,7 @@ mod tests {
         providers::Memory,
     };
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn node(text: &str, secret: &ClusterKey, seeds: Vec<String>) -> Node {
         let mut config = NodeConfig { seeds, replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
@@ -333,7 +333,7 @@ mod tests {
         let b = node("b", &secret, vec![a.address().to_string()]).await;
         let on_ring = |view: &crate::core::membership::View| view.ring().nodes().len() == 2;
         for node in [&a, &b] {
-            tokio::time::timeout(PATIENCE, node.client().view_when(on_ring)).await.unwrap();
+            tokio::time::timeout(TIMEOUT, node.client().view_when(on_ring)).await.unwrap();
         }
         let (shared, theirs) = (a.shared(), b.name().clone());
         let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap());
@@ -343,9 +343,9 @@ mod tests {
         assert_eq!(ensure(shared, &wanted).await, Err(Rejection::Elsewhere { ring }));
         let request = |hops| calls::Ensure { key: key.clone(), patience_ms: 10_000, hops, ring };
         let to_a = b.shared().peers.peer(a.name()).await.unwrap();
-        let refused = to_a.call(request(0), PATIENCE).await.unwrap_err();
+        let refused = to_a.call(request(0), TIMEOUT).await.unwrap_err();
         let elsewhere = Rejection::Elsewhere { ring };
         assert!(matches!(refused, CallError::Refused(refusal) if refusal == elsewhere), "also over the wire");
-        assert_eq!(to_a.call(request(1), PATIENCE).await.unwrap(), Ensured::Ready(vec![theirs]));
+        assert_eq!(to_a.call(request(1), TIMEOUT).await.unwrap(), Ensured::Ready(vec![theirs]));
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 /// Pause before looking again whether a holder can be reached.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a request waits for a node with the newest version before it takes an old one.
-const NEWEST_PATIENCE: Duration = Duration::from_secs(2);
+const NEWEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Live nodes that have `key`, or are presumed to.
 pub(super) fn holders(shared: &Shared, key: &Key) -> Vec<NodeName> {
@@ -25,7 +25,7 @@ pub(super) fn to_ask(shared: &Shared, key: &Key, attempts: &Attempts, waited: Du
     let (stale, fresh): (Vec<_>, Vec<_>) = holders.partition(|(_, state)| *state == HolderState::Stale);
     let names = |holders: Vec<(NodeName, HolderState)>| holders.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
     let fresh = names(fresh);
-    let may_come = waited < NEWEST_PATIENCE && fresh.iter().any(|name| attempts.awaits(name));
+    let may_come = waited < NEWEST_TIMEOUT && fresh.iter().any(|name| attempts.awaits(name));
     let untried = attempts.untried(fresh);
     if untried.is_empty() && !may_come { names(stale) } else { untried }
 }
@@ -33,7 +33,7 @@ pub(super) fn to_ask(shared: &Shared, key: &Key, attempts: &Attempts, waited: Du
 /// Whether the nodes that have not answered for the time `waited` have given up their copies of `key` meanwhile. A node whose
 /// disk hangs does so, but answers the requests that it has got before only at their deadline.
 pub(super) fn waits_in_vain(shared: &Shared, key: &Key, attempts: &Attempts, waited: Duration) -> bool {
-    waited >= NEWEST_PATIENCE && attempts.awaits_only_those_without(&shared.lookup.live_holders(key))
+    waited >= NEWEST_TIMEOUT && attempts.awaits_only_those_without(&shared.lookup.live_holders(key))
 }
 
 /// Sorts nodes into the order in which to ask them: this node first.

@@ -1,18 +1,24 @@
 //! A request from a client: refused at once, or sent, with an early response where one is possible.
 
-mod answered;
 mod attempt;
 mod better;
-mod early;
+pub(crate) mod correct_claim;
+mod early_response;
 mod failure;
+pub(crate) mod fetch_missing;
+pub(crate) mod fetch_on_miss;
+mod head_from_origin;
 mod holders;
-mod lookout;
+pub(crate) mod local;
 mod prebuffer;
-mod preview;
+mod refetch_lost_version;
 mod relay;
 mod replay;
-mod resumable;
-mod run;
+mod resume;
+mod route;
+mod served_body;
+mod served_by;
+mod stall_probe;
 #[cfg(test)]
 mod tests;
 
@@ -24,13 +30,12 @@ use http_body::Body as _;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
+use self::{attempt::attempt_at, failure::Failure, route::RequestAttempts};
 pub(crate) use self::{
-    answered::{AnsweredBy, Found},
-    early::progress_at_peer,
-    relay::{connected, pass_on},
-    replay::all_of,
+    early_response::progress_at_peer,
+    relay::pass_on,
+    served_by::{Found, ServedBy},
 };
-use self::{attempt::attempt_at, failure::Failure, run::RequestAttempts};
 use crate::{
     core::registry::HolderState,
     key::{Key, NodeName},
@@ -52,7 +57,7 @@ pub(crate) async fn route(
     let (parts, body) = request.into_parts();
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
     if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {
-        refusal.extensions_mut().insert(AnsweredBy { node: shared.context.name.clone(), found: Found::Held });
+        refusal.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Held });
         return Ok(refusal);
     }
     let Some(same) = same(shared, key, &parts, &body) else {
@@ -83,7 +88,7 @@ pub(crate) async fn route(
 }
 
 fn shared_by_others(mut response: Response<Body>) -> Response<Body> {
-    if let Some(answered) = response.extensions_mut().get_mut::<AnsweredBy>() {
+    if let Some(answered) = response.extensions_mut().get_mut::<ServedBy>() {
         answered.found = Found::Shared;
     }
     response
@@ -141,7 +146,7 @@ async fn send(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Result
 async fn sent(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError> {
     let (tells, waits) = oneshot::channel();
     let course = RequestAttempts::new(shared.clone(), key.clone(), request, None).await?;
-    early::answer(shared, key, course.telling(tells).run().boxed(), waits).await
+    early_response::answer(shared, key, course.telling(tells).run().boxed(), waits).await
 }
 
 /// What this node knows of a key, by which a response for it may be repeated.
@@ -156,7 +161,7 @@ impl runtime::Standing for Standing<'_> {
     }
 
     fn stands(&self, fields: &HeaderMap, extensions: &Extensions) -> bool {
-        let is_held = extensions.get::<AnsweredBy>().is_some_and(|answered| answered.found != Found::Old);
+        let is_held = extensions.get::<ServedBy>().is_some_and(|answered| answered.found != Found::Old);
         let is_newest = |version| !self.shared.routing.seen.is_older(self.key, version);
         is_held && version_in(fields).is_some_and(is_newest)
     }

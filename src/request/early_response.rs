@@ -1,5 +1,5 @@
 //! The response to a request whose key is still being fetched, where its provider can do better
-//! than wait ([`Meanwhile`]).
+//! than wait ([`MissPolicy`]).
 //!
 //! ```text
 //!   the request waits --a moment--> Part:  the node that fetches is asked, again and again, until it can answer
@@ -19,16 +19,17 @@ use tokio::{sync::oneshot, time::timeout};
 use tracing::debug;
 
 use super::{
-    answered::{AnsweredBy, Found},
+    fetch_on_miss::fetching,
+    local::serve_part,
     prebuffer::prebuffer,
-    resumable::Resumable,
-    run::{Waiting, refetch},
+    resume::Resumable,
+    route::{Waiting, refetch},
+    served_by::{Found, ServedBy},
 };
 use crate::{
     key::{Key, NodeName},
     net::wire::{Purpose, REVISION_RELAY, calls::Progress},
-    operations::{ensure::fetching, serve::serve_part},
-    provider::{self, Awaited, Body, Meanwhile},
+    provider::{self, Body, MissPolicy, PendingResponse},
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
 };
@@ -40,7 +41,7 @@ const MOMENT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a node has to report how far its update is.
-const PROGRESS_PATIENCE: Duration = Duration::from_secs(1);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Routed = Result<Response<Body>, RouteError>;
 
@@ -63,13 +64,13 @@ pub(super) async fn answer(
         () = tokio::time::sleep(MOMENT) => {}
     }
     match meanwhile {
-        Meanwhile::Wait | Meanwhile::WaitOn => course.await,
-        Meanwhile::Part { .. } => tokio::select! {
+        MissPolicy::Wait | MissPolicy::WaitOn => course.await,
+        MissPolicy::Part { .. } => tokio::select! {
             biased;
             routed = &mut course => routed,
             response = part(shared, key, &request) => Ok(response),
         },
-        Meanwhile::Begin => begin(shared, key, &request, course).await,
+        MissPolicy::Begin => begin(shared, key, &request, course).await,
     }
 }
 
@@ -82,14 +83,14 @@ async fn begin(
 ) -> Routed {
     let Some(provider) = &shared.context.provider else { return course.await };
     let (asker, asked) = (shared.clone(), key.clone());
-    let awaited = Awaited::new(course, move || {
+    let awaited = PendingResponse::new(course, move || {
         let (shared, key) = (asker.clone(), asked.clone());
         async move { progress_at(&shared, &key, &fetching(&shared, &key)?).await }.boxed()
     });
     match provider.begin(key, request, awaited) {
         Ok(mut response) => {
             debug!(%key, "the response begins before the key is here");
-            response.extensions_mut().insert(AnsweredBy { node: shared.context.name.clone(), found: Found::Fetched });
+            response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Fetched });
             Ok(response)
         }
         Err(mut awaited) => awaited.response().await,
@@ -108,7 +109,7 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
             // No other node has it, so the sender is not watched: on a cut link, the response ends
             // after the idle timeout.
             let mut response = Resumable::wrap(&parts_of(request), response, refetch, None);
-            response.extensions_mut().insert(AnsweredBy { node, found: Found::Fetched });
+            response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
             return response;
         }
         tokio::time::sleep(pauses.next().unwrap_or(PAUSE_MAX)).await;
@@ -142,7 +143,7 @@ fn parts_of(request: &Request<Bytes>) -> http::request::Parts {
 /// answers.
 async fn progress_at(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option<u64> {
     if *node == shared.context.name {
-        return shared.routing.underway.mark(key);
+        return shared.routing.running_updates.progress(key);
     }
     progress_at_peer(&shared.peers, key, node).await
 }
@@ -151,9 +152,9 @@ async fn progress_at(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option
 pub(crate) async fn progress_at_peer(peers: &Peers, key: &Key, node: &NodeName) -> Option<u64> {
     let asked = async {
         let peer = peers.peer(node).await.ok()?;
-        peer.call(Progress { key: key.clone() }, PROGRESS_PATIENCE).await.ok()?
+        peer.call(Progress { key: key.clone() }, PROGRESS_TIMEOUT).await.ok()?
     };
-    timeout(PROGRESS_PATIENCE, asked).await.ok().flatten()
+    timeout(PROGRESS_TIMEOUT, asked).await.ok().flatten()
 }
 
 #[cfg(test)]

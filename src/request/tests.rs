@@ -13,16 +13,16 @@ use http::{HeaderName, Request, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
+use super::{route, route::refetch};
 use crate::{
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
     net::identity::{ClusterKey, Credentials},
     node::Node,
-    operations::send::{route, run::refetch},
     provider::{self, Body, Provider, ProviderError, SECOND_OPINION, ServeError, UpdateContext, UpdateError, VERSION},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// More than the bytes of a response that are held back.
 const PART: u64 = 300 << 10;
 const WHOLE: u64 = 10 * PART;
@@ -79,7 +79,7 @@ async fn a_response_that_breaks_off_again_and_again_is_not_resumed_for_ever() {
     let asker = Node::builder(NodeName::new("asker").unwrap()).config(config).credentials(secret);
     let asker = asker.start().await.unwrap();
     let met = |view: &crate::core::membership::View| view.ring().nodes().len() == 1;
-    tokio::time::timeout(PATIENCE, asker.client().view_when(met)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, asker.client().view_when(met)).await.unwrap();
     let request = Request::get("/k").body(provider::empty()).unwrap();
     let response = route(asker.shared(), &Key::new("k").unwrap(), request).await.unwrap();
     assert_eq!(response.headers().typed_get(), Some(ContentLength(WHOLE)));
@@ -92,7 +92,7 @@ async fn a_response_that_breaks_off_again_and_again_is_not_resumed_for_ever() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.unwrap();
+    tokio::time::timeout(TIMEOUT, reading).await.unwrap();
     assert!(broken && read <= 4 * PART, "{read} bytes, so it was resumed more than three times");
 }
 
@@ -144,7 +144,7 @@ async fn holding(key: &Key, holders: [Holder; 3], seen: &str) -> Vec<Node> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, all_hold_it).await.unwrap();
+    tokio::time::timeout(TIMEOUT, all_hold_it).await.unwrap();
     nodes[0].shared().routing.seen.note(key, seen.parse().unwrap(), true);
     nodes
 }

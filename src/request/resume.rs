@@ -12,7 +12,7 @@ use headers::{ContentLength, ContentRange, ETag, HeaderMapExt};
 use http::{Method, Request, Response, StatusCode, header, request::Parts};
 use http_body::{Frame, SizeHint};
 
-use super::lookout::Lookout;
+use super::stall_probe::StallProbe;
 use crate::provider::{self, Body, BodyError, BoxError};
 
 /// How often one response is resumed.
@@ -33,7 +33,7 @@ pub(super) struct Resumable {
     refetch: Refetch,
     resuming: Option<BoxFuture<'static, Result<Response<Body>, BoxError>>>,
     /// Set if another node sends the response.
-    lookout: Option<Lookout>,
+    stall_probe: Option<StallProbe>,
 }
 
 impl Resumable {
@@ -43,13 +43,13 @@ impl Resumable {
         request: &Parts,
         response: Response<Body>,
         refetch: Refetch,
-        lookout: Option<Lookout>,
+        stall_probe: Option<StallProbe>,
     ) -> Response<Body> {
         let Some((etag, next, end)) = Self::window(request, &response) else { return response };
         let (head, body) = response.into_parts();
         let request = request.clone();
         let (resumes_left, resuming) = (RESUMES_MAX, None);
-        let resumable = Self { body, request, etag, next, end, resumes_left, refetch, resuming, lookout };
+        let resumable = Self { body, request, etag, next, end, resumes_left, refetch, resuming, stall_probe };
         Response::from_parts(head, provider::body(resumable))
     }
 
@@ -75,7 +75,7 @@ impl Resumable {
 
     fn resume(&mut self) {
         self.resumes_left -= 1;
-        self.lookout = None;
+        self.stall_probe = None;
         let mut parts = self.request.clone();
         for condition in
             [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE]
@@ -121,8 +121,8 @@ impl http_body::Body for Resumable {
             let this = &mut *self;
             let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
                 let may_resume = this.resumes_left > 0 && this.next < this.end;
-                let Some(lookout) = this.lookout.as_mut().filter(|_| may_resume) else { return Poll::Pending };
-                ready!(lookout.poll_lost(context));
+                let Some(stall_probe) = this.stall_probe.as_mut().filter(|_| may_resume) else { return Poll::Pending };
+                ready!(stall_probe.poll_lost(context));
                 tracing::info!(
                     at = this.next,
                     of = this.end,
@@ -131,8 +131,8 @@ impl http_body::Body for Resumable {
                 self.resume();
                 continue;
             };
-            if let Some(lookout) = &mut this.lookout {
-                lookout.reset();
+            if let Some(stall_probe) = &mut this.stall_probe {
+                stall_probe.reset();
             }
             match frame {
                 Some(Ok(frame)) => {
@@ -166,7 +166,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::operations::send::lookout::testing::{PAUSES, answering};
+    use crate::request::stall_probe::testing::{PAUSES, answering};
 
     fn broken_after(parts: &[&'static str]) -> Body {
         let good = parts.iter().map(|part| Ok(Frame::data(Bytes::from_static(part.as_bytes()))));
@@ -185,7 +185,7 @@ mod tests {
     fn looked_after(
         first: Response<Body>,
         second: Response<Body>,
-        lookout: Option<Lookout>,
+        stall_probe: Option<StallProbe>,
     ) -> (Body, Arc<Mutex<Vec<String>>>) {
         let asked = Arc::new(Mutex::new(Vec::new()));
         let (log, mut second) = (asked.clone(), Some(second));
@@ -195,7 +195,7 @@ mod tests {
             async move { answer }.boxed()
         });
         let (request, ()) = Request::get("/x").body(()).unwrap().into_parts();
-        (Resumable::wrap(&request, first, refetch, lookout).into_body(), asked)
+        (Resumable::wrap(&request, first, refetch, stall_probe).into_body(), asked)
     }
 
     fn part(etag: &str, range: &str, body: Body) -> Response<Body> {
@@ -231,8 +231,9 @@ mod tests {
         }
         let (mut sender, body) = http_body_util::channel::Channel::<Bytes, BoxError>::new(1);
         // Every other answer is late.
-        let lookout = answering(|asked| asked % 2 == 1);
-        let (body, asked) = looked_after(whole_of_six(provider::body(body)), whole_of_six(provider::empty()), lookout);
+        let stall_probe = answering(|asked| asked % 2 == 1);
+        let (body, asked) =
+            looked_after(whole_of_six(provider::body(body)), whole_of_six(provider::empty()), stall_probe);
         let slow = tokio::spawn(async move {
             for piece in ["ab", "cd", "ef"] {
                 tokio::time::sleep(10 * looks).await;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::regain::regain;
+use super::refetch_lost_version::refetch_lost_version;
 use crate::{
     core::{
         balancer::PutOff,
@@ -48,7 +48,7 @@ async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Send
     let (is_news, claimed) = tokio::join!(shared.disk.integrity.note_damage(&shared.context, &key), claimed);
     let lost = claimed.unwrap_or_default().copied;
     if is_news && lost.is_known() {
-        shared.context.spawn(regain(shared.clone(), key.clone(), lost));
+        shared.context.spawn(refetch_lost_version(shared.clone(), key.clone(), lost));
     }
     let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
     let state = ClaimState::failed(&why, shared.context.world.unix_ms().saturating_add(pause));

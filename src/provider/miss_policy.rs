@@ -22,7 +22,7 @@ use crate::route_error::RouteError;
 /// What a node can do about a request while its key is fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Meanwhile {
+pub enum MissPolicy {
     /// Wait until a node has the key, for at most
     /// [`request_patience`](crate::config::NodeConfig::request_patience).
     Wait,
@@ -31,8 +31,8 @@ pub enum Meanwhile {
     WaitOn,
     /// Request what the fetching node has so far.
     Part {
-        /// Whether to wait for that as with [`Meanwhile::WaitOn`]; otherwise as with
-        /// [`Meanwhile::Wait`].
+        /// Whether to wait for that as with [`MissPolicy::WaitOn`]; otherwise as with
+        /// [`MissPolicy::Wait`].
         on: bool,
     },
     /// Begin the response, and wait for its rest for as long as the fetch makes progress.
@@ -44,12 +44,12 @@ type ProgressOf = Box<dyn Fn() -> BoxFuture<'static, Option<u64>> + Send>;
 
 /// The response of a node that will hold the key. Dropping it gives up the request, but not the
 /// fetch.
-pub struct Awaited {
+pub struct PendingResponse {
     response: BoxFuture<'static, Result<Response<Body>, RouteError>>,
     progress: ProgressOf,
 }
 
-impl Awaited {
+impl PendingResponse {
     /// Nodes create these. The constructor is public for tests of a provider on its own.
     pub fn new<R>(response: R, progress: impl Fn() -> BoxFuture<'static, Option<u64>> + Send + 'static) -> Self
     where
@@ -73,8 +73,8 @@ impl Awaited {
     }
 }
 
-impl fmt::Debug for Awaited {
+impl fmt::Debug for PendingResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Awaited")
+        f.write_str("PendingResponse")
     }
 }

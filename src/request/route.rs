@@ -21,16 +21,18 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 
 use super::{
-    answered::{AnsweredBy, Found},
     attempt::{AttemptResult, attempt_at},
     better::{Whole, has_same_bytes, is_surpassed},
     failure::Failure,
+    fetch_missing::{Renewed, renew},
+    fetch_on_miss::{RETRY, Wanted, ensure},
+    head_from_origin::preview,
     holders::{PAUSE, ranked, reachable, to_ask, until_reachable, waits_in_vain},
-    lookout::{Lookout, is_lost},
     prebuffer::prebuffer,
-    preview::preview,
     replay::{Replay, repeats},
-    resumable::{Refetch, Resumable},
+    resume::{Refetch, Resumable},
+    served_by::{Found, ServedBy},
+    stall_probe::{StallProbe, is_lost},
 };
 use crate::{
     core::{
@@ -39,14 +41,10 @@ use crate::{
     },
     key::{Key, NodeName},
     net::wire::Ensured,
-    operations::{
-        ensure::{RETRY, Wanted, ensure},
-        renew::{Renewed, renew},
-    },
-    provider::{AT_LEAST, AtLeast, Body, Meanwhile, SECOND_OPINION, ToHandler, version_in},
+    provider::{AT_LEAST, AtLeast, Body, MissPolicy, SECOND_OPINION, ToHandler, version_in},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
     runtime::Shared,
-    util::places::Place,
+    util::fair_semaphore::Permit,
 };
 
 /// How often one request may have the origin asked for what the holders lack: again if the node that has it then is gone
@@ -79,12 +77,12 @@ pub(super) struct RequestAttempts {
     /// Receives a message, once, when the request begins to wait for a fetch.
     tells: Option<oneshot::Sender<Waiting>>,
     /// Held by a request that waits while a fetch makes progress.
-    long_wait: Option<Place<Key>>,
+    long_wait: Option<Permit<Key>>,
 }
 
 /// A request that waits for its key to be fetched, and what can be done about it meanwhile.
 pub(super) struct Waiting {
-    pub(super) meanwhile: Meanwhile,
+    pub(super) meanwhile: MissPolicy,
     pub(super) request: Request<Bytes>,
 }
 
@@ -236,17 +234,17 @@ impl RequestAttempts {
             return;
         };
         let mut meanwhile = provider.meanwhile(&self.key, &self.parts, body);
-        if matches!(meanwhile, Meanwhile::Begin | Meanwhile::WaitOn | Meanwhile::Part { on: true }) {
-            match self.shared.routing.long_waits.admit(&self.key) {
+        if matches!(meanwhile, MissPolicy::Begin | MissPolicy::WaitOn | MissPolicy::Part { on: true }) {
+            match self.shared.routing.long_waits.try_acquire(&self.key) {
                 Some(place) => {
                     self.long_wait = Some(place);
                     self.deadline = self.started + FETCH_MAX;
                 }
-                None if matches!(meanwhile, Meanwhile::Part { .. }) => {}
-                None => meanwhile = Meanwhile::Wait,
+                None if matches!(meanwhile, MissPolicy::Part { .. }) => {}
+                None => meanwhile = MissPolicy::Wait,
             }
         }
-        if meanwhile != Meanwhile::Wait {
+        if meanwhile != MissPolicy::Wait {
             let request = Request::from_parts(self.parts.clone(), body.clone());
             let _ = tells.send(Waiting { meanwhile, request });
         }
@@ -453,14 +451,14 @@ impl RequestAttempts {
     fn conclude(self, node: NodeName, mut response: Response<Body>) -> Response<Body> {
         let is_old = response.headers_mut().remove(SECOND_OPINION).is_some();
         let found = Found::of(is_old, self.attempts.has_ensured());
-        let answered = AnsweredBy { node: node.clone(), found };
+        let answered = ServedBy { node: node.clone(), found };
         // The caller passes a rest on only if it fits the beginning, and resumes it if need be.
         if !self.is_rest {
             if let Some(version) = version_in(response.headers()) {
                 self.shared.routing.seen.note(&self.key, version, self.repeatable);
             }
-            let lookout = Lookout::after(&self.shared, &self.key, &node);
-            response = Resumable::wrap(&self.parts, response, refetch(self.shared, self.key, node), lookout);
+            let stall_probe = StallProbe::after(&self.shared, &self.key, &node);
+            response = Resumable::wrap(&self.parts, response, refetch(self.shared, self.key, node), stall_probe);
         }
         response.extensions_mut().insert(answered);
         response
@@ -476,7 +474,7 @@ pub(super) fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch 
         async move {
             let broke_off = last.lock().expect("no panic under this lock").clone();
             let response = send(shared, key, request, Some(broke_off)).await?;
-            if let Some(answered) = response.extensions().get::<AnsweredBy>() {
+            if let Some(answered) = response.extensions().get::<ServedBy>() {
                 *last.lock().expect("no panic under this lock") = answered.node.clone();
             }
             Ok(response)

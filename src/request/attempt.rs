@@ -8,12 +8,11 @@ use std::sync::{
 use http::{Request, Response};
 use tokio::time::Instant;
 
-use super::{failure::Failure, lookout::probing, relay::relay};
+use super::{correct_claim::correct_claim, failure::Failure, local::serve_local, relay::relay, stall_probe::probing};
 use crate::{
     core::router::PeerHealth,
     key::{Key, NodeName},
     net::wire::Purpose,
-    operations::{correct::correct_claim, serve::serve_local},
     provider::{self, Body, ToHandler},
     route_error::AttemptError,
     runtime::Shared,

@@ -7,7 +7,7 @@
 //!
 //! One caller may use most of a node that has nothing else to do, and still the next caller finds a
 //! place. What must hold: no more places are given out than there are; each comes back when its
-//! [`Place`] is dropped.
+//! [`Permit`] is dropped.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ const KEPT_SHARE: usize = 4;
 const SMALL_SHARE: usize = 16;
 
 /// Places for requests of callers that `K` distinguishes.
-pub(crate) struct Places<K>(Arc<Mutex<Held<K>>>);
+pub(crate) struct FairSemaphore<K>(Arc<Mutex<Held<K>>>);
 
 /// Why a caller gets no place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,40 +33,40 @@ pub(crate) enum Full {
 }
 
 struct Held<K> {
-    places: usize,
+    permits: usize,
     taken: usize,
     by: BTreeMap<K, usize>,
 }
 
-impl<K: Ord + Clone> Places<K> {
+impl<K: Ord + Clone> FairSemaphore<K> {
     /// This many places, none of them taken.
-    pub(crate) fn new(places: usize) -> Self {
-        Self(Arc::new(Mutex::new(Held { places, taken: 0, by: BTreeMap::new() })))
+    pub(crate) fn new(permits: usize) -> Self {
+        Self(Arc::new(Mutex::new(Held { permits, taken: 0, by: BTreeMap::new() })))
     }
 
     /// A place for a request of `caller`, if it may have one.
-    pub(crate) fn admit(&self, caller: &K) -> Option<Place<K>> {
-        self.admit_within(caller, usize::MAX).ok()
+    pub(crate) fn try_acquire(&self, caller: &K) -> Option<Permit<K>> {
+        self.try_acquire_within(caller, usize::MAX).ok()
     }
 
     /// A place for a request of `caller`, which may have at most so many.
-    pub(crate) fn admit_within(&self, caller: &K, most: usize) -> Result<Place<K>, Full> {
+    pub(crate) fn try_acquire_within(&self, caller: &K, most: usize) -> Result<Permit<K>, Full> {
         let mut held = lock(&self.0);
         let own = held.by.get(caller).copied().unwrap_or(0);
         if own >= most {
             return Err(Full::ForCaller);
         }
-        if !may_have(held.places, held.taken, own) {
+        if !may_have(held.permits, held.taken, own) {
             return Err(Full::ForAll);
         }
         held.taken += 1;
         *held.by.entry(caller.clone()).or_default() += 1;
-        Ok(Place { places: self.0.clone(), caller: caller.clone() })
+        Ok(Permit { permits: self.0.clone(), caller: caller.clone() })
     }
 
     /// From now on, there are this many. Places that are taken stay so.
-    pub(crate) fn resize(&self, places: usize) {
-        lock(&self.0).places = places;
+    pub(crate) fn resize(&self, permits: usize) {
+        lock(&self.0).permits = permits;
     }
 
     /// Places that are taken.
@@ -77,36 +77,36 @@ impl<K: Ord + Clone> Places<K> {
     /// Whether no caller would get a place.
     pub(crate) fn is_exhausted(&self) -> bool {
         let held = lock(&self.0);
-        held.taken >= held.places
+        held.taken >= held.permits
     }
 }
 
-/// Whether a caller that has `own` of the `taken` places may have one more of all `places`.
-fn may_have(places: usize, taken: usize, own: usize) -> bool {
-    let free = places.saturating_sub(taken);
-    free > places / KEPT_SHARE || (free > 0 && own < (places / SMALL_SHARE).max(1))
+/// Whether a caller that has `own` of the `taken` places may have one more of all `permits`.
+fn may_have(permits: usize, taken: usize, own: usize) -> bool {
+    let free = permits.saturating_sub(taken);
+    free > permits / KEPT_SHARE || (free > 0 && own < (permits / SMALL_SHARE).max(1))
 }
 
 fn lock<K>(held: &Mutex<Held<K>>) -> MutexGuard<'_, Held<K>> {
     held.lock().expect("nothing panics while it holds this lock")
 }
 
-impl<K> fmt::Debug for Places<K> {
+impl<K> fmt::Debug for FairSemaphore<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let held = lock(&self.0);
-        f.debug_struct("Places").field("places", &held.places).field("taken", &held.taken).finish_non_exhaustive()
+        f.debug_struct("Places").field("places", &held.permits).field("taken", &held.taken).finish_non_exhaustive()
     }
 }
 
 /// A place that is taken. Dropping it gives it back.
-pub(crate) struct Place<K: Ord> {
-    places: Arc<Mutex<Held<K>>>,
+pub(crate) struct Permit<K: Ord> {
+    permits: Arc<Mutex<Held<K>>>,
     caller: K,
 }
 
-impl<K: Ord> Drop for Place<K> {
+impl<K: Ord> Drop for Permit<K> {
     fn drop(&mut self) {
-        let mut held = lock(&self.places);
+        let mut held = lock(&self.permits);
         held.taken -= 1;
         let held = &mut *held;
         // An entry is removed with its last place, so that a caller that came once leaves nothing
@@ -128,48 +128,48 @@ mod tests {
 
     #[test]
     fn one_caller_gets_most_and_others_still_find_a_place() {
-        let places = Places::new(64);
-        let greedy: Vec<_> = std::iter::from_fn(|| places.admit(&"greedy")).collect();
+        let permits = FairSemaphore::new(64);
+        let greedy: Vec<_> = std::iter::from_fn(|| permits.try_acquire(&"greedy")).collect();
         assert_eq!(greedy.len(), 48);
-        let modest: Vec<_> = (0..4).map_while(|_| places.admit(&"modest")).collect();
+        let modest: Vec<_> = (0..4).map_while(|_| permits.try_acquire(&"modest")).collect();
         assert_eq!(modest.len(), 4);
-        assert!(places.admit(&"modest").is_none(), "that is more than its small share");
-        assert!(places.admit(&"other").is_some());
+        assert!(permits.try_acquire(&"modest").is_none(), "that is more than its small share");
+        assert!(permits.try_acquire(&"other").is_some());
         drop(greedy);
-        assert!(places.admit(&"modest").is_some());
+        assert!(permits.try_acquire(&"modest").is_some());
     }
 
     #[test]
     fn a_caller_gets_no_more_than_it_may_have() {
-        let places = Places::new(64);
-        let own: Vec<_> = std::iter::from_fn(|| places.admit_within(&1, 3).ok()).collect();
-        assert_eq!((own.len(), places.admit_within(&1, 3).err()), (3, Some(Full::ForCaller)));
-        assert!(places.admit_within(&2, 3).is_ok());
+        let permits = FairSemaphore::new(64);
+        let own: Vec<_> = std::iter::from_fn(|| permits.try_acquire_within(&1, 3).ok()).collect();
+        assert_eq!((own.len(), permits.try_acquire_within(&1, 3).err()), (3, Some(Full::ForCaller)));
+        assert!(permits.try_acquire_within(&2, 3).is_ok());
     }
 
     #[test]
     fn a_single_place_goes_to_any_caller() {
-        let places = Places::new(1);
-        let place = places.admit(&1).unwrap();
-        assert!(places.is_exhausted() && places.admit(&2).is_none());
-        drop(place);
-        assert!(places.admit(&2).is_some());
+        let permits = FairSemaphore::new(1);
+        let permit = permits.try_acquire(&1).unwrap();
+        assert!(permits.is_exhausted() && permits.try_acquire(&2).is_none());
+        drop(permit);
+        assert!(permits.try_acquire(&2).is_some());
     }
 
     proptest! {
         #[test]
         fn no_more_places_are_given_out_than_there_are_and_all_come_back(
-            places in 1..40usize, script in proptest::collection::vec((0..5u8, any::<bool>()), 0..200),
+            permits in 1..40usize, script in proptest::collection::vec((0..5u8, any::<bool>()), 0..200),
         ) {
-            let shared = Places::new(places);
-            let mut held: Vec<Place<u8>> = Vec::new();
+            let shared = FairSemaphore::new(permits);
+            let mut held: Vec<Permit<u8>> = Vec::new();
             for (caller, comes) in script {
                 if comes {
-                    held.extend(shared.admit(&caller));
+                    held.extend(shared.try_acquire(&caller));
                 } else if !held.is_empty() {
                     held.remove(usize::from(caller) % held.len());
                 }
-                prop_assert!(held.len() <= places);
+                prop_assert!(held.len() <= permits);
                 prop_assert_eq!(shared.taken(), held.len());
             }
             drop(held);

@@ -2,7 +2,7 @@
 
 /// One number that a provider tells about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Measure {
+pub struct Metric {
     /// Its name in the metrics, after `datad_`: lower case, words joined by `_`, the unit last, such as `cache_bytes`.
     pub name: &'static str,
     /// What it counts, in one sentence without a full stop.

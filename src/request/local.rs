@@ -16,18 +16,17 @@ use tokio::sync::oneshot;
 use tracing::{Instrument, debug, error};
 
 use super::{
-    guarded::GuardedBody,
-    renew::{has, lacks},
-    send::all_of,
-    served::observed,
+    fetch_missing::{has, lacks},
+    replay::all_of,
+    served_body::observed,
 };
 use crate::{
-    core::{scrub::Why, updater::Origin},
+    core::{scrub::Why, updater::OriginAccess},
     key::Key,
     net::wire::{Ensured, Purpose, Rejection},
     provider::{self, AT_LEAST, AtLeast, Body, Provider, ServeError, UpdateReason, version_in},
     runtime::{Shared, uses_of},
-    util::trace,
+    util::{body::GuardedBody, trace},
 };
 
 /// A request counts as this many at most.
@@ -168,7 +167,7 @@ pub(crate) async fn serve_part(
     key: &Key,
     request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
-    let (Some(provider), Some(ended)) = (&shared.context.provider, shared.routing.underway.ended(key)) else {
+    let (Some(provider), Some(ended)) = (&shared.context.provider, shared.routing.running_updates.ended(key)) else {
         return Err(Rejection::NotHeld);
     };
     let (parts, body) = request.into_parts();
@@ -195,7 +194,7 @@ pub(crate) async fn serve_part(
 
 /// Joins the callers that wait for the update of `key`, until the returned guard is dropped.
 fn wait_for(shared: &Shared, key: &Key) -> oneshot::Receiver<Ensured> {
-    shared.ports.updater.join(key.clone(), Origin::Heeding, UpdateReason::Request)
+    shared.ports.updater.join(key.clone(), OriginAccess::Cached, UpdateReason::Request)
 }
 
 /// The request with a body that is watched, so that a failure of its sender does not count as one
@@ -241,7 +240,7 @@ mod tests {
         provider::{BoxError, ProviderError, UpdateContext, UpdateError},
     };
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     /// Longer than an update without waiting callers may stand still, and than the pause between
     /// two checks of it.
     const LONG: Duration = Duration::from_millis(1_500);
@@ -303,11 +302,11 @@ mod tests {
         let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
         let first = wait_for(node.shared(), key);
         let runs = async {
-            while !node.shared().routing.underway.is_running(key) {
+            while !node.shared().routing.running_updates.is_running(key) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, runs).await.unwrap();
+        tokio::time::timeout(TIMEOUT, runs).await.unwrap();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(50)).await;
             drop(first);
@@ -326,7 +325,7 @@ mod tests {
         let response = serve_part(node.shared(), &key, get("/k")).await.unwrap();
         assert!(tokio::time::timeout(LONG, dropped.cancelled()).await.is_err(), "its origin only paused");
         drop(response);
-        tokio::time::timeout(PATIENCE, dropped.cancelled()).await.unwrap();
+        tokio::time::timeout(TIMEOUT, dropped.cancelled()).await.unwrap();
     }
 
     #[tokio::test]
@@ -338,7 +337,7 @@ mod tests {
             async move { serve_part(&shared, &key, get("/never")).await.map(drop) }
         });
         end.send_replace(true);
-        assert_eq!(tokio::time::timeout(PATIENCE, asked).await.unwrap().unwrap(), Err(Rejection::NotHeld));
+        assert_eq!(tokio::time::timeout(TIMEOUT, asked).await.unwrap().unwrap(), Err(Rejection::NotHeld));
         let unasked = serve_local(node.shared(), &key, &Purpose::Part, get("/k")).await.map(drop);
         assert_eq!(unasked, Err(Rejection::NotHeld));
     }

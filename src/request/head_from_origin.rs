@@ -14,21 +14,21 @@ use tracing::debug;
 use crate::{key::Key, provider::Body, runtime::Shared};
 
 /// How long the origin has to answer; the key is fetched if it takes longer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The answer to a HEAD for a key that no node has, if the origin reports enough and few such
 /// requests run. This node asks the origin itself, because a HEAD is not a fetch.
 pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline: Instant) -> Option<Response<Body>> {
     let provider = shared.context.provider.as_ref().filter(|_| parts.method == Method::HEAD)?;
-    if shared.routing.previews.is_refused(shared.context.uptime(), key) {
+    if shared.routing.origin_heads.is_refused(shared.context.uptime(), key) {
         return None;
     }
-    let _place = shared.routing.previews.places.try_acquire().ok()?;
+    let _place = shared.routing.origin_heads.places.try_acquire().ok()?;
     let asked = AssertUnwindSafe(provider.preview(key, parts)).catch_unwind();
-    match tokio::time::timeout_at(deadline.min(Instant::now() + PATIENCE), asked).await {
+    match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
         Ok(Ok(Ok(response))) => response,
         Ok(Ok(Err(error))) => {
             debug!(%key, %error, "the origin does not describe the key");
-            shared.routing.previews.note(shared.context.uptime(), key, &error, shared.context.config.not_found_ttl);
+            shared.routing.origin_heads.note(shared.context.uptime(), key, &error, shared.context.config.not_found_ttl);
             None
         }
         Ok(Err(_)) => {

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::Semaphore;
 
-use crate::{key::Key, provider::UpdateError, util::timers::Timers};
+use crate::{key::Key, provider::UpdateError, util::expiry_map::ExpiryMap};
 
 /// HEAD requests to origins at once.
 const AT_ONCE: usize = 16;
@@ -19,19 +19,19 @@ const LATER_MAX: Duration = Duration::from_secs(3600);
 
 /// The limits for HEAD requests of this node to origins.
 #[derive(Debug)]
-pub(crate) struct Previews {
+pub(crate) struct OriginHeads {
     pub(crate) places: Semaphore,
     /// Until when origins are not asked about a key again.
-    refused: Mutex<Timers>,
+    refused: Mutex<ExpiryMap>,
 }
 
-impl Default for Previews {
+impl Default for OriginHeads {
     fn default() -> Self {
         Self { places: Semaphore::new(AT_ONCE), refused: Mutex::default() }
     }
 }
 
-impl Previews {
+impl OriginHeads {
     /// Whether the origin has denied or refused `key` recently.
     pub(crate) fn is_refused(&self, now: Duration, key: &Key) -> bool {
         self.refused().get(key).is_some_and(|until| now < until)
@@ -52,7 +52,7 @@ impl Previews {
         }
     }
 
-    fn refused(&self) -> MutexGuard<'_, Timers> {
+    fn refused(&self) -> MutexGuard<'_, ExpiryMap> {
         self.refused.lock().expect("no panic under this lock")
     }
 }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn an_answer_of_the_origin_is_remembered_for_its_time_and_a_failure_is_not() {
-        let (previews, ttl, second) = (Previews::default(), Duration::from_secs(30), Duration::from_secs(1));
+        let (origin_heads, ttl, second) = (OriginHeads::default(), Duration::from_secs(30), Duration::from_secs(1));
         let later = |after| UpdateError::Later { reason: "busy".into(), after };
         for (error, remembered) in [
             (UpdateError::NotFound, ttl),
@@ -76,20 +76,25 @@ mod tests {
             (later(Duration::MAX), LATER_MAX),
             (UpdateError::Unavailable("down".into()), Duration::ZERO),
         ] {
-            previews.note(second, &key(1), &error, ttl);
-            assert_eq!(previews.is_refused(second, &key(1)), !remembered.is_zero(), "{error}");
-            assert!(!previews.is_refused(second + remembered, &key(1)), "{error}");
-            previews.refused().remove(&key(1));
+            origin_heads.note(second, &key(1), &error, ttl);
+            assert_eq!(origin_heads.is_refused(second, &key(1)), !remembered.is_zero(), "{error}");
+            assert!(!origin_heads.is_refused(second + remembered, &key(1)), "{error}");
+            origin_heads.refused().remove(&key(1));
         }
     }
 
     #[test]
     fn the_memory_is_bounded() {
-        let previews = Previews::default();
+        let origin_heads = OriginHeads::default();
         for number in 0..REFUSALS_MAX + 5 {
-            previews.note(Duration::ZERO, &key(number), &UpdateError::NotFound, Duration::from_secs(number as u64 + 1));
+            origin_heads.note(
+                Duration::ZERO,
+                &key(number),
+                &UpdateError::NotFound,
+                Duration::from_secs(number as u64 + 1),
+            );
         }
-        assert_eq!(previews.refused().len(), REFUSALS_MAX);
-        assert!(!previews.is_refused(Duration::ZERO, &key(0)), "the first to expire went first");
+        assert_eq!(origin_heads.refused().len(), REFUSALS_MAX);
+        assert!(!origin_heads.is_refused(Duration::ZERO, &key(0)), "the first to expire went first");
     }
 }

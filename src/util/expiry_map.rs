@@ -10,12 +10,12 @@ use crate::key::Key;
 
 /// Times of keys, on a monotonic clock.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub(crate) struct ExpiryMap {
     times: BTreeMap<Key, Duration>,
     order: BTreeSet<(Duration, Key)>,
 }
 
-impl Timers {
+impl ExpiryMap {
     /// Sets the time of `key`, instead of what was set before.
     pub(crate) fn set(&mut self, key: &Key, at: Duration) {
         if let Some(old) = self.times.insert(key.clone(), at) {
@@ -87,7 +87,7 @@ mod tests {
             now in 0..50u64,
             limit in 0..12usize,
         ) {
-            let (mut timers, mut model) = (Timers::default(), BTreeMap::new());
+            let (mut timers, mut model) = (ExpiryMap::default(), BTreeMap::new());
             for (number, time) in steps {
                 let key = Key::new(format!("k{number}")).unwrap();
                 match time {

@@ -34,14 +34,14 @@ const LOOKS: Duration = Duration::from_millis(500);
 const PROBES: Duration = Duration::from_millis(250);
 /// How long the sender has to answer, but at least this number of round trips: QUIC resends a lost
 /// packet after three.
-const PATIENCE: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_millis(400);
 const ROUND_TRIPS: u32 = 4;
 
 /// Asks whether the sender answers, or no other node has the key.
 type Probe = Box<dyn Fn() -> BoxFuture<'static, bool> + Send>;
 
 /// Watches one response.
-pub(super) struct Lookout {
+pub(super) struct StallProbe {
     probe: Probe,
     pause: Duration,
     /// The next check happens then, if no data arrives before.
@@ -51,7 +51,7 @@ pub(super) struct Lookout {
     missed: bool,
 }
 
-impl Lookout {
+impl StallProbe {
     /// Watches a response for `key` that `node` sends, unless that is this node.
     pub(super) fn after(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option<Self> {
         let (shared, key, node) = (shared.clone(), key.clone(), node.clone());
@@ -113,7 +113,7 @@ pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName,
             if let Ok(peer) = shared.peers.peer(node).await
                 && peer.begin_probe(PROBES)
             {
-                let _ = peer.call(Progress { key: key.clone() }, PATIENCE).await;
+                let _ = peer.call(Progress { key: key.clone() }, TIMEOUT).await;
             }
         }
     };
@@ -127,7 +127,7 @@ pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName,
 /// Whether `node` answers the shortest call. A node of an older version does not know the call, and
 /// counts as answering.
 async fn answers(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> bool {
-    let patience = PATIENCE.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
+    let patience = TIMEOUT.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
     let asked = async {
         let Ok(peer) = shared.peers.peer(node).await else { return false };
         if peer.revision < REVISION_RELAY {
@@ -156,12 +156,12 @@ pub(super) mod testing {
 
     use super::*;
 
-    pub(in crate::operations::send) const PAUSES: [Duration; 2] = [FIRST_LOOK, LOOKS];
+    pub(in crate::request) const PAUSES: [Duration; 2] = [FIRST_LOOK, LOOKS];
 
     /// The sender answers the check with number `n`, counted from 0, if `answers(n)`.
-    pub(in crate::operations::send) fn answering(answers: impl Fn(usize) -> bool + Send + 'static) -> Option<Lookout> {
+    pub(in crate::request) fn answering(answers: impl Fn(usize) -> bool + Send + 'static) -> Option<StallProbe> {
         let asked = AtomicUsize::new(0);
-        Some(Lookout::new(Box::new(move || {
+        Some(StallProbe::new(Box::new(move || {
             let answers = answers(asked.fetch_add(1, Ordering::Relaxed));
             async move { answers }.boxed()
         })))
@@ -189,7 +189,7 @@ mod tests {
         let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(Arc::new(memory));
         let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
         let (key, sender) = (Key::new("k").unwrap(), NodeName::new("gone").unwrap());
-        let stays = || (Lookout::after(node.shared(), &key, &sender).unwrap().probe)();
+        let stays = || (StallProbe::after(node.shared(), &key, &sender).unwrap().probe)();
         assert!(stays().await, "no other node has it");
         node.client().update(&key).await.unwrap();
         assert!(!stays().await, "this node has it too");

@@ -4,9 +4,9 @@ use std::{fmt, sync::Arc, time::Duration};
 
 /// The pace of a [check](super::Provider::verify). Cheap to clone.
 #[derive(Clone)]
-pub struct Reading(Arc<dyn Fn(usize) -> Duration + Send + Sync>);
+pub struct ScrubThrottle(Arc<dyn Fn(usize) -> Duration + Send + Sync>);
 
-impl Reading {
+impl ScrubThrottle {
     /// A pace for which `take` returns how long to wait after this number of bytes.
     pub(crate) fn new(take: impl Fn(usize) -> Duration + Send + Sync + 'static) -> Self {
         Self(Arc::new(take))
@@ -27,8 +27,8 @@ impl Reading {
     }
 }
 
-impl fmt::Debug for Reading {
+impl fmt::Debug for ScrubThrottle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reading").finish_non_exhaustive()
+        f.debug_struct("ScrubThrottle").finish_non_exhaustive()
     }
 }

@@ -15,7 +15,7 @@ use crate::{key::Key, provider::Progress};
 
 /// The running updates, at most one for each updater.
 #[derive(Debug, Default)]
-pub(crate) struct Underway(Mutex<BTreeMap<Key, Entry>>);
+pub(crate) struct RunningUpdates(Mutex<BTreeMap<Key, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -42,7 +42,7 @@ impl Entry {
     }
 }
 
-impl Underway {
+impl RunningUpdates {
     /// Whether an update of `key` runs.
     pub(crate) fn is_running(&self, key: &Key) -> bool {
         self.lock().contains_key(key)
@@ -50,7 +50,7 @@ impl Underway {
 
     /// How far the update of `key` has come, if one runs: a number that grows for as long as it does anything, and is
     /// about the number of bytes that it has received.
-    pub(crate) fn mark(&self, key: &Key) -> Option<u64> {
+    pub(crate) fn progress(&self, key: &Key) -> Option<u64> {
         self.lock().get(key).map(|entry| entry.progress.mark())
     }
 
@@ -98,14 +98,19 @@ mod tests {
 
     #[tokio::test]
     async fn the_tasks_of_updates_end_with_them() {
-        let (underway, running) = (Underway::default(), CancellationToken::new());
+        let (running_updates, running) = (RunningUpdates::default(), CancellationToken::new());
         let ends = running.clone().drop_guard();
         let task = tokio::spawn(async move {
             let _ends = ends;
             std::future::pending().await
         });
-        underway.begin(&Key::new("a").unwrap(), Progress::default(), Duration::ZERO, AbortOnDropHandle::new(task));
-        underway.clear();
+        running_updates.begin(
+            &Key::new("a").unwrap(),
+            Progress::default(),
+            Duration::ZERO,
+            AbortOnDropHandle::new(task),
+        );
+        running_updates.clear();
         running.cancelled().await;
     }
 }

@@ -4,7 +4,7 @@ use crate::key::NodeName;
 
 /// A response and the node that gave it, as an extension of the response.
 #[derive(Debug, Clone)]
-pub(crate) struct AnsweredBy {
+pub(crate) struct ServedBy {
     pub(crate) node: NodeName,
     pub(crate) found: Found,
 }

@@ -17,7 +17,7 @@ use std::{
 use http::Response;
 use tokio::time::Instant;
 
-use super::ensure::RETRY;
+use super::fetch_on_miss::RETRY;
 use crate::{
     core::registry::HolderState,
     key::{Key, NodeName},
@@ -108,7 +108,7 @@ pub(crate) async fn renew(
 }
 
 /// Why a held key is not up to date after it was to be refreshed with this outcome; `None` if it is.
-pub(super) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
+pub(crate) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
     match outcome {
         Ensured::Ready(_) => None,
         Ensured::NotFound => Some(AttemptError::Deleted),
@@ -168,7 +168,7 @@ pub(crate) async fn renew_here(
             return Ok(lacking());
         }
         let may_ask_at = sought.searched(key).map_or(now, |began| began + PAUSE);
-        let in_time = match shared.routing.underway.ended(key) {
+        let in_time = match shared.routing.running_updates.ended(key) {
             Some(ended) => tokio::time::timeout_at(until, ended.cancelled()).await,
             None if may_ask_at > now => tokio::time::timeout_at(until, tokio::time::sleep(may_ask_at - now)).await,
             None => break now,

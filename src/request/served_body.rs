@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
 
-use super::correct::correct_claim;
+use super::correct_claim::correct_claim;
 use crate::{
     core::scrub::Why,
     key::Key,

@@ -1,0 +1,5 @@
+//! Adapters for HTTP bodies.
+
+mod guarded;
+
+pub(crate) use self::guarded::GuardedBody;
