@@ -16,9 +16,7 @@ use tower::Service;
 use super::{
     body::IdleTimeoutBody,
     callers::Caller,
-    headers,
-    paced::Paced,
-    page,
+    headers, page,
     problem::Problem,
     rights::{Right, asker::Asker},
     state::State,
@@ -27,7 +25,10 @@ use crate::{
     core::membership::MemberState,
     provider::{AT_LEAST, CLIENT},
     request::ServedBy,
-    util::{body::GuardedBody, fair_semaphore::Full},
+    util::{
+        body::{GuardedBody, ThrottledBody},
+        fair_semaphore::Full,
+    },
 };
 
 /// How long a request waits for a node that is still joining. Joining takes a moment, so few
@@ -124,6 +125,8 @@ async fn route(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Res
 
 /// The response at the rate of its client.
 fn paced(state: &Arc<State>, asker: &Asker, response: Response) -> Response {
+    /// Small enough for the data to arrive evenly.
+    const CHUNK_BYTES: usize = 16 << 10;
     let (state, caller, mut was_held) = (state.clone(), asker.caller.clone(), false);
     let pace = move |bytes| {
         let wait = state.client_limits.sent(&caller, bytes);
@@ -132,7 +135,7 @@ fn paced(state: &Arc<State>, asker: &Asker, response: Response) -> Response {
         }
         wait
     };
-    response.map(|body| Body::new(Paced::new(body, pace)))
+    response.map(|body| Body::new(ThrottledBody::new(body, CHUNK_BYTES, pace)))
 }
 
 /// Before a node knows what the others hold, it would fetch keys again that they have.

@@ -10,7 +10,7 @@
 //! | `operations` | the documents and changes under `/-/` |
 //! | `webhook`, `signature` | what forges send after pushes, and how they prove that they sent it |
 //! | `page` | the page that a person gets in a browser |
-//! | `callers`, `paced` | what one client may cost, and responses that come no faster |
+//! | `callers` | what one client may cost, and responses that come no faster |
 //! | `admission` | limits of operations: how large, how many at once |
 //! | `access` | who sent a request, and the names of the node (pure) |
 //! | `rights` | what subjects may do, by the rules of the operator |
@@ -44,7 +44,6 @@ mod listen;
 mod metrics;
 mod nested;
 mod operations;
-mod paced;
 mod page;
 mod problem;
 mod progress;

@@ -2,7 +2,7 @@
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `peer_client`, `rate_limited` | an update copies from other nodes, within the rate limit |
+//! | `peer_client` | an update copies from other nodes, within the rate limit |
 //! | `update` | all replicas of a key are brought up to date |
 //! | `spread` | an intent is written down everywhere |
 //! | `pull` | ledgers of other members are read |
@@ -29,7 +29,6 @@ pub(crate) mod pages;
 pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
-mod rate_limited;
 pub(crate) mod scan;
 pub(crate) mod scrub;
 pub(crate) mod sole_copies;

@@ -8,7 +8,6 @@ use std::{
 use async_trait::async_trait;
 use http::{Request, Response};
 
-use super::rate_limited::RateLimitedBody;
 use crate::{
     core::router::CopyRateLimiter,
     key::{Key, NodeName},
@@ -18,6 +17,7 @@ use crate::{
     },
     provider::{self, Body, BoxError, PeerFetch, UpdateReason},
     runtime::{Context, peers::Peers, routing::Routing},
+    util::body::ThrottledBody,
 };
 
 /// The peers that have answered that they do not hold the key. The error of a provider does not tell that. Clones share them.
@@ -69,8 +69,11 @@ impl PeerFetch for PeerClient {
         }
         let answer = answer?;
         Ok(match self.reason {
-            UpdateReason::Repair | UpdateReason::Rebalance => answer
-                .map(|body| provider::body(RateLimitedBody::new(body, self.copy_rate.clone(), self.context.began()))),
+            UpdateReason::Repair | UpdateReason::Rebalance => {
+                let (rate, began) = (self.copy_rate.clone(), self.context.began());
+                let limiter = move |bytes| rate.take(began.elapsed(), bytes);
+                answer.map(|body| provider::body(ThrottledBody::new(body, usize::MAX, limiter)))
+            }
             UpdateReason::Request | UpdateReason::Refresh => answer,
         })
     }

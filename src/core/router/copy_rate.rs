@@ -1,11 +1,6 @@
-//! How fast this node copies from others to restore or to move replicas: all such copies together
-//! keep to a rate, so that requests find the network free. Copies that a client waits for are not
-//! slowed down.
+//! The rate limit that all repair and rebalance copies of a node share, so that they leave bandwidth for requests.
 //!
-//! The rate is kept by virtual scheduling (the generic cell rate algorithm of ITU-T I.371): instead
-//! of a bucket that is refilled there is one time at which the next byte is due. Holding the reader
-//! back holds the sender back as well, by QUIC's flow control. The crates for this read a clock
-//! themselves, which a simulation must not, so the code is here.
+//! Throttling the reader also throttles the sender, through QUIC's flow control. Copies that a client waits for are exempt.
 
 use std::{
     sync::{
@@ -15,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use crate::util::rate_limiter::Gcra;
+
 /// How much may arrive at once after a quiet time.
 const BURST: Duration = Duration::from_millis(250);
 
@@ -22,19 +19,19 @@ const BURST: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct CopyRateLimiter {
     bytes_per_second: AtomicU64,
-    next_due: Mutex<Duration>,
+    limiter: Mutex<Gcra>,
 }
 
 impl CopyRateLimiter {
     /// A limiter of `bytes_per_second`; 0 is no limit.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.into(), next_due: Mutex::default() }
+        Self { bytes_per_second: bytes_per_second.into(), limiter: Mutex::default() }
     }
 
     /// Limits what comes from now on to `bytes_per_second`.
     pub(crate) fn limit_to(&self, bytes_per_second: u64) {
         if self.bytes_per_second.swap(bytes_per_second, Ordering::Relaxed) != bytes_per_second {
-            *self.next_due.lock().expect("no panic under this lock") = Duration::ZERO;
+            *self.limiter.lock().expect("no panic under this lock") = Gcra::default();
         }
     }
 
@@ -46,9 +43,7 @@ impl CopyRateLimiter {
             return Duration::ZERO;
         }
         let cost = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
-        let mut next_due = self.next_due.lock().expect("no panic under this lock");
-        *next_due = (*next_due).max(now.saturating_sub(BURST)) + cost;
-        next_due.saturating_sub(now)
+        self.limiter.lock().expect("no panic under this lock").acquire(cost, now).saturating_sub(BURST)
     }
 }
 

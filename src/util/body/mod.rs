@@ -1,5 +1,6 @@
 //! Adapters for HTTP bodies.
 
 mod guarded;
+mod throttled;
 
-pub(crate) use self::guarded::GuardedBody;
+pub(crate) use self::{guarded::GuardedBody, throttled::ThrottledBody};
