@@ -12,7 +12,6 @@
 //!
 //! [`testing::provider_suite`](crate::testing::provider_suite) checks these rules, and those of each method, for a provider.
 
-mod ahead;
 mod at_least;
 mod body;
 mod client;
@@ -34,13 +33,6 @@ pub use futures::stream::BoxStream;
 pub use http;
 
 pub(crate) use self::at_least::version_in;
-pub(crate) use self::{
-    ahead::{Prefixed, Start, read_ahead, set_aside, start_of, whole},
-    errors::is_shortage,
-    messages::{ToHandler, path_of, refusal, replies},
-    update::Progress,
-    version::AskedAt,
-};
 pub use self::{
     at_least::{AT_LEAST, AtLeast, NotAtLeast, SECOND_OPINION, VERSION},
     body::{Body, BodyError, BoxError, body, empty, full},
@@ -53,6 +45,12 @@ pub use self::{
     scrub_throttle::ScrubThrottle,
     update::{PeerFetch, UpdateContext, UpdateReason},
     version::{DataVersion, NotAVersion},
+};
+pub(crate) use self::{
+    errors::is_shortage,
+    messages::{ToHandler, path_of, refusal, replies},
+    update::Progress,
+    version::AskedAt,
 };
 // Former names. Unlike a type alias, a re-export also works in `use Meanwhile::*`.
 pub use self::{

@@ -25,7 +25,7 @@ mod tests;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use http::{Extensions, HeaderMap, Request, Response, request::Parts};
+use http::{Request, Response, request::Parts};
 use http_body::Body as _;
 use tokio::sync::oneshot;
 use tracing::Instrument;
@@ -63,18 +63,12 @@ pub(crate) async fn route(
     let Some(same) = same(shared, key, &parts, &body) else {
         return send(shared, key, Request::from_parts(parts, body)).await;
     };
-    let (together, limits, standing) = (&shared.routing.together, &shared.context.limits, Standing { shared, key });
-    let is_here = shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
-    if let Some(response) = together.repeat(&same, &standing) {
-        if is_here {
-            shared.traffic.note_use(key);
-            return Ok(response);
-        }
-        return Ok(shared_by_others(response));
+    let (coalescer, limits, standing) = (&shared.routing.coalescer, &shared.context.limits, Standing { shared, key });
+    if shared.lookup.own_claim(key).is_some_and(HolderState::is_there) {
+        return send(shared, key, Request::from_parts(parts, body)).await;
     }
-    if is_here {
-        let request = Request::from_parts(parts, body);
-        return together.send_alone(limits, &same, &standing, send(shared, key, request)).await;
+    if let Some(response) = coalescer.cached(&same, &standing) {
+        return Ok(shared_by_others(response));
     }
     let mut is_sent = false;
     let send = |uses| {
@@ -83,7 +77,7 @@ pub(crate) async fn route(
         parts.headers.extend(uses);
         send(shared, key, Request::from_parts(parts, body))
     };
-    let response = together.share(limits, same, &standing, send).await?;
+    let response = coalescer.share(limits, &same, &standing, send).await?;
     Ok(if is_sent { response } else { shared_by_others(response) })
 }
 
@@ -155,15 +149,15 @@ struct Standing<'a> {
     key: &'a Key,
 }
 
-impl runtime::Standing for Standing<'_> {
+impl runtime::CacheValidator for Standing<'_> {
     fn changes(&self) -> u64 {
         self.shared.lookup.index.changes(self.key)
     }
 
-    fn stands(&self, fields: &HeaderMap, extensions: &Extensions) -> bool {
-        let is_held = extensions.get::<ServedBy>().is_some_and(|answered| answered.found != Found::Old);
+    fn is_fresh(&self, response: &http::response::Parts) -> bool {
+        let is_held = response.extensions.get::<ServedBy>().is_some_and(|answered| answered.found != Found::Old);
         let is_newest = |version| !self.shared.routing.seen.is_older(self.key, version);
-        is_held && version_in(fields).is_some_and(is_newest)
+        is_held && version_in(&response.headers).is_some_and(is_newest)
     }
 }
 

@@ -1,53 +1,35 @@
-//! The beginning of a response is held back until it is long enough or has taken too long: a holder
-//! that dies within a short response then costs the client nothing.
-
-use std::{collections::VecDeque, pin::pin};
+//! Buffers the start of a remote response, so that a holder that dies during a short response costs a retry instead of an error.
 
 use http::Response;
-use http_body_util::BodyExt;
-use tokio::time::Instant;
+use tokio::time::timeout;
 
 use crate::{
     limits::Limits,
-    provider::{self, Body, BoxError, Prefixed, set_aside, whole},
+    provider::{Body, BoxError},
+    util::body::BufferedBody,
 };
 
-/// Reads the beginning of a response, so that its failure is still a failed attempt and not a
-/// failed response.
+/// Reads the start of `response`, within the size and the time that `limits` allow.
 ///
-/// A sender that is killed closes nothing, so its response merely stands still. When the time is
-/// over, more data or `is_lost` decides whether the beginning is passed on.
+/// A sender that is killed closes nothing, so its response only stalls. After the timeout, more data or `is_lost` tells a slow
+/// sender from a dead one.
 pub(super) async fn prebuffer(
     response: Response<Body>,
     limits: &Limits,
     is_lost: impl Future<Output = bool>,
 ) -> Result<Response<Body>, BoxError> {
-    let (head, mut body) = response.into_parts();
-    let until = Instant::now() + limits.hold_back_time;
-    let mut start = VecDeque::new();
-    let (mut length, mut is_late) = (0, false);
-    let mut is_lost = pin!(is_lost);
-    while length < limits.hold_back_bytes && !is_late {
-        let frame = tokio::select! {
+    let Some(bytes_max) = limits.hold_back_bytes.checked_sub(1) else { return Ok(response) };
+    let (head, body) = response.into_parts();
+    let mut body = BufferedBody::new(body);
+    match timeout(limits.hold_back_time, body.fill(bytes_max)).await {
+        Ok(filled) => filled?,
+        Err(_) => tokio::select! {
             biased;
-            frame = body.frame() => frame,
-            is_lost = async {
-                tokio::time::sleep_until(until).await;
-                is_late = true;
-                is_lost.as_mut().await
-            } => if is_lost { return Err("it has stopped answering within its response".into()) } else { break },
-        };
-        match frame {
-            Some(frame) => {
-                if let Ok(data) = frame?.into_data() {
-                    length += data.len();
-                    set_aside(&mut start, data);
-                }
-            }
-            None => return Ok(Response::from_parts(head, whole(start))),
-        }
+            filled = body.fill(body.buffered_bytes()) => filled?,
+            is_lost = is_lost => if is_lost { return Err("the node became unreachable during its response".into()) },
+        },
     }
-    Ok(Response::from_parts(head, provider::body(Prefixed { start, rest: Some(body) })))
+    Ok(Response::from_parts(head, body.into_body()))
 }
 
 #[cfg(test)]
@@ -57,8 +39,11 @@ mod tests {
     use bytes::Bytes;
     use futures::stream;
     use http_body::Frame;
+    use http_body_util::BodyExt;
+    use tokio::time::Instant;
 
     use super::*;
+    use crate::provider;
 
     #[tokio::test]
     async fn frames_without_data_are_not_kept() {

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use http::request::Parts;
 use http_body::Body as _;
 
-use crate::provider::{self, Body, BodyError, BoxError, Prefixed, Provider, Start, ToHandler, start_of};
+use crate::{
+    provider::{self, Body, BodyError, BoxError, Provider, ToHandler},
+    util::body::buffer_prefix,
+};
 
 /// Longest request body that is kept for a second attempt: ample for what a git client sends while
 /// it negotiates.
@@ -33,17 +36,15 @@ pub(super) enum Replay {
 
 impl Replay {
     /// Keeps `body` if it is short. Waits until it has arrived or proves to be long.
-    pub(super) async fn new(mut body: Body, keep: bool) -> Result<Self, BoxError> {
+    pub(super) async fn new(body: Body, keep: bool) -> Result<Self, BoxError> {
         if body.is_end_stream() {
             return Ok(Self::Kept(Bytes::new()));
         }
         if !keep || body.size_hint().lower() > REPLAY_BYTES_MAX as u64 {
             return Ok(Self::Once(Some(body)));
         }
-        Ok(match start_of(&mut body, REPLAY_BYTES_MAX).await? {
-            Start::Whole(parts) => Self::Kept(parts.into_iter().flatten().collect()),
-            Start::Part(start) => Self::Once(Some(provider::body(Prefixed { start, rest: Some(body) }))),
-        })
+        let buffered = buffer_prefix(body, REPLAY_BYTES_MAX).await?;
+        Ok(buffered.into_bytes().map_or_else(|long| Self::Once(Some(long)), Self::Kept))
     }
 
     /// The body for one more attempt, if there can be one.
@@ -84,11 +85,9 @@ impl Replay {
 ///
 /// # Errors
 /// The body breaks off, or is longer.
-pub(crate) async fn all_of(mut body: Body) -> Result<Bytes, BodyError> {
-    match start_of(&mut body, REPLAY_BYTES_MAX).await? {
-        Start::Whole(mut start) => Ok(start.make_contiguous().concat().into()),
-        Start::Part(_) => Err(BodyError::new(format!("its body has more than {REPLAY_BYTES_MAX} bytes"))),
-    }
+pub(crate) async fn all_of(body: Body) -> Result<Bytes, BodyError> {
+    let buffered = buffer_prefix(body, REPLAY_BYTES_MAX).await?;
+    buffered.into_bytes().map_err(|_| BodyError::new(format!("its body has more than {REPLAY_BYTES_MAX} bytes")))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 //! | `events` | what happened, and who reads it |
 //! | `integrity` | damage to the local data; a part of `disk` |
 //! | `traffic` | the use of keys by clients |
-//! | `routing` | what all requests share: `counts`, `origin_heads`, `together`, `running_updates` |
+//! | `routing` | what all requests share: `counts`, `origin_heads`, `coalescer`, `running_updates` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, degraded, leaving |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -20,6 +20,7 @@
 
 pub(crate) mod admission;
 mod cache_key;
+mod coalescer;
 pub(crate) mod context;
 pub(crate) mod counts;
 pub(crate) mod disk;
@@ -32,20 +33,18 @@ pub(crate) mod mailbox;
 mod origin_heads;
 pub(crate) mod peers;
 pub(crate) mod ports;
-mod repeated;
 pub(crate) mod routing;
 mod running_updates;
 pub(crate) mod shared;
-mod together;
 pub(crate) mod traffic;
 pub(crate) mod watches;
 
 pub(crate) use self::{
     cache_key::CacheKey,
+    coalescer::{CacheValidator, uses_of},
     context::Context,
     lifecycle::Handover,
     lookup::Names,
     running_updates::Received,
     shared::Shared,
-    together::{Standing, uses_of},
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates, together::Together};
+use super::{coalescer::RequestCoalescer, counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates};
 use crate::{
     config::NodeConfig,
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions, Sought},
@@ -33,7 +33,7 @@ pub(crate) struct Routing {
     /// What origins lack.
     pub(crate) sought: Sought,
     /// Equal requests of clients for what other nodes have.
-    pub(crate) together: Together,
+    pub(crate) coalescer: RequestCoalescer,
     /// What happened to requests and fetches, in numbers.
     pub(crate) counts: Counts,
 }
@@ -49,7 +49,7 @@ impl Routing {
             running_updates: RunningUpdates::default(),
             seen: SeenVersions::default(),
             sought: Sought::default(),
-            together: Together::default(),
+            coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
         }
     }

@@ -1,8 +1,18 @@
-//! What several modules need and no library provides in this form.
+//! General mechanisms that several modules share. Look here before writing a cache, a limiter or a single flight.
 //!
-//! `accounts` says how far each of many is ahead of a rate, `codec` writes and reads messages, `published` is a snapshot
-//! that one task replaces and all others read, `places` shares places out among callers, `timers` keeps one time for each
-//! key, and `trace` links what several nodes do for one request.
+//! The usual crates for these read the system clock or seed their hashers randomly, which the simulator cannot allow.
+//!
+//! | module | mechanism |
+//! | --- | --- |
+//! | `body` | buffered, throttled and guarded HTTP bodies |
+//! | `codec` | message framing and bincode |
+//! | `expiry_map` | a deadline for each key, in order of time |
+//! | `fair_semaphore` | a concurrency limit that no single caller can exhaust |
+//! | `published` | a snapshot that one task replaces and others read without locks |
+//! | `rate_limiter` | GCRA, alone or by key |
+//! | `single_flight` | concurrent callers share one run of an operation |
+//! | `trace` | trace context across nodes |
+//! | `ttl_map` | a bounded cache whose entries expire |
 
 pub(crate) mod body;
 pub(crate) mod codec;
@@ -10,4 +20,6 @@ pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
 pub(crate) mod published;
 pub(crate) mod rate_limiter;
+pub(crate) mod single_flight;
 pub(crate) mod trace;
+pub(crate) mod ttl_map;

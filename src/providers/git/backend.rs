@@ -33,8 +33,9 @@ use super::{
 };
 use crate::{
     durable::Durable,
-    provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty, read_ahead},
+    provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty},
     providers::programs::{Asker, Priority, Turn, Turns},
+    util::body::buffer_prefix,
 };
 
 /// A request's body is read up to this length before it gets its turn, so that a slow client does
@@ -81,8 +82,10 @@ impl Backend {
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
         let (head, request_body) = request.into_parts();
-        let request_body =
-            read_ahead(request_body, AHEAD_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+        let request_body = buffer_prefix(request_body, AHEAD_BYTES_MAX)
+            .await
+            .map_err(|error| ServeError::Failed(error.0))?
+            .into_body();
         let asker = Asker { client: head.headers.get(CLIENT).cloned(), slot: slot.to_owned() };
         let (turn, priority) = self.turns.take(asker).await?;
         let reading = self.readers.enter(slot);

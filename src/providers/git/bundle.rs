@@ -29,8 +29,9 @@ use super::{
 };
 use crate::{
     durable::{Durable, FileReader},
-    provider::{Body, BoxError, Prefixed, SECOND_OPINION, ServeError, Start, body, full, start_of, whole},
+    provider::{Body, BoxError, SECOND_OPINION, ServeError, body, full},
     providers::parts::{Validators, head_of, plain},
+    util::body::buffer_prefix,
 };
 
 /// The file in a mirror with the name of the bundle, which begins with the hash of its pack, and what comes before that.
@@ -130,11 +131,11 @@ pub(super) fn write_record(durable: &Durable, slot: &Path, hash: &str, head: &[u
 
 /// Adds to the list of what a server can do that it has a bundle.
 pub(super) async fn offer(response: Response<Body>) -> Result<Response<Body>, ServeError> {
-    let (mut head, mut rest) = response.into_parts();
-    let start = start_of(&mut rest, COMMAND_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-    let listed = match start {
-        Start::Whole(pieces) => Vec::from(pieces).concat(),
-        Start::Part(start) => return Ok(Response::from_parts(head, body(Prefixed { start, rest: Some(rest) }))),
+    let (mut head, rest) = response.into_parts();
+    let start = buffer_prefix(rest, COMMAND_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+    let listed = match start.into_bytes() {
+        Ok(bytes) => bytes.to_vec(),
+        Err(long) => return Ok(Response::from_parts(head, long)),
     };
     let added = listed.strip_suffix(FLUSH).filter(|_| head.status == StatusCode::OK);
     let listed = added.map_or(listed.clone(), |lines| [lines, &packet(b"bundle-uri\n"), FLUSH].concat());
@@ -147,17 +148,17 @@ pub(super) async fn offer(response: Response<Body>) -> Result<Response<Body>, Se
 /// # Errors
 /// It broke off.
 pub(super) async fn asks_for_bundles(request: Request<Body>) -> Result<(Request<Body>, bool), ServeError> {
-    let (head, mut rest) = request.into_parts();
+    let (head, rest) = request.into_parts();
     if !packets::speaks_version_2(&head) {
         return Ok((Request::from_parts(head, rest), false));
     }
-    let start = start_of(&mut rest, COMMAND_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-    let (asks, same) = match start {
-        Start::Whole(pieces) => {
-            let command = Command::read(&head, &pieces.iter().flatten().copied().collect::<Vec<u8>>());
-            (command.is_some_and(|command| command.name == "bundle-uri"), whole(pieces))
+    let start = buffer_prefix(rest, COMMAND_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+    let (asks, same) = match start.into_bytes() {
+        Ok(bytes) => {
+            let command = Command::read(&head, &bytes);
+            (command.is_some_and(|command| command.name == "bundle-uri"), full(bytes))
         }
-        Start::Part(start) => (false, body(Prefixed { start, rest: Some(rest) })),
+        Err(long) => (false, long),
     };
     Ok((Request::from_parts(head, same), asks))
 }

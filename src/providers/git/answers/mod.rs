@@ -38,9 +38,9 @@ use self::spool::{Reader, Space, Writer};
 use super::backend::{AHEAD_BYTES_MAX, Backend};
 use crate::{
     durable::Durable,
-    provider::{Body, CLIENT, DataVersion, Metric, Prefixed, SECOND_OPINION, ServeError, Start, body, start_of, whole},
+    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, body, full},
     providers::programs::Priority,
-    util::trace,
+    util::{body::buffer_prefix, trace},
 };
 
 /// Answers up to this length stay in memory, if there is much disk space for others; and the least length.
@@ -165,15 +165,15 @@ impl Answers {
         version: Option<DataVersion>,
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
-        let (head, mut rest) = request.into_parts();
-        let start = start_of(&mut rest, AHEAD_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let (same, sent) = match (start, version) {
-            (Start::Whole(pieces), Some(version)) if self.0.limit > 0 => {
-                let same = Same::new(&slot, version, service, &head, pieces.iter().map(|piece| &piece[..]));
-                (Some(same), whole(pieces))
+        let (head, rest) = request.into_parts();
+        let start = buffer_prefix(rest, AHEAD_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+        let (same, sent) = match (start.into_bytes(), version) {
+            (Ok(bytes), Some(version)) if self.0.limit > 0 => {
+                let same = Same::new(&slot, version, service, &head, std::iter::once(&bytes[..]));
+                (Some(same), full(bytes))
             }
-            (Start::Whole(pieces), _) => (None, whole(pieces)),
-            (Start::Part(start), _) => (None, body(Prefixed { start, rest: Some(rest) })),
+            (Ok(bytes), _) => (None, full(bytes)),
+            (Err(long), _) => (None, long),
         };
         let client = head.headers.get(CLIENT).cloned();
         let priority = || backend.priority_of(client.as_ref());

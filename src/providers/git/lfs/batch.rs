@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, ServeError, Start, UpdateError, start_of},
+    provider::{Body, ServeError, UpdateError},
     providers::git::setup::Git,
+    util::body::buffer_prefix,
 };
 
 /// Longest question: a thousand objects take half of it.
@@ -35,15 +36,15 @@ impl Git {
         repository: &Key,
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
-        let (head, mut body) = request.into_parts();
-        let start = start_of(&mut body, QUESTION_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let Start::Whole(pieces) = start else {
+        let (head, body) = request.into_parts();
+        let start = buffer_prefix(body, QUESTION_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+        let Ok(bytes) = start.into_bytes() else {
             return Ok(messages::refusal(StatusCode::PAYLOAD_TOO_LARGE, "ask for fewer objects at a time"));
         };
         let Some(base) = messages::base(&head) else {
             return Ok(messages::refusal(StatusCode::BAD_REQUEST, "the request does not name a host"));
         };
-        let objects = match messages::read_question(&Vec::from(pieces).concat()) {
+        let objects = match messages::read_question(&bytes) {
             Ok(objects) => objects,
             Err((status, reason)) => return Ok(messages::refusal(status, &reason)),
         };

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, Start, UpdateError, start_of},
+    provider::{Body, UpdateError},
     providers::{
         credentials::take_user,
         git::{
@@ -35,6 +35,7 @@ use crate::{
         parts::{Arriving, resumable},
         reach::{REDIRECTS_MAX, is_same_host, redirect_refusal},
     },
+    util::body::buffer_prefix,
 };
 
 /// Longest answer about objects: a thousand signed links with their fields.
@@ -84,13 +85,11 @@ impl Server<'_> {
             .body(Bytes::from(messages::question(objects)));
         let request = request.map_err(|error| UpdateError::Failed(error.to_string()))?;
         let (_, answer) = self.git.exchange(request, &self.remote).await?;
-        let mut body = found(answer)?.into_body();
+        let body = found(answer)?.into_body();
         let unusable = |reason: String| UpdateError::Unavailable(format!("the answer of the LFS server: {reason}"));
-        match start_of(&mut body, ANSWER_BYTES_MAX).await.map_err(|error| unusable(error.to_string()))? {
-            Start::Whole(pieces) => {
-                messages::read_answer(&Vec::from(pieces).concat(), objects).map_err(|error| unusable(error.to_string()))
-            }
-            Start::Part(_) => Err(unusable("it is too long".to_owned())),
+        match buffer_prefix(body, ANSWER_BYTES_MAX).await.map_err(|error| unusable(error.to_string()))?.into_bytes() {
+            Ok(bytes) => messages::read_answer(&bytes, objects).map_err(|error| unusable(error.to_string())),
+            Err(_) => Err(unusable("it is too long".to_owned())),
         }
     }
 
