@@ -93,6 +93,10 @@ pub struct NodeConfig {
     /// explicit updates continue until `update_timeout`.
     #[serde(with = "humantime_serde")]
     pub stalled_fetch_patience: Duration,
+    /// How long a request waits for the origin to confirm that a copy is current. Default 3 s. After that, the copy counts as
+    /// stale. This does not limit the update that follows if the origin reports a change.
+    #[serde(with = "humantime_serde")]
+    pub validation_timeout: Duration,
     /// How long the node remembers that the origin has no such key, or refuses it without naming a
     /// time for the next request. Default 30 s. With 0 the node asks the origin every time.
     #[serde(with = "humantime_serde")]
@@ -198,6 +202,7 @@ impl Default for NodeConfig {
             update_timeout: Duration::from_secs(600),
             request_patience: Duration::from_secs(60),
             stalled_fetch_patience: Duration::from_secs(30),
+            validation_timeout: Duration::from_secs(3),
             not_found_ttl: Duration::from_secs(30),
             repair_delay: Duration::from_secs(60),
             dead_kept: Duration::from_secs(7 * 24 * 3600),
@@ -288,6 +293,7 @@ impl NodeConfig {
         within((1..=8).contains(&self.attempts), "attempts", self.attempts.to_string(), "1 to 8")?;
         positive("update_timeout", self.update_timeout)?;
         positive("request_patience", self.request_patience)?;
+        positive("validation_timeout", self.validation_timeout)?;
         positive("balance_interval", self.balance_interval)?;
         let kept = self.dead_kept;
         within(kept >= Duration::from_secs(1), "dead_kept", format!("{kept:?}"), "1 s to a year")?;
@@ -296,6 +302,7 @@ impl NodeConfig {
             ("update_timeout", self.update_timeout),
             ("request_patience", self.request_patience),
             ("stalled_fetch_patience", self.stalled_fetch_patience),
+            ("validation_timeout", self.validation_timeout),
             ("not_found_ttl", self.not_found_ttl),
             ("repair_delay", self.repair_delay),
             ("dead_kept", self.dead_kept),

@@ -69,7 +69,7 @@ impl Client {
                 actor("router", ActorKind::Router, ports.router.waiting()),
                 actor("refresher", ActorKind::Refresher, ports.refresher.waiting()),
             ],
-            provider: shared.context.provider.as_ref().map(|provider| provider.measures()).unwrap_or_default(),
+            provider: shared.context.provider.as_ref().map(|provider| provider.metrics()).unwrap_or_default(),
         }
     }
 }

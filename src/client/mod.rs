@@ -416,7 +416,7 @@ impl Client {
     /// [`Provider::read_as`]: crate::provider::Provider::read_as
     #[cfg(feature = "gateway")]
     pub(crate) fn read_as(&self, key: &Key) -> Key {
-        self.shared.context.provider.as_ref().map_or_else(|| key.clone(), |provider| provider.read_as(key))
+        self.shared.context.provider.as_ref().map_or_else(|| key.clone(), |provider| provider.acl_key(key))
     }
 
     /// Whether the origin gives `key` to a client with this credential; see [`Provider::admits`].
@@ -429,7 +429,7 @@ impl Client {
         credential: Option<&http::HeaderValue>,
     ) -> Result<Admission, UpdateError> {
         match &self.shared.context.provider {
-            Some(provider) => provider.admits(key, credential).await,
+            Some(provider) => provider.authorize(key, credential).await,
             None => Err(UpdateError::Failed("an observer has no provider".to_owned())),
         }
     }

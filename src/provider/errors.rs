@@ -94,6 +94,7 @@ pub enum UpdateError {
     /// time for the next one. Clients get 503 with that time. The node does not request the key
     /// from the origin before then, for at most an hour.
     #[error("{reason}; to be asked again after {after:?}")]
+    #[doc(alias = "RateLimited")]
     Later {
         /// The origin's reason.
         reason: String,
@@ -108,10 +109,15 @@ pub enum UpdateError {
     /// back-off. It reads its [capacity](super::Provider::capacity) at once, and if its disk is
     /// full, another node fetches the key.
     #[error("{0}")]
+    #[doc(alias = "DiskFull")]
     NoRoom(String),
     /// Any other cause. Clients get 502; the node retries with back-off.
     #[error("{0}")]
     Failed(String),
+    /// The origin rejects this node's credentials. That says nothing about whether the key exists: copies are kept and served,
+    /// and the node reports a credentials problem.
+    #[error("{0}")]
+    Denied(String),
 }
 
 impl From<ProviderError> for ServeError {

@@ -1,21 +1,19 @@
-//! The provider: the local keys of a node. A program implements it to spread its keys over a
-//! cluster.
+//! The provider: a node's local data source. Implement [`Provider`] to spread your own data over a cluster.
 //!
-//! A node owns one [`Provider`]. The node decides *which* keys are held *where* and *when* they are
-//! fetched; the provider alone knows *what* a key is. The contract that everything else rests on:
+//! The node decides which keys it holds and when they are fetched. Only the provider knows what a key contains. The contract:
 //!
-//! - When `update` returns `Ok`, the key is durable on this machine, and `has` says so, also after
-//!   a crash.
-//! - `update` never runs twice at once for the same key. It may run while `serve` serves that key,
-//!   so replace data atomically and let readers finish on the old version.
-//! - A future that is dropped is cancelled: no key may be left half written.
+//! - When `update` returns `Ok`, the key is durable on this machine and `has` returns true, even after a crash.
+//! - Updates of one key never overlap, but an update may overlap with `serve`. Replace data atomically, and let readers finish
+//!   on the old version.
+//! - Dropping a future cancels it. That must not leave a key half written.
 //!
-//! [`testing::provider_suite`](crate::testing::provider_suite) checks these rules, and those of each method, for a provider.
+//! [`testing::provider_suite`](crate::testing::provider_suite) checks a provider against these rules and those of each method.
 
 mod at_least;
 mod body;
 mod client;
 mod errors;
+mod freshness;
 mod messages;
 mod metric;
 mod miss_policy;
@@ -26,7 +24,7 @@ mod version;
 
 use http::{Request, Response};
 
-/// What a provider names from other crates, in the versions that [`Provider`] uses.
+/// Items of other crates, in the versions that [`Provider`] uses.
 pub use async_trait::async_trait;
 pub use bytes::Bytes;
 pub use futures::stream::BoxStream;
@@ -38,6 +36,7 @@ pub use self::{
     body::{Body, BodyError, BoxError, body, empty, full},
     client::CLIENT,
     errors::{Damaged, ProviderError, ServeError, Unchecked, UpdateError},
+    freshness::{Freshness, StalePolicy, VALIDATION, Validation},
     messages::{Handlers, Message},
     metric::Metric,
     miss_policy::{MissPolicy, PendingResponse},
@@ -60,22 +59,79 @@ pub use self::{
 };
 use crate::key::{Key, KeyError};
 
-/// The local keys of one node. All methods take `&self` and may run concurrently; see the module
-/// documentation for the rules.
+/// A node's local data source. Methods may run concurrently; the [module documentation](self) has the contract.
+///
+/// Five methods are required. All others have defaults.
+///
+/// - **Required**: [`has`](Self::has), [`keys`](Self::keys), [`update`](Self::update), [`remove`](Self::remove),
+///   [`serve`](Self::serve)
+/// - **Naming keys**: [`key_of`](Self::key_of), [`key_of_request`](Self::key_of_request),
+///   [`key_of_repository`](Self::key_of_repository), [`origin_of`](Self::origin_of), [`kind`](Self::kind)
+/// - **Access**: [`may_fetch`](Self::may_fetch), [`may_fetch_some`](Self::may_fetch_some), [`acl_key`](Self::acl_key),
+///   [`authorize`](Self::authorize)
+/// - **Routing**: [`refuse`](Self::refuse), [`is_idempotent`](Self::is_idempotent),
+///   [`is_cacheable`](Self::is_cacheable)
+/// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
+///   [`has_part`](Self::has_part)
+/// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
+///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
+/// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
+///   [`is_at_origin`](Self::is_at_origin), [`follow_ownership`](Self::follow_ownership)
+/// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics)
+///
+/// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
+/// implement the former names, so that wrappers written against earlier releases still reach them.
 #[async_trait]
 pub trait Provider: Send + Sync + 'static {
-    /// The key that a request path belongs to. `path` is the raw path of the URI, with its leading
-    /// slash and its percent escapes. The default makes every path a key of its own.
+    // Required
+
+    /// Returns whether the complete key is on this machine.
     ///
     /// # Errors
-    /// The path names no key that this provider could have; the client gets 400 with the reason.
+    /// The provider cannot determine it.
+    async fn has(&self, key: &Key) -> Result<bool, ProviderError>;
+
+    /// Streams all keys on this machine. The node registers them as they arrive, so do not collect them first. Errors
+    /// are logged and skipped.
+    fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>>;
+
+    /// Fetches or refreshes the key, and makes it durable.
+    ///
+    /// Copy from one of [`UpdateContext::peers`]; contact the origin only if there are none. Report changes with
+    /// [`UpdateContext::report_changed`] and progress with [`UpdateContext::note_progress`]: the node cancels a stalled
+    /// update once no request waits for it.
+    ///
+    /// Dropping the future cancels the update and must leave the previous state, or none.
+    ///
+    /// # Errors
+    /// Nothing has changed. The variant determines what the cluster does next.
+    async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError>;
+
+    /// Deletes the key from this machine. Removing an absent key is not an error.
+    ///
+    /// # Errors
+    /// The key may still exist; the node calls [`Provider::has`] to find out.
+    async fn remove(&self, key: &Key) -> Result<(), ProviderError>;
+
+    /// Responds to a request for something in `key`. The node forwards any response unchanged, including 404 and 500.
+    ///
+    /// # Errors
+    /// This node cannot serve the key at all. The request goes to another holder; see [`ServeError`].
+    async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError>;
+
+    // Naming keys
+
+    /// Maps a request path to its key. `path` has its leading slash and its percent escapes. By default each path is a
+    /// key.
+    ///
+    /// # Errors
+    /// The path cannot name a key. The client gets 400 with the reason.
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
         Key::from_path(path)
     }
 
-    /// The key that a request belongs to. The default uses the path alone. If the origin answers
-    /// two requests differently because of their queries, and the provider would answer them alike,
-    /// the provider refuses them here.
+    /// Maps a request URI to its key. The default ignores the query. Reject queries here that change the origin's
+    /// response but would not change the provider's.
     ///
     /// # Errors
     /// As [`Provider::key_of`].
@@ -83,101 +139,123 @@ pub trait Provider: Send + Sync + 'static {
         self.key_of(uri.path())
     }
 
-    /// The key of a repository that its forge names by one of these URLs or by this path, whatever
-    /// the name of its host. Forges report pushes in this form. The default knows no such key.
+    /// Maps the URLs or the path of a repository, as a forge's webhook reports them, to its key. The default knows
+    /// none.
     fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
         let _ = (urls, path);
         None
     }
 
-    /// The origin of `key`, from which a node fetches it if no peer has it: a host, for instance.
-    /// Updates share the updaters fairly by origin, so that an origin that hangs does not stop the
-    /// keys of others. The default is the first component of the key. A provider with one origin
-    /// for all keys returns the same text for each.
+    /// Names the origin of `key`, usually a host. Fair scheduling, backoff and circuit breakers apply by origin, so
+    /// that one failing origin does not affect the others. The default is the first component of the key. A provider
+    /// with a single origin returns a constant.
     fn origin_of(&self, key: &Key) -> String {
         key.components().next().unwrap_or_default().to_owned()
     }
 
-    /// The kind of the keys, in a few words, such as `git`. The kind is the same on all nodes of a
-    /// cluster, and differs where a key of one node has no meaning on another. Members refuse a
-    /// node whose kind differs from theirs. `None`, the default, matches every kind.
+    /// Names the kind of data, such as `git`. Members refuse a node of a different kind, because its keys would mean
+    /// nothing to them. `None`, the default, matches every kind.
     fn kind(&self) -> Option<String> {
         None
     }
 
-    /// Whether the operator's rules allow the key to be fetched, as far as the provider can
-    /// determine without the origin. Nodes refuse pins of keys that the rules exclude.
+    // Access
+
+    /// Checks, without contacting the origin, that the operator's rules allow fetching the key. Excluded keys cannot be
+    /// pinned.
     ///
     /// # Errors
-    /// The rule.
+    /// The rule that excludes it.
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
         let _ = key;
         Ok(())
     }
 
-    /// As [`Provider::may_fetch`], for a pattern of keys (`*` is any run of characters, `?` any
-    /// single one): whether the rules allow any matching key to be fetched. Nodes refuse the pin of
-    /// a pattern that the rules exclude.
+    /// Checks that the rules allow fetching at least one key that matches `pattern`, in which `*` is any run of
+    /// characters and `?` any single one.
     ///
     /// # Errors
-    /// The rule.
+    /// The rule that excludes them all.
     fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
         let _ = pattern;
         Ok(())
     }
 
-    /// The key that a client has to be allowed to read in order to read `key`. An attachment of a document, for instance,
-    /// may be for the readers of the document. By default, it is `key` itself.
-    fn read_as(&self, key: &Key) -> Key {
-        key.clone()
+    /// Returns the key whose read permission also covers `key`, such as the document for one of its attachments. The
+    /// default is `key` itself.
+    fn acl_key(&self, key: &Key) -> Key {
+        self.read_as(key)
     }
 
-    /// The response to a request that is the same whatever `key` holds, such as that the method is
-    /// not allowed. The node calls this before it looks for the key, so that a request which is
-    /// refused anyway makes no node fetch anything. By default every request needs its key.
+    /// Asks the origin whether a client with this `Authorization` header may read the key. A gateway that delegates
+    /// authorization to origins calls this before it looks up the key, and caches the result. The default fails, so no
+    /// client is allowed.
+    ///
+    /// # Errors
+    /// The origin did not respond.
+    async fn authorize(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
+        self.admits(key, credential).await
+    }
+
+    // Routing
+
+    /// Returns a response that does not depend on the data, such as 405 Method Not Allowed. The node calls this first,
+    /// so such a request causes no fetch. The default is `None`.
     fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
         let _ = (key, request);
         None
     }
 
-    /// Whether the key is on this machine, complete.
+    /// Returns whether the request may be retried or hedged at another node. The default goes by the method (RFC 9110,
+    /// section 9.2.2).
+    fn is_idempotent(&self, request: &http::request::Parts) -> bool {
+        request.method.is_idempotent()
+    }
+
+    /// Returns whether identical requests for one key get identical responses until its data changes. A node that does
+    /// not hold the key may then coalesce them, and cache the response for a second. The default is false.
+    fn is_cacheable(&self, request: &http::request::Parts) -> bool {
+        self.is_shared(request)
+    }
+
+    // Freshness
+
+    /// Returns how fresh the data for this request must be. The default is [`Freshness::Any`].
+    ///
+    /// This is called for each idempotent request, also on nodes that do not hold the key, so it must be cheap. `body`
+    /// is the whole request body, or empty if that exceeds 256 KiB.
+    fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
+        let _ = (key, request, body);
+        Freshness::Any
+    }
+
+    /// Compares the local copy with the origin by a cheap request, and changes nothing.
+    ///
+    /// The node calls this when a request exceeds its [maximum age](Freshness::MaxAge), and runs [`Provider::update`]
+    /// if the data has changed. Validations of one key never overlap, but one may overlap with an update. The future is
+    /// dropped after [`validation_timeout`](crate::config::NodeConfig::validation_timeout). The default always reports
+    /// a change.
     ///
     /// # Errors
-    /// The provider cannot determine it.
-    async fn has(&self, key: &Key) -> Result<bool, ProviderError>;
+    /// The origin did not confirm either. The request's [`StalePolicy`] applies.
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        let _ = key;
+        Ok(Validation::Changed(None))
+    }
 
-    /// All keys on this machine, as the provider finds them. The node registers each key while the
-    /// stream continues, so the stream need not be quick, and it must not collect the keys first.
-    /// The node logs an item that is an error and skips it.
-    fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>>;
-
-    /// Fetches the key, or brings it up to date, and makes it durable. Where
-    /// [`UpdateContext::peers`] is not empty, copy from one of those nodes; contact the origin only
-    /// when it is empty. Report to [`UpdateContext::report_changed`] whether there was anything
-    /// new, and to [`UpdateContext::note_progress`] how the update proceeds: the node cancels an
-    /// update that makes no progress once no request waits for it.
-    ///
-    /// Dropping the future cancels the update and must leave the previous state, or none.
+    /// Returns the version that [`UpdateContext::version`] gave to the local data. The node calls this after each
+    /// update and at startup. Holders copy a newer version as soon as they learn of it, so a node that missed an update
+    /// catches up. `None`, the default, means that the provider keeps no versions.
     ///
     /// # Errors
-    /// Nothing became visible; the variant determines what the cluster does next.
-    async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError>;
-
-    /// The version of the data on this machine, as [`UpdateContext::version`] made it for the update that
-    /// brought the data. Nodes copy a newer version from each other as soon as they learn of it, so
-    /// that a node which was away during an update does not serve old data for long. The node calls
-    /// this after each update, and for each key when it starts. `None`, the default: the provider keeps
-    /// no versions, and a copy is as new as its last update.
-    ///
-    /// # Errors
-    /// The version cannot be read; the data counts as of unknown age.
+    /// The version cannot be read. The data counts as of unknown age.
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
         let _ = key;
         Ok(None)
     }
 
-    /// Whether the data on this machine has the part that a client calls `part`, such as a commit of a
-    /// repository, and answers for it now. By default, data has no parts with names.
+    /// Returns whether the local copy can serve the named part, such as a commit of a repository. By default there are
+    /// no named parts.
     ///
     /// # Errors
     /// The data cannot be read.
@@ -186,123 +264,59 @@ pub trait Provider: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Reads all data of the key on this machine, and compares it with what was written, such as by hashes.
-    /// Call [`ScrubThrottle::note`] for all bytes that are read. The node does this for every key within the scrub
-    /// interval, and earlier if reading it failed. By default there is nothing to compare.
+    // Cache misses
+
+    /// Responds to a HEAD request for a key that no node holds, from the origin's metadata and without a fetch. The
+    /// response must agree with what [`Provider::serve`] would return, but may have fewer headers. With `None`, the
+    /// default, the key is fetched first.
     ///
     /// # Errors
-    /// [`ServeError::Failed`]: the data is damaged. The node has it made anew by an update with
-    /// [`UpdateContext::is_damaged`].
-    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
-        let _ = (key, reading);
-        Ok(())
+    /// The origin did not report the metadata. The key is fetched.
+    async fn head_from_origin(
+        &self,
+        key: &Key,
+        request: &http::request::Parts,
+    ) -> Result<Option<Response<Body>>, UpdateError> {
+        self.preview(key, request).await
     }
 
-    /// Deletes the key from this machine. Removing an absent key is not an error.
+    /// Chooses what happens to a request while its key is being fetched. `body` is the whole request body. Requests
+    /// with large bodies and non-idempotent requests always wait, which is also the default.
+    fn miss_policy(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
+        self.meanwhile(key, request, body)
+    }
+
+    /// Responds to a [`MissPolicy::Part`] request from the data that the running [`Provider::update`] has received. The
+    /// response must equal what [`Provider::serve`] would return afterwards.
+    ///
+    /// The call may wait for more data, and is dropped when the update ends. After `None`, the default, the node tries
+    /// again shortly.
     ///
     /// # Errors
-    /// The key may still be there; the node calls [`Provider::has`] to know what to claim.
-    async fn remove(&self, key: &Key) -> Result<(), ProviderError>;
-
-    /// Called once, at the start of the node. `watch(prefix)` tells which keys the node should keep, and which it gains and
-    /// loses, as [`Client::ownership`](crate::Client::ownership). For work that one node or a few do for a key, such as an
-    /// index beside the data. The default watches nothing.
-    fn follow_ownership(&self, watch: WatchOwnership<'_>) {
-        let _ = watch;
-    }
-
-    /// Whether equal requests get equal responses for as long as the data is the same. Clients that send one node the
-    /// same request at once may then share a response that another node gives. By default each request is
-    /// answered by itself.
-    fn is_shared(&self, request: &http::request::Parts) -> bool {
-        let _ = request;
-        false
-    }
-
-    /// Answers a request for something in `key`. A 404 or 500 *response* is an answer, and the node
-    /// passes it on as it is. An `Err` means that this node cannot answer for the key at all;
-    /// another holder is tried, and this node corrects its claim.
-    ///
-    /// # Errors
-    /// See [`ServeError`].
-    async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError>;
-
-    /// Answers a HEAD request for something in a key that no node holds, from what the origin
-    /// reports about it, so that the client need not wait for the whole fetch. `None`, the default:
-    /// a node has to fetch the key first. The answer has to be what [`Provider::serve`] would
-    /// return afterwards, or less.
-    ///
-    /// # Errors
-    /// The origin does not report it; the node then fetches the key.
-    async fn preview(&self, key: &Key, request: &http::request::Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        let _ = (key, request);
-        Ok(None)
-    }
-
-    /// What a node can do about a request while a node still fetches its key. `body` is the whole
-    /// body of the request. Requests with longer bodies, and requests that may not be repeated,
-    /// only wait. By default every request only waits.
-    fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
-        let _ = (key, request, body);
-        MissPolicy::Wait
-    }
-
-    /// Answers a request of the kind [`MissPolicy::Part`] on the node whose [`Provider::update`] of
-    /// `key` runs, from the data that the update has brought so far. The call may wait until there
-    /// is enough data, and is dropped when the update ends. `None`, the default: the provider has
-    /// no answer now; the node calls it again in a moment. The answer has to be what
-    /// [`Provider::serve`] would return afterwards.
-    ///
-    /// # Errors
-    /// As [`Provider::serve`]; the request waits for the key then.
+    /// As [`Provider::serve`]. The request then waits for the whole key.
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let _ = (key, request);
         Ok(None)
     }
 
-    /// Begins the response to a request of the kind [`MissPolicy::Begin`], before any node has the
-    /// key. The body of the response continues with that of the awaited one, or reports why there
-    /// is none.
+    /// Starts the response to a [`MissPolicy::Begin`] request before any node holds the key. Its body must continue
+    /// with that of the pending response, or report why there is none.
     ///
     /// # Errors
-    /// The response cannot be begun; the node awaits the returned value without it.
-    fn begin(
+    /// The response cannot be started. The node waits for the returned pending response instead.
+    fn begin_response(
         &self,
         key: &Key,
         request: &Request<Bytes>,
-        awaited: PendingResponse,
+        pending: PendingResponse,
     ) -> Result<Response<Body>, PendingResponse> {
-        let _ = (key, request);
-        Err(awaited)
+        self.begin(key, request, pending)
     }
 
-    /// Whether the origin has the key now, so that a node could fetch it again. When no node of the
-    /// cluster has free disk space, the only copy of an unpinned key may be removed if the answer
-    /// is `Some(true)`. The node calls this for a few keys a second at most, and it should cost
-    /// less than a fetch. `None`, the default: the provider cannot tell, and the copy stays.
-    ///
-    /// # Errors
-    /// The origin cannot be reached; the copy stays. After [`UpdateError::Later`], or errors about
-    /// several keys in a row, the node leaves the origin alone for a while.
-    async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
-        let _ = key;
-        Ok(None)
-    }
+    // Replication and storage
 
-    /// Whether the origin gives the key to a client that sends it this credential, the value of `Authorization`. A gateway
-    /// that leaves rights to the origins asks this before it looks for the key, for each client and key once in a while.
-    /// By default the provider cannot tell, and nobody reads.
-    ///
-    /// # Errors
-    /// The origin does not answer.
-    async fn admits(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
-        let _ = (key, credential);
-        Err(UpdateError::Failed("this data has no origin that knows its clients".to_owned()))
-    }
-
-    /// Answers another node that copies the key in its own [`Provider::update`], through
-    /// [`UpdateContext::fetch`]. Unlike [`Provider::serve`] it is never reached by clients, so the
-    /// provider may choose its paths freely.
+    /// Responds to a peer that copies the key through [`UpdateContext::fetch`]. Clients cannot reach this method, so
+    /// the provider may choose its paths freely. The default calls [`Provider::serve`].
     ///
     /// # Errors
     /// As [`Provider::serve`].
@@ -310,54 +324,134 @@ pub trait Provider: Send + Sync + 'static {
         self.serve(key, request).await
     }
 
-    /// How much disk space there is for keys, according to the file system or a quota. The node
-    /// calls this every few seconds, and when an update found no space, so the call has to be
-    /// cheap. A node that runs out of space takes no new keys until it has some again.
-    ///
-    /// `None`, the default: the provider cannot tell, and the node never considers itself full.
+    /// Reads all local data of the key and checks it, for instance against hashes. Report the bytes read to
+    /// [`ScrubThrottle::note`]. The node calls this once per scrub interval, and after a read error. The default checks
+    /// nothing.
     ///
     /// # Errors
-    /// The provider cannot determine it; the last known capacity stands.
+    /// [`ServeError::Failed`] means that the data is damaged. The node replaces it by an update with
+    /// [`UpdateContext::is_damaged`].
+    async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
+        let _ = (key, throttle);
+        Ok(())
+    }
+
+    /// Returns the disk usage, according to the file system or a quota. It must be cheap: the node calls it every few
+    /// seconds, and when an update runs out of space. A full node accepts no new keys. With `None`, the default, the
+    /// node is never full.
+    ///
+    /// # Errors
+    /// The provider cannot determine it. The last known value stays.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         Ok(None)
     }
 
-    /// What this machine has of `key`, for operators and for estimates. The call may read the disk
-    /// or run a short program, as the node calls it for a few keys now and then. By default nothing
-    /// is known.
+    /// Returns whether the key could be fetched from its origin again. When all nodes are full, the last copy of an
+    /// unpinned key is evicted only after `Some(true)`. This should cost less than a fetch, and is called for a few
+    /// keys a second at most. With `None`, the default, the copy stays.
     ///
     /// # Errors
-    /// The key is not here, or cannot be read.
+    /// The origin cannot be reached, and the copy stays. After [`UpdateError::Later`] or several errors in a row, the
+    /// node backs off.
+    async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
+        let _ = key;
+        Ok(None)
+    }
+
+    /// Is called once at startup. `watch(prefix)` streams the keys that this node gains and loses, like
+    /// [`Client::ownership`](crate::Client::ownership). Use it for work that a key's owners do, such as building an
+    /// index. The default does nothing.
+    fn follow_ownership(&self, watch: WatchOwnership<'_>) {
+        let _ = watch;
+    }
+
+    // Monitoring
+
+    /// Describes the local copy, for operators and size estimates. It is called rarely, so it may read the disk or run
+    /// a short program. The default is empty.
+    ///
+    /// # Errors
+    /// The key is absent or unreadable.
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
         let _ = key;
         Ok(Description::default())
     }
 
-    /// What this provider tells about itself in numbers, such as the programs that it runs. They are among the metrics of
-    /// the node, and read at each scrape, so the call has to be cheap. By default there are none.
+    /// Returns metrics to add to the node's own. It is called for each scrape, so it must be cheap. By default there
+    /// are none.
+    fn metrics(&self) -> Vec<Metric> {
+        self.measures()
+    }
+
+    // Former names
+
+    /// The former name of [`Provider::miss_policy`], whose default calls it.
+    fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
+        let _ = (key, request, body);
+        MissPolicy::Wait
+    }
+
+    /// The former name of [`Provider::head_from_origin`], whose default calls it.
+    ///
+    /// # Errors
+    /// As [`Provider::head_from_origin`].
+    async fn preview(&self, key: &Key, request: &http::request::Parts) -> Result<Option<Response<Body>>, UpdateError> {
+        let _ = (key, request);
+        Ok(None)
+    }
+
+    /// The former name of [`Provider::begin_response`], whose default calls it.
+    ///
+    /// # Errors
+    /// As [`Provider::begin_response`].
+    fn begin(
+        &self,
+        key: &Key,
+        request: &Request<Bytes>,
+        pending: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
+        let _ = (key, request);
+        Err(pending)
+    }
+
+    /// The former name of [`Provider::is_cacheable`], whose default calls it.
+    fn is_shared(&self, request: &http::request::Parts) -> bool {
+        let _ = request;
+        false
+    }
+
+    /// The former name of [`Provider::authorize`], whose default calls it.
+    ///
+    /// # Errors
+    /// As [`Provider::authorize`].
+    async fn admits(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
+        let _ = (key, credential);
+        Err(UpdateError::Failed("this provider cannot delegate authorization to its origin".to_owned()))
+    }
+
+    /// The former name of [`Provider::acl_key`], whose default calls it.
+    fn read_as(&self, key: &Key) -> Key {
+        key.clone()
+    }
+
+    /// The former name of [`Provider::metrics`], whose default calls it.
     fn measures(&self) -> Vec<Metric> {
         Vec::new()
     }
-
-    /// Whether a request may be sent a second time to another node without harm. By default, this
-    /// follows from its method (RFC 9110, section 9.2.2).
-    fn is_idempotent(&self, request: &http::request::Parts) -> bool {
-        request.method.is_idempotent()
-    }
 }
 
-/// What an origin says of a client; see [`Provider::admits`].
+/// An origin's decision about a client; see [`Provider::authorize`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// It gives the key to this client.
+    /// The client may read the key.
     Granted,
-    /// It wants another credential.
+    /// The credential is missing or invalid.
     Unauthorized,
-    /// It does not give the key to this client, or has none.
+    /// The client may not read the key, or the key does not exist.
     Refused,
 }
 
-/// What a machine has of a key.
+/// A summary of the local copy of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Description {
     /// A short text that is the same for replicas with the same data, and almost certainly differs

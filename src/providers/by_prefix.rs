@@ -10,8 +10,8 @@ use http::{HeaderValue, Request, Response, Uri, request::Parts};
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Metric, MissPolicy, Ownership, PendingResponse, Provider,
-        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, WatchOwnership,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Ownership, PendingResponse,
+        Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 
@@ -117,7 +117,7 @@ impl Provider for ByPrefix {
     }
 
     fn read_as(&self, key: &Key) -> Key {
-        self.of(key).read_as(key)
+        self.of(key).acl_key(key)
     }
 
     fn refuse(&self, key: &Key, request: &Parts) -> Option<Response<Body>> {
@@ -164,7 +164,7 @@ impl Provider for ByPrefix {
     }
 
     fn is_shared(&self, request: &Parts) -> bool {
-        self.at(&request.uri).is_shared(request)
+        self.at(&request.uri).is_cacheable(request)
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -172,11 +172,19 @@ impl Provider for ByPrefix {
     }
 
     async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        self.of(key).preview(key, request).await
+        self.of(key).head_from_origin(key, request).await
     }
 
     fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
-        self.of(key).meanwhile(key, request, body)
+        self.of(key).miss_policy(key, request, body)
+    }
+
+    fn freshness(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
+        self.of(key).freshness(key, request, body)
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        self.of(key).validate(key).await
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
@@ -189,7 +197,7 @@ impl Provider for ByPrefix {
         request: &Request<Bytes>,
         awaited: PendingResponse,
     ) -> Result<Response<Body>, PendingResponse> {
-        self.of(key).begin(key, request, awaited)
+        self.of(key).begin_response(key, request, awaited)
     }
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
@@ -197,7 +205,7 @@ impl Provider for ByPrefix {
     }
 
     async fn admits(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
-        self.of(key).admits(key, credential).await
+        self.of(key).authorize(key, credential).await
     }
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -220,7 +228,7 @@ impl Provider for ByPrefix {
     }
 
     fn measures(&self) -> Vec<Metric> {
-        self.all().flat_map(|provider| provider.measures()).collect()
+        self.all().flat_map(|provider| provider.metrics()).collect()
     }
 
     fn is_idempotent(&self, request: &Parts) -> bool {

@@ -87,7 +87,7 @@ async fn begin(
         let (shared, key) = (asker.clone(), asked.clone());
         async move { progress_at(&shared, &key, &fetching(&shared, &key)?).await }.boxed()
     });
-    match provider.begin(key, request, awaited) {
+    match provider.begin_response(key, request, awaited) {
         Ok(mut response) => {
             debug!(%key, "the response begins before the key is here");
             response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Fetched });

@@ -23,7 +23,7 @@ pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline:
         return None;
     }
     let _place = shared.routing.origin_heads.places.try_acquire().ok()?;
-    let asked = AssertUnwindSafe(provider.preview(key, parts)).catch_unwind();
+    let asked = AssertUnwindSafe(provider.head_from_origin(key, parts)).catch_unwind();
     match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
         Ok(Ok(Ok(response))) => response,
         Ok(Ok(Err(error))) => {

@@ -163,7 +163,7 @@ impl runtime::CacheValidator for Standing<'_> {
 
 /// What requests have in common that get the same response. `None`: the request goes alone.
 fn same(shared: &Shared, key: &Key, head: &Parts, body: &Body) -> Option<CacheKey> {
-    let is_shared = shared.context.provider.as_ref().is_some_and(|provider| provider.is_shared(head));
+    let is_shared = shared.context.provider.as_ref().is_some_and(|provider| provider.is_cacheable(head));
     if !is_shared || !body.is_end_stream() || shared.lookup.ready_holders(key).is_empty() {
         return None;
     }

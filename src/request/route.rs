@@ -233,7 +233,7 @@ impl RequestAttempts {
         else {
             return;
         };
-        let mut meanwhile = provider.meanwhile(&self.key, &self.parts, body);
+        let mut meanwhile = provider.miss_policy(&self.key, &self.parts, body);
         if matches!(meanwhile, MissPolicy::Begin | MissPolicy::WaitOn | MissPolicy::Part { on: true }) {
             match self.shared.routing.long_waits.try_acquire(&self.key) {
                 Some(place) => {

@@ -25,6 +25,7 @@ const SETTINGS: &[(&str, &str, &str)] = &[
     ("update_timeout", "7m", "'7m'"),
     ("request_patience", "8s", "'8s'"),
     ("stalled_fetch_patience", "14s", "'14s'"),
+    ("validation_timeout", "4s", "'4s'"),
     ("not_found_ttl", "9s", "'9s'"),
     ("repair_delay", "11s", "'11s'"),
     ("dead_kept", "3days", "'3days'"),

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use datad_gossip::{
     key::{Key, KeyError},
     provider::{
-        Body, Capacity, DataVersion, Description, MissPolicy, PendingResponse, Provider, ProviderError, ScrubThrottle,
-        ServeError, UpdateContext, UpdateError, WatchOwnership,
+        Body, Capacity, DataVersion, Description, Freshness, MissPolicy, PendingResponse, Provider, ProviderError,
+        ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 use futures::stream::BoxStream;
@@ -65,8 +65,8 @@ impl Provider for Watched {
         self.inner.origin_of(key)
     }
 
-    fn read_as(&self, key: &Key) -> Key {
-        self.inner.read_as(key)
+    fn acl_key(&self, key: &Key) -> Key {
+        self.inner.acl_key(key)
     }
 
     fn refuse(&self, key: &Key, request: &Parts) -> Option<Response<Body>> {
@@ -143,25 +143,33 @@ impl Provider for Watched {
         said
     }
 
-    async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        self.inner.preview(key, request).await
+    async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+        self.inner.head_from_origin(key, request).await
     }
 
-    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
-        self.inner.meanwhile(key, request, body)
+    fn miss_policy(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
+        self.inner.miss_policy(key, request, body)
+    }
+
+    fn freshness(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
+        self.inner.freshness(key, request, body)
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        self.inner.validate(key).await
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         self.inner.serve_part(key, request).await
     }
 
-    fn begin(
+    fn begin_response(
         &self,
         key: &Key,
         request: &Request<Bytes>,
         awaited: PendingResponse,
     ) -> Result<Response<Body>, PendingResponse> {
-        self.inner.begin(key, request, awaited)
+        self.inner.begin_response(key, request, awaited)
     }
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -177,8 +185,8 @@ impl Provider for Watched {
         self.inner.follow_ownership(watch);
     }
 
-    fn is_shared(&self, request: &Parts) -> bool {
-        self.inner.is_shared(request)
+    fn is_cacheable(&self, request: &Parts) -> bool {
+        self.inner.is_cacheable(request)
     }
 
     fn is_idempotent(&self, request: &Parts) -> bool {

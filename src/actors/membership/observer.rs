@@ -20,7 +20,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{rngs::StdRng, seq::IndexedRandom};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::{
     Parts,
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     core::membership::{NodeInfo, RemoveError, TOLD_EVERY},
-    net::{CallError, Net, wire::REVISION_RELAY},
+    net::{CallError, Net},
     operations::followed::{Told, merge},
     runtime::{gossip::SharedMark, ports::membership::Request},
 };
@@ -195,10 +195,6 @@ async fn follow(net: Arc<Net>, address: SocketAddr, told: watch::Sender<Option<T
 
 async fn follow_once(net: &Arc<Net>, address: SocketAddr, told: &watch::Sender<Option<Told>>) -> Result<(), CallError> {
     let peer = net.peer(address, None).await?;
-    if peer.revision < REVISION_RELAY {
-        warn!(member = %peer.name, "it runs a version that observers cannot follow; upgrade the members first");
-        return Err(CallError::Broken("its version is too old".into()));
-    }
     let mut news = pin!(peer.watch().await?);
     let mut seen = Told::default();
     loop {

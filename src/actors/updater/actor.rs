@@ -405,7 +405,10 @@ impl State {
                 // A claim of failure would make the next owner ask the origin, too.
                 (answer, Claimed::Nothing { pause })
             }
-            UpdateError::Unavailable(why) | UpdateError::NoRoom(why) | UpdateError::Failed(why) => {
+            UpdateError::Unavailable(why)
+            | UpdateError::NoRoom(why)
+            | UpdateError::Failed(why)
+            | UpdateError::Denied(why) => {
                 let jitter = self.rng.random::<f64>();
                 let provisional = self.failed(&why, Duration::ZERO);
                 let pause = self.flights.remember_failure(now, key, work, provisional, jitter);

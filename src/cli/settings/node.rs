@@ -75,6 +75,11 @@ pub(crate) struct NodeOptions {
     #[arg(value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     stalled_fetch_patience: Option<Duration>,
+    /// How long a request waits for the origin to confirm that a copy is current [default: 3s]
+    #[arg(long, env = "DATAD_VALIDATION_TIMEOUT", value_name = "TIME", help_heading = "Tuning")]
+    #[arg(value_parser = humantime::parse_duration)]
+    #[serde(with = "humantime_serde::option")]
+    validation_timeout: Option<Duration>,
     /// How long to remember that the origin lacks or refuses a key [default: 30s]
     #[arg(long, env = "DATAD_NOT_FOUND_TTL", value_name = "TIME", help_heading = "Tuning")]
     #[arg(value_parser = humantime::parse_duration)]

@@ -5,7 +5,7 @@
 pub(crate) const ALPN: &[u8] = b"datad/1";
 
 /// The revision of the messages below that this build speaks.
-pub(crate) const REVISION: u16 = 7;
+pub(crate) const REVISION: u16 = 8;
 
 /// The oldest revision with which a node has to work in one cluster.
 pub(crate) const REVISION_OLDEST: u16 = 5;

@@ -38,7 +38,7 @@ use self::spool::{Reader, Space, Writer};
 use super::backend::{AHEAD_BYTES_MAX, Backend};
 use crate::{
     durable::Durable,
-    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, body, full},
+    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, full},
     providers::programs::Priority,
     util::{body::buffer_prefix, trace},
 };

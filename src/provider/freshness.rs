@@ -1,0 +1,44 @@
+//! How fresh a response must be, and the result of checking a copy against its origin.
+
+use std::time::Duration;
+
+use http::HeaderName;
+
+use super::version::DataVersion;
+
+/// The response header that reports the validation of a request with a [maximum age](Freshness::MaxAge). Its value is `fresh`, or
+/// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
+pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
+
+/// How fresh the data for a request must be; see [`Provider::freshness`](super::Provider::freshness).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Freshness {
+    /// Any copy will do, even if the client sends `Cache-Control: no-cache`. Use this for immutable content.
+    Any,
+    /// The copy must have been validated at most this long before the request arrived. With zero, or if the client sends
+    /// `Cache-Control: no-cache`, the validation starts after the request arrived.
+    MaxAge(Duration, StalePolicy),
+}
+
+/// What a client gets if the validation fails or times out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum StalePolicy {
+    /// The existing copy, marked as stale in [`VALIDATION`] and `Cache-Status`.
+    #[default]
+    Serve,
+    /// 503 Service Unavailable.
+    Refuse,
+}
+
+/// The result of [`Provider::validate`](super::Provider::validate).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Validation {
+    /// The origin has the same data as this version of the local copy. Name the version that was compared, because an update
+    /// may replace the copy at any time. A provider without versions uses [`DataVersion::UNKNOWN`].
+    Unchanged(DataVersion),
+    /// The origin has other data. If the provider can tell which, it names it with [`DataVersion::of_unknown_age`]: then an
+    /// update that is already running and fetches exactly that data satisfies the request.
+    Changed(Option<DataVersion>),
+}
