@@ -18,7 +18,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
 use url::{Position, Url};
 
-use super::tools::Tools;
+use super::process::tools::Tools;
 use crate::{
     provider::UpdateError,
     providers::{app_key::AppKey, credentials::basic},

@@ -3,11 +3,13 @@
 use http::Request;
 
 use super::{
-    cgi,
-    origins::Origins,
-    packets::{Command, first},
+    origin::templates::Origins,
     path::key_of,
-    references::References,
+    protocol::{
+        cgi,
+        packets::{Command, first},
+        references::References,
+    },
 };
 
 /// The head of an answer of git, or a list of references.

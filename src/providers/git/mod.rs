@@ -1,78 +1,44 @@
-//! Git repositories: mirrored by the system's git, served to any git client over smart HTTP.
+//! Mirrors git repositories with the system's git, and serves them to any git client over smart HTTP.
 //!
-//! A key is the path of a repository without `.git`. A template such as `https://{key}.git` defines
-//! the origin of a key; a template that starts with `{key}` takes the host from the key. Concerns
-//! and where they live:
+//! A key is the path of a repository without `.git`. A template such as `https://{key}.git` maps a key to its origin.
+//! If `{key}` directly follows the scheme, the key includes the host.
 //!
-//! | file | concern |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `config`, `setup` | settings, and the provider's parts |
-//! | `provider` | the `Provider` interface |
-//! | `path` | from a request path to a key, and what the request wants (pure) |
-//! | `template`, `origins` | from a key to a URL within its template (pure) |
-//! | `ssh` | how git reaches an origin by ssh (pure) |
-//! | `upstream` | where an origin may be, its credentials, and redirects |
-//! | `store`, `packs`, `readers` | all mirrors, their files, and which of them are being read |
-//! | `mirror`, `looks` | cloning and fetching; which objects a mirror has |
-//! | `verify` | finding damage |
-//! | `prune` | deleting unreachable objects |
-//! | `indexing` | indexes that make a mirror quick to read |
-//! | `outcome` | the reason why git failed (pure) |
-//! | `watch`, `limits` | the progress of git, and its resource limits |
-//! | `process` | runs of git, with a scrubbed environment |
-//! | `tools`, `system`, `usage` | what these need of the machine: processes, a local port, requests |
-//! | `backend`, `cgi` | serving through `git http-backend` |
-//! | `answers` | what it has answered, for all who ask for the same |
-//! | `early`, `making` | what clients get while a mirror is being made |
-//! | `packets`, `references` | git's protocol for both (pure) |
-//! | `lfs` | large files, each with a key of its own |
+//! | `config`, `setup` | settings and construction |
+//! | `provider` | the `Provider` implementation |
+//! | `path` | maps a request to its key and its kind (pure) |
+//! | `fetch` | runs git against an origin, handling redirects and HTTP errors |
+//! | `protocol` | git's wire formats (pure) |
+//! | `origin`, `app` | origin URLs, credentials and HTTP requests |
+//! | `process` | git as a child process |
+//! | `mirror` | cloning, refreshing and maintaining mirrors |
+//! | `serve` | `git http-backend`, the pack cache, bundles and early responses |
+//! | `lfs` | Git LFS objects, each under its own key |
 //!
-//! The provider serves clones and fetches, also shallow and partial ones. It refuses pushes and the
-//! dumb protocol before anything is fetched.
+//! Clones and fetches are supported, including shallow and partial ones. Mirrors are read-only, and the dumb HTTP
+//! protocol is not served.
 
-mod answers;
 mod app;
-mod backend;
-mod bundle;
-mod cgi;
 mod config;
-mod copying;
-mod describing;
-mod early;
-mod fresh;
-mod indexing;
+mod fetch;
 mod lfs;
-mod looks;
-mod making;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod malformed;
 mod mirror;
-mod origins;
-mod outcome;
-mod packets;
-mod packs;
+mod origin;
 mod path;
 mod process;
+mod protocol;
 mod provider;
-mod prune;
-mod readers;
-mod references;
+mod serve;
 mod setup;
-mod ssh;
-mod store;
-mod system;
-mod template;
 #[cfg(test)]
 mod tests;
-mod tools;
-mod upstream;
-mod usage;
-mod verify;
-mod watch;
 
 pub use self::{
     config::{GitConfig, GitError},
+    process::tools::{Input, Output, Process, Run, Running, Tools, Usage},
     setup::Git,
-    tools::{Input, Output, Process, Run, Running, Tools, Usage},
 };
 pub use super::programs::{Port, Stream, limit_supervisor};

@@ -7,7 +7,7 @@ use http::{Method, StatusCode};
 
 use super::{
     lfs::{OBJECTS, Pointer},
-    origins::Origins,
+    origin::templates::Origins,
 };
 use crate::key::{Key, KeyError};
 
@@ -102,7 +102,7 @@ fn is_large_files(tail: &str) -> bool {
 
 /// The operation that a request is for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum GitRequest {
     /// The advertisement that every fetch begins with.
     Advertisement,
     /// The fetch itself.
@@ -122,25 +122,25 @@ pub(crate) enum Wish {
 /// Reads a request. Only fetching by smart HTTP is served: mirrors accept no pushes, and the dumb
 /// protocol, which would serve single files of a mirror that is being repacked, is not needed since
 /// git 1.6.6.
-pub(crate) fn wish(method: &Method, path: &str, query: Option<&str>) -> Wish {
+pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitRequest {
     let service = query.unwrap_or("").split('&').find_map(|pair| pair.strip_prefix("service="));
     if path.ends_with("/git-receive-pack") || service == Some("git-receive-pack") {
-        return Wish::Refused(StatusCode::FORBIDDEN, "this is a mirror: it accepts no pushes\n");
+        return GitRequest::Refused(StatusCode::FORBIDDEN, "this is a mirror: it accepts no pushes\n");
     }
     if let Some(tail) = large_files(path) {
-        return lfs_wish(method, tail);
+        return classify_lfs(method, tail);
     }
     let read = *method == Method::GET || *method == Method::HEAD;
     match service {
-        Some("git-upload-pack") if path.ends_with("/info/refs") && read => Wish::Advertisement,
-        _ if path.ends_with("/git-upload-pack") && *method == Method::POST => Wish::UploadPack,
-        None if path.ends_with(BUNDLE) && read => Wish::Bundle,
-        _ if path.ends_with("/git-upload-pack") => Wish::Refused(StatusCode::METHOD_NOT_ALLOWED, "POST only\n"),
-        Some(_) => Wish::Refused(StatusCode::FORBIDDEN, "only git-upload-pack is served here\n"),
+        Some("git-upload-pack") if path.ends_with("/info/refs") && read => GitRequest::Advertisement,
+        _ if path.ends_with("/git-upload-pack") && *method == Method::POST => GitRequest::UploadPack,
+        None if path.ends_with(BUNDLE) && read => GitRequest::Bundle,
+        _ if path.ends_with("/git-upload-pack") => GitRequest::Refused(StatusCode::METHOD_NOT_ALLOWED, "POST only\n"),
+        Some(_) => GitRequest::Refused(StatusCode::FORBIDDEN, "only git-upload-pack is served here\n"),
         None if without_tail(path).len() < path.len() => {
-            Wish::Refused(StatusCode::FORBIDDEN, "git's dumb HTTP protocol is not served here\n")
+            GitRequest::Refused(StatusCode::FORBIDDEN, "git's dumb HTTP protocol is not served here\n")
         }
-        None => Wish::Refused(StatusCode::NOT_FOUND, "this is a git repository: use git clone\n"),
+        None => GitRequest::Refused(StatusCode::NOT_FOUND, "this is a git repository: use git clone\n"),
     }
 }
 
@@ -149,14 +149,14 @@ fn large_files(path: &str) -> Option<&str> {
     path.rfind(LARGE_FILES).map(|at| &path[at + LARGE_FILES.len()..]).filter(|tail| is_large_files(tail))
 }
 
-fn lfs_wish(method: &Method, tail: &str) -> Wish {
+fn classify_lfs(method: &Method, tail: &str) -> GitRequest {
     let object = || tail.strip_prefix("objects/").and_then(Pointer::parse);
     match *method {
-        Method::POST if tail == "objects/batch" => Wish::Batch,
-        Method::GET | Method::HEAD if object().is_some() => Wish::Object,
+        Method::POST if tail == "objects/batch" => GitRequest::Batch,
+        Method::GET | Method::HEAD if object().is_some() => GitRequest::Object,
         // By this status, git-lfs knows that there are no locks, and pushes without them.
-        _ if tail.starts_with("locks") => Wish::RefusedLfs(StatusCode::NOT_IMPLEMENTED, NO_LOCKS),
-        _ => Wish::RefusedLfs(StatusCode::NOT_FOUND, "this mirror serves only the batch API of Git LFS"),
+        _ if tail.starts_with("locks") => GitRequest::RefusedLfs(StatusCode::NOT_IMPLEMENTED, NO_LOCKS),
+        _ => GitRequest::RefusedLfs(StatusCode::NOT_FOUND, "this mirror serves only the batch API of Git LFS"),
     }
 }
 
@@ -285,14 +285,16 @@ mod tests {
 
     #[test]
     fn only_fetching_by_smart_http_is_served() {
-        let wish = |method: &Method, path, query| wish(method, path, query);
         let (get, post) = (&Method::GET, &Method::POST);
-        assert_eq!(wish(get, "/a/info/refs", Some("service=git-upload-pack")), Wish::Advertisement);
-        assert_eq!(wish(post, "/a/git-upload-pack", None), Wish::UploadPack);
-        assert_eq!(wish(get, "/host/info/lfs/info/refs", Some("service=git-upload-pack")), Wish::Advertisement);
+        assert_eq!(classify(get, "/a/info/refs", Some("service=git-upload-pack")), GitRequest::Advertisement);
+        assert_eq!(classify(post, "/a/git-upload-pack", None), GitRequest::UploadPack);
+        assert_eq!(
+            classify(get, "/host/info/lfs/info/refs", Some("service=git-upload-pack")),
+            GitRequest::Advertisement
+        );
         let object = format!("/a.git/info/lfs/objects/{}/7", "0a".repeat(32));
-        assert_eq!(wish(post, "/a.git/info/lfs/objects/batch", None), Wish::Batch);
-        assert_eq!(wish(get, &object, None), Wish::Object);
+        assert_eq!(classify(post, "/a.git/info/lfs/objects/batch", None), GitRequest::Batch);
+        assert_eq!(classify(get, &object, None), GitRequest::Object);
         for (method, path, status) in [
             (post, "/a/info/lfs/locks/verify", 501),
             (get, "/a/info/lfs/locks", 501),
@@ -300,7 +302,7 @@ mod tests {
             (get, &object[..object.len() - 2], 404),
             (&Method::PUT, &object, 404),
         ] {
-            let Wish::RefusedLfs(found, _) = wish(method, path, None) else { panic!("{path} is served") };
+            let GitRequest::RefusedLfs(found, _) = classify(method, path, None) else { panic!("{path} is served") };
             assert_eq!(found.as_u16(), status, "{path}");
         }
         for (method, path, query, status) in [
@@ -312,7 +314,7 @@ mod tests {
             (get, "/a", None, 404),
             (get, "/a/info/refs", Some("service=sh"), 403),
         ] {
-            let Wish::Refused(found, _) = wish(method, path, query) else { panic!("{path} is served") };
+            let GitRequest::Refused(found, _) = classify(method, path, query) else { panic!("{path} is served") };
             assert_eq!(found.as_u16(), status, "{path}");
         }
     }

@@ -7,13 +7,15 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use url::Url;
 
 use super::{
-    bundle::{self, Bundle},
-    early,
+    fetch::OriginOperation,
     lfs::{self, Pointer},
-    path::{self, Wish},
+    origin::template::{Remote, Scheme, url_encoded},
+    path::{self, GitRequest},
+    serve::{
+        bundle::{self, Bundle},
+        early,
+    },
     setup::Git,
-    template::{Remote, Scheme, in_url},
-    upstream::Errand,
 };
 use crate::{
     key::{Key, KeyError, NodeName},
@@ -37,29 +39,29 @@ enum Caller {
 #[async_trait]
 impl Provider for Git {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        path::key_of(path, &self.origins)
+        path::key_of(path, &self.origin.origins)
     }
 
     /// The key whose template makes the URL; otherwise the one of the path, unless keys begin
     /// with a host.
     fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
         let named = |name: &str| self.key_of(&format!("/{name}")).ok();
-        let by_url = urls.iter().find_map(|url| named(&self.origins.name_in(&Url::parse(url).ok()?)?));
-        by_url.or_else(|| path.filter(|_| !self.origins.host_in_key()).and_then(named))
+        let by_url = urls.iter().find_map(|url| named(&self.origin.origins.name_in(&Url::parse(url).ok()?)?));
+        by_url.or_else(|| path.filter(|_| !self.origin.origins.host_in_key()).and_then(named))
     }
 
     /// Keys that begin with a host differ from keys that do not. The origins of either kind may
     /// differ from node to node, for instance while they are changed.
     fn kind(&self) -> Option<String> {
-        Some(if self.origins.host_in_key() { "git by host" } else { "git" }.to_owned())
+        Some(if self.origin.origins.host_in_key() { "git by host" } else { "git" }.to_owned())
     }
 
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
-        self.allowed(&self.read_as(key)).map(drop).map_err(|error| error.to_string())
+        self.origin.allowed(&self.read_as(key)).map(drop).map_err(|error| error.to_string())
     }
 
     fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
-        self.allow.check_pattern(pattern)
+        self.origin.allow.check_pattern(pattern)
     }
 
     /// Objects of Git LFS are read by those who read their repository.
@@ -70,29 +72,29 @@ impl Provider for Git {
     /// Refuses all requests but fetches by smart HTTP and of Git LFS, so that neither a crawler nor a push makes a
     /// mirror.
     fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
-        match path::wish(&request.method, request.uri.path(), request.uri.query()) {
-            Wish::Advertisement | Wish::UploadPack | Wish::Bundle => None,
-            Wish::Batch | Wish::Object if self.has_http_origin(&self.read_as(key)) => None,
-            Wish::Batch | Wish::Object => Some(lfs::refusal(StatusCode::NOT_IMPLEMENTED, NO_LFS)),
-            Wish::RefusedLfs(status, text) => Some(lfs::refusal(status, text)),
-            Wish::Refused(status, text) => Some(refusal(status, text)),
+        match path::classify(&request.method, request.uri.path(), request.uri.query()) {
+            GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle => None,
+            GitRequest::Batch | GitRequest::Object if self.has_http_origin(&self.read_as(key)) => None,
+            GitRequest::Batch | GitRequest::Object => Some(lfs::refusal(StatusCode::NOT_IMPLEMENTED, NO_LFS)),
+            GitRequest::RefusedLfs(status, text) => Some(lfs::refusal(status, text)),
+            GitRequest::Refused(status, text) => Some(refusal(status, text)),
         }
     }
 
     fn origin_of(&self, key: &Key) -> String {
-        self.origins.name_of(key).to_owned()
+        self.origin.origins.name_of(key).to_owned()
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
-        Ok(self.mirrors.shelf.holds(key, KEY_FILE).await?)
+        Ok(self.mirrors.store.holds(key, KEY_FILE).await?)
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
-        self.mirrors.shelf.keys(KEY_FILE)
+        self.mirrors.store.keys(KEY_FILE)
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
-        let remote = self.allowed(&self.read_as(key))?;
+        let remote = self.origin.allowed(&self.read_as(key))?;
         let changed = match (context.peers(), Pointer::of(key)) {
             // It never changes.
             (_, Some(_)) if !context.is_damaged() && self.has(key).await? => false,
@@ -103,9 +105,9 @@ impl Provider for Git {
             ([], None) => self.fetch(key, remote, &context).await?,
             _ => self.copy(key, &context).await?,
         };
-        self.mirrors.shelf.touch(key).await;
+        self.mirrors.store.touch(key).await;
         if Pointer::of(key).is_none() {
-            self.mirrors.indexing.begin(self.mirrors.shelf.slot(key));
+            self.mirrors.indexing.begin(self.mirrors.store.slot(key));
         }
         context.report_changed(changed);
         Ok(())
@@ -116,19 +118,19 @@ impl Provider for Git {
         if let Some((repository, object)) = Pointer::of(key) {
             return there_is(self.is_object_at_origin(&repository, &object).await);
         }
-        let remote = self.allowed(key)?;
-        let head = self.reach(key, remote, Errand::Look).await;
+        let remote = self.origin.allowed(key)?;
+        let head = self.reach(key, remote, OriginOperation::Probe).await;
         there_is(head.and_then(|is_there| if is_there { Ok(()) } else { Err(UpdateError::NotFound) }))
     }
 
     async fn admits(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
-        let Ok(remote) = path::check(key).and_then(|()| self.origins.remote(key)) else {
+        let Ok(remote) = path::check(key).and_then(|()| self.origin.origins.remote(key)) else {
             return Ok(Admission::Refused);
         };
-        if !self.allow.allows(key) {
+        if !self.origin.allow.allows(key) {
             return Ok(Admission::Refused);
         }
-        match self.asks(remote, credential).await {
+        match self.origin.authorize_client(remote, credential).await {
             // A private network, or a page on which people sign in.
             Err(UpdateError::Forbidden(_)) => Ok(Admission::Refused),
             said => said,
@@ -137,7 +139,7 @@ impl Provider for Git {
 
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
         match Pointer::of(key) {
-            Some((_, object)) => self.mirrors.shelf.version(key, async { Ok(object.oid()) }).await,
+            Some((_, object)) => self.mirrors.store.version(key, async { Ok(object.oid()) }).await,
             None => self.mirrors.data_version(key).await,
         }
     }
@@ -158,15 +160,15 @@ impl Provider for Git {
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
-        let slot = self.mirrors.shelf.slot(key);
+        let slot = self.mirrors.store.slot(key);
         self.mirrors.indexing.stop(&slot);
-        let removed = self.mirrors.shelf.remove(key).await;
-        self.mirrors.answers.forget(&slot);
+        let removed = self.mirrors.store.remove(key).await;
+        self.mirrors.pack_cache.forget(&slot);
         Ok(removed?)
     }
 
     fn is_shared(&self, request: &http::request::Parts) -> bool {
-        path::wish(&request.method, request.uri.path(), request.uri.query()) != Wish::Object
+        path::classify(&request.method, request.uri.path(), request.uri.query()) != GitRequest::Object
             && request.method == Method::GET
     }
 
@@ -175,18 +177,18 @@ impl Provider for Git {
     }
 
     fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
-        match path::wish(&request.method, request.uri.path(), request.uri.query()) {
-            Wish::Object if request.method == Method::GET => MissPolicy::Part { on: true },
+        match path::classify(&request.method, request.uri.path(), request.uri.query()) {
+            GitRequest::Object if request.method == Method::GET => MissPolicy::Part { on: true },
             _ => early::meanwhile(request, body),
         }
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         if Pointer::of(key).is_some() {
-            let durable = &self.mirrors.shelf.durable;
+            let durable = &self.mirrors.store.durable;
             return Ok(self.lfs_incoming.answer(key, &request.into_parts().0, durable).await?);
         }
-        self.answer_early(key, request).await
+        self.respond_early(key, request).await
     }
 
     fn begin(
@@ -208,12 +210,12 @@ impl Provider for Git {
         let (running, help) =
             (self.mirrors.program.running(), "Processes of git that run, without those that they started");
         let processes = Metric { name: "git_processes", help, value: running, is_total: false };
-        std::iter::once(processes).chain(self.mirrors.answers.measures()).collect()
+        std::iter::once(processes).chain(self.mirrors.pack_cache.measures()).collect()
     }
 
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
-        let room = self.mirrors.shelf.capacity().await?;
-        self.mirrors.answers.make_room(room.total.saturating_sub(room.used));
+        let room = self.mirrors.store.capacity().await?;
+        self.mirrors.pack_cache.make_room(room.total.saturating_sub(room.used));
         Ok(Some(room))
     }
 
@@ -223,11 +225,11 @@ impl Provider for Git {
             return Ok(self.describe_object(key, &object).await);
         }
         // Looked up first: a mirror that is touched while it is described is described anew.
-        let updated_ms = self.mirrors.shelf.touched_ms(key).await;
+        let updated_ms = self.mirrors.store.touched_ms(key).await;
         let describe = async {
             Ok(Description {
                 version: Some(self.mirrors.version(key).await.map_err(ProviderError::new)?),
-                bytes: Some(self.mirrors.shelf.bytes(key).await?),
+                bytes: Some(self.mirrors.store.bytes(key).await?),
                 updated_ms,
             })
         };
@@ -238,60 +240,50 @@ impl Provider for Git {
     fn is_idempotent(&self, request: &http::request::Parts) -> bool {
         request.method.is_idempotent()
             || matches!(
-                path::wish(&request.method, request.uri.path(), request.uri.query()),
-                Wish::UploadPack | Wish::Batch
+                path::classify(&request.method, request.uri.path(), request.uri.query()),
+                GitRequest::UploadPack | GitRequest::Batch
             )
     }
 }
 
 impl Git {
-    /// The remote of a repository that may be fetched.
-    ///
-    /// # Errors
-    /// A rule forbids it.
-    pub(super) fn allowed(&self, repository: &Key) -> Result<Remote, UpdateError> {
-        self.allow.check(repository)?;
-        let remote = path::check(repository).and_then(|()| self.origins.remote(repository));
-        remote.map_err(|error| UpdateError::Forbidden(error.to_string()))
-    }
-
     fn has_http_origin(&self, repository: &Key) -> bool {
-        self.origins.remote(repository).is_ok_and(|remote| remote.scheme.is_http())
+        self.origin.origins.remote(repository).is_ok_and(|remote| remote.scheme.is_http())
     }
 
     async fn answer(&self, caller: Caller, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if let Some((_, object)) = Pointer::of(key) {
             return self.serve_object(key, &object, &request.into_parts().0).await;
         }
-        let slot = self.mirrors.shelf.slot(key);
-        if !self.mirrors.shelf.holds(key, KEY_FILE).await? {
+        let slot = self.mirrors.store.slot(key);
+        if !self.mirrors.store.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
         // Read before the references: they may change in between, but not become older.
-        let version = self.mirrors.shelf.settled_version(key).await;
-        let wish = path::wish(request.method(), request.uri().path(), request.uri().query());
-        let (backend, named) = match (caller, version, &wish) {
+        let version = self.mirrors.store.settled_version(key).await;
+        let kind = path::classify(request.method(), request.uri().path(), request.uri().query());
+        let (backend, named) = match (caller, version, &kind) {
             (Caller::Peer, ..) => (&self.exports, version),
-            (Caller::Client, None, Wish::Advertisement | Wish::UploadPack) => {
+            (Caller::Client, None, GitRequest::Advertisement | GitRequest::UploadPack) => {
                 (&self.backend, self.mirrors.unsettled_version(key).await)
             }
             (Caller::Client, ..) => (&self.backend, version),
         };
-        let answers = &self.mirrors.answers;
-        let durable = &self.mirrors.shelf.durable;
-        let mut response = match wish {
-            Wish::Advertisement => answers.exchange(backend, slot, "/info/refs", version, request).await?,
-            Wish::UploadPack => match bundle::asks_for_bundles(request).await? {
+        let pack_cache = &self.mirrors.pack_cache;
+        let durable = &self.mirrors.store.durable;
+        let mut response = match kind {
+            GitRequest::Advertisement => pack_cache.exchange(backend, slot, "/info/refs", version, request).await?,
+            GitRequest::UploadPack => match bundle::asks_for_bundles(request).await? {
                 (_, true) => bundle::list(Bundle::is_offered(durable, &slot).await?),
                 (request, false) => {
-                    unchecked(answers.exchange(backend, slot, "/git-upload-pack", version, request).await?)
+                    unchecked(pack_cache.exchange(backend, slot, "/git-upload-pack", version, request).await?)
                 }
             },
-            Wish::Bundle => unchecked(Bundle::respond(durable, &slot, &request.into_parts().0).await?),
-            Wish::Batch => return self.answer_batch(key, request).await,
-            Wish::Object => return Ok(lfs::refusal(StatusCode::NOT_FOUND, "this is the key of a repository")),
-            Wish::RefusedLfs(status, text) => return Ok(lfs::refusal(status, text)),
-            Wish::Refused(status, text) => return Ok(refusal(status, text)),
+            GitRequest::Bundle => unchecked(Bundle::respond(durable, &slot, &request.into_parts().0).await?),
+            GitRequest::Batch => return self.answer_batch(key, request).await,
+            GitRequest::Object => return Ok(lfs::refusal(StatusCode::NOT_FOUND, "this is the key of a repository")),
+            GitRequest::RefusedLfs(status, text) => return Ok(lfs::refusal(status, text)),
+            GitRequest::Refused(status, text) => return Ok(refusal(status, text)),
         };
         response.headers_mut().extend(named.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         Ok(response)
@@ -316,16 +308,16 @@ impl Git {
         }
         let bridge = Bridge::new(self.mirrors.program.tools.listen().await?, context, peer, key);
         let remote = Remote {
-            url: format!("{}{}.git", bridge.origin(), in_url(key)),
+            url: format!("{}{}.git", bridge.origin(), url_encoded(key)),
             origin: bridge.origin(),
             authorization: Some(bridge.authorization()),
             scheme: Scheme::Http,
             addresses: Vec::new(),
             proxied: false,
-            is_chosen: false,
+            host_from_key: false,
         };
         tokio::select! {
-            outcome = self.mirrors.bring(key, &remote, context) => outcome,
+            outcome = self.mirrors.update_from(key, &remote, context) => outcome,
             never = bridge.run() => match never {},
         }
     }

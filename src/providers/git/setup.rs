@@ -5,27 +5,21 @@ use std::{fmt, path::PathBuf, sync::Arc};
 use tokio::sync::OnceCell;
 
 use super::{
-    answers::Answers,
     app::Tokens,
-    backend::Backend,
     config::{GitConfig, GitError},
-    describing::Describing,
-    indexing::Indexing,
     lfs::Known,
-    looks::Looks,
-    making::Making,
-    origins::Origins,
-    process::Program,
-    readers::Readers,
-    ssh::Ssh,
-    store::Mirrors,
-    system::System,
-    tools::Tools,
+    mirror::{
+        describing::Describing, indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers,
+        store::Mirrors,
+    },
+    origin::{client::OriginClient, templates::Origins},
+    process::{program::Program, ssh::Ssh, system::System, tools::Tools},
+    serve::{backend::Backend, pack_cache::PackCache},
 };
 use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
-    providers::{AllowList, OriginCredentials, key_store::KeyStore, parts::Incoming},
+    providers::{key_store::KeyStore, parts::Incoming},
 };
 
 /// The part of the requests at a time that is reserved for other nodes.
@@ -42,11 +36,7 @@ const EXPORT_SHARE: usize = 4;
 /// # Ok::<(), datad_gossip::providers::GitError>(())
 /// ```
 pub struct Git {
-    pub(super) origins: Origins,
-    pub(super) credentials: OriginCredentials,
-    pub(super) tokens: Tokens,
-    pub(super) private_origins: bool,
-    pub(super) allow: AllowList,
+    pub(super) origin: Arc<OriginClient>,
     pub(super) mirrors: Mirrors,
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
@@ -55,13 +45,13 @@ pub struct Git {
     /// Objects of Git LFS that are being fetched.
     pub(super) lfs_incoming: Incoming,
     /// Empty repositories, by the format of their objects' names.
-    pub(super) blanks: [OnceCell<PathBuf>; 2],
+    pub(super) empty_repositories: [OnceCell<PathBuf>; 2],
 }
 
 impl fmt::Debug for Git {
     /// Leaves out the templates, which may carry passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { credentials, private_origins, allow, .. } = self;
+        let OriginClient { credentials, private_origins, allow, .. } = &*self.origin;
         f.debug_struct("Git")
             .field("credentials", credentials)
             .field("private_origins", private_origins)
@@ -89,52 +79,43 @@ impl Git {
     pub fn open_on(config: GitConfig, files: Arc<dyn FileSystem>, tools: Arc<dyn Tools>) -> Result<Self, GitError> {
         let origins = Origins::parse(&config.template, &config.origins, config.private_origins)?;
         let at = |error| GitError::Data { path: config.data.clone(), error };
-        let shelf = Arc::new(KeyStore::open_on(&config.data, Durable::on(files)).map_err(at)?);
+        let store = Arc::new(KeyStore::open_on(&config.data, Durable::on(files)).map_err(at)?);
         let ssh = Ssh::new(config.ssh_config.as_deref());
-        let program = Program::new(tools, &shelf.durable, shelf.root(), config.stall, ssh).map_err(at)?;
+        let program = Program::new(tools, &store.durable, store.root(), config.stall, ssh).map_err(at)?;
         let copies_max = config.serving_max.div_ceil(EXPORT_SHARE);
         let readers = Readers::default();
         let serving_max = config.serving_max.saturating_sub(copies_max);
         let backend =
-            |at_once| Arc::new(Backend::new(program.clone(), shelf.durable.clone(), at_once, readers.clone()));
-        let answers = Answers::new(&shelf.durable, shelf.scratches(), config.cache_bytes, config.serving_max);
+            |at_once| Arc::new(Backend::new(program.clone(), store.durable.clone(), at_once, readers.clone()));
+        let pack_cache = PackCache::new(&store.durable, store.scratches(), config.cache_bytes, config.serving_max);
         let (backend, exports) = (backend(serving_max), backend(copies_max));
         let unreachable_kept = config.unreachable_kept;
         let allow = if origins.host_in_key() { config.allow.with_hosts() } else { config.allow };
-        let credentials = config.credentials;
-        let indexing = Indexing::new(&program, &shelf, &readers);
-        let (private_origins, mirrors) = (
-            config.private_origins,
-            Mirrors {
-                program,
-                shelf,
-                answers,
-                readers,
-                unreachable_kept,
-                making: Making::default(),
-                looks: Looks::default(),
-                indexing,
-            },
-        );
-        let (describing, lfs_known, lfs_incoming, blanks) = Default::default();
-        Ok(Self {
+        let origin = Arc::new(OriginClient {
             origins,
-            credentials,
-            tokens: Tokens::default(),
-            private_origins,
             allow,
-            mirrors,
-            backend,
-            exports,
-            describing,
-            lfs_known,
-            lfs_incoming,
-            blanks,
-        })
+            credentials: config.credentials,
+            tokens: Tokens::default(),
+            private_origins: config.private_origins,
+            program: program.clone(),
+        });
+        let indexing = Indexing::new(&program, &store, &readers);
+        let mirrors = Mirrors {
+            program,
+            store,
+            pack_cache,
+            readers,
+            unreachable_kept,
+            pending: PendingClones::default(),
+            queries: RepoQueries::default(),
+            indexing,
+        };
+        let (describing, lfs_known, lfs_incoming, empty_repositories) = Default::default();
+        Ok(Self { origin, mirrors, backend, exports, describing, lfs_known, lfs_incoming, empty_repositories })
     }
 
     /// Where the mirror of `key` is, or would be.
     pub fn path_of(&self, key: &Key) -> PathBuf {
-        self.mirrors.shelf.slot(key)
+        self.mirrors.store.slot(key)
     }
 }

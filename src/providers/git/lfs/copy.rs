@@ -15,7 +15,7 @@ use crate::{
     key::{Key, NodeName},
     provider::{AtLeast, Body, Description, ScrubThrottle, ServeError, UpdateContext, UpdateError, VERSION, empty},
     providers::{
-        git::{setup::Git, upstream::discreet},
+        git::{origin::client::redact, setup::Git},
         key_store::KEY_FILE,
         parts::{Arriving, Expected, Written, are_valid, checked, sums_of, write},
         version_of,
@@ -44,7 +44,7 @@ impl Git {
             let bytes = server.read(object).await?.inspect_ok(|bytes| context.note_progress(bytes.len() as u64));
             self.keep_object(key, object, Box::pin(bytes), context).await
         };
-        fetched.await.map_err(|error| if server.remote.is_chosen { discreet(key, error) } else { error })
+        fetched.await.map_err(|error| if server.remote.host_from_key { redact(key, error) } else { error })
     }
 
     /// Copies an object from another node.
@@ -77,7 +77,7 @@ impl Git {
         bytes: Arriving<'_>,
         context: &UpdateContext,
     ) -> Result<(), UpdateError> {
-        let shelf = &self.mirrors.shelf;
+        let shelf = &self.mirrors.store;
         let (scratch, known) = (shelf.scratch()?, object.clone());
         let incoming = self.lfs_incoming.begin(key, move |request| Ok(known.head_of(request)));
         let (part, whole) = (scratch.path().join("part"), scratch.path().join(OBJECT));
@@ -112,7 +112,7 @@ impl Git {
             let sums = self.sums_written(key, object).await?;
             *response.body_mut() = checked(file, sums, range, |_, _| {}).await?;
         }
-        let version = self.mirrors.shelf.settled_version(key).await;
+        let version = self.mirrors.store.settled_version(key).await;
         response.headers_mut().extend(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         Ok(response)
     }
@@ -128,7 +128,7 @@ impl Git {
         reading: &ScrubThrottle,
     ) -> Result<(), ServeError> {
         let file = self.open_object(key, object).await?;
-        self.mirrors.shelf.mend_name(key).await?;
+        self.mirrors.store.mend_name(key).await?;
         let written = self.sums_written(key, object).await?;
         match sums_of(file, &object.oid, reading).await? {
             Some(sums) if sums == written => Ok(()),
@@ -138,14 +138,14 @@ impl Git {
 
     /// The checksums of the pieces of an object.
     async fn sums_written(&self, key: &Key, object: &Pointer) -> Result<String, ServeError> {
-        let path = self.mirrors.shelf.slot(key).join(SUMS);
-        let read = self.mirrors.shelf.durable.run(move |durable| durable.read(&path)).await?;
+        let path = self.mirrors.store.slot(key).join(SUMS);
+        let read = self.mirrors.store.durable.run(move |durable| durable.read(&path)).await?;
         let sums = String::from_utf8(read).ok().filter(|sums| are_valid(sums, object.size));
         sums.ok_or_else(|| ServeError::Failed("its checksums are damaged".into()))
     }
 
     async fn open_object(&self, key: &Key, object: &Pointer) -> Result<FileReader, ServeError> {
-        let shelf = &self.mirrors.shelf;
+        let shelf = &self.mirrors.store;
         if !shelf.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
@@ -158,7 +158,7 @@ impl Git {
 
     /// What this machine has of an object.
     pub(in crate::providers::git) async fn describe_object(&self, key: &Key, object: &Pointer) -> Description {
-        let updated_ms = self.mirrors.shelf.touched_ms(key).await;
+        let updated_ms = self.mirrors.store.touched_ms(key).await;
         Description { version: Some(version_of(object.oid.as_bytes())), bytes: Some(object.size), updated_ms }
     }
 }

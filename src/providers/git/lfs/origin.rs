@@ -27,9 +27,11 @@ use crate::{
     providers::{
         credentials::take_user,
         git::{
+            origin::{
+                client::{pin, redirected},
+                template::Remote,
+            },
             setup::Git,
-            template::Remote,
-            upstream::{pin, redirected},
         },
         later::asks_for_patience,
         parts::{Arriving, resumable},
@@ -55,11 +57,11 @@ impl Git {
     /// # Errors
     /// The origin cannot be reached by HTTP, or may not be reached.
     pub(super) async fn lfs_server(&self, repository: &Key) -> Result<Server<'_>, UpdateError> {
-        let mut remote = self.allowed(repository)?;
+        let mut remote = self.origin.allowed(repository)?;
         if !remote.scheme.is_http() {
             return Err(UpdateError::Forbidden("its origin is not reached by HTTP, and so has no Git LFS".to_owned()));
         }
-        let url = self.prepare(&mut remote).await?;
+        let url = self.origin.prepare(&mut remote).await?;
         Ok(Server { git: self, remote, url })
     }
 
@@ -84,7 +86,7 @@ impl Server<'_> {
             .header(header::CONTENT_TYPE, MEDIA_TYPE)
             .body(Bytes::from(messages::question(objects)));
         let request = request.map_err(|error| UpdateError::Failed(error.to_string()))?;
-        let (_, answer) = self.git.exchange(request, &self.remote).await?;
+        let (_, answer) = self.git.origin.exchange(request, &self.remote).await?;
         let body = found(answer)?.into_body();
         let unusable = |reason: String| UpdateError::Unavailable(format!("the answer of the LFS server: {reason}"));
         match buffer_prefix(body, ANSWER_BYTES_MAX).await.map_err(|error| unusable(error.to_string()))?.into_bytes() {
@@ -131,7 +133,7 @@ impl Server<'_> {
         }
         let (mut before, mut at) = (self.url.clone(), link.clone());
         for _ in 0..=REDIRECTS_MAX {
-            if let Some(reason) = redirect_refusal(&before, &at, &self.url, self.git.private_origins) {
+            if let Some(reason) = redirect_refusal(&before, &at, &self.url, self.git.origin.private_origins) {
                 return Err(UpdateError::Forbidden(format!("the LFS server of the origin cannot be used: {reason}")));
             }
             let answer = self.get(&at, if is_same_host(&link, &at) { fields.clone() } else { HeaderMap::new() }, from);
@@ -148,7 +150,7 @@ impl Server<'_> {
         let is_origins = is_same_host(&self.url, at);
         let addresses = match is_origins {
             true => self.remote.addresses.clone(),
-            false if self.git.private_origins => Vec::new(),
+            false if self.git.origin.private_origins => Vec::new(),
             false => pin(at).await?,
         };
         let mut request = Request::get(at.as_str())
@@ -162,7 +164,7 @@ impl Server<'_> {
             let rest = HeaderValue::from_str(&format!("bytes={from}-")).expect("digits are visible");
             request.headers_mut().insert(header::RANGE, rest);
         }
-        self.git.mirrors.program.tools.ask(request, &addresses).await.map_err(UpdateError::Unavailable)
+        self.git.origin.program.tools.ask(request, &addresses).await.map_err(UpdateError::Unavailable)
     }
 }
 

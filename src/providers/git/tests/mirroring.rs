@@ -9,7 +9,7 @@ async fn a_cold_repository_is_mirrored_whole_and_found_after_a_restart() {
     assert!(!provider.has(&key("org/repo")).await.unwrap());
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.shelf.slot(&key("org/repo"));
+    let slot = provider.mirrors.store.slot(&key("org/repo"));
     assert_eq!(fs::read_to_string(slot.join("HEAD")).unwrap().trim(), "ref: refs/heads/trunk");
     assert!(!fs::read_to_string(slot.join("config")).unwrap().contains("url"));
     drop(provider);
@@ -35,7 +35,7 @@ async fn many_new_references_of_a_refresh_are_kept_in_one_file() {
     assert!(command.stdin(fs::File::open(lab.path("creates")).unwrap()).status().await.unwrap().success());
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.shelf.slot(&key("org/repo"));
+    let slot = provider.mirrors.store.slot(&key("org/repo"));
     assert!(fs::read_to_string(slot.join("packed-refs")).unwrap().contains("refs/heads/n299"));
     assert_eq!(fs::read_dir(slot.join("refs/heads")).unwrap().count(), 0);
 }
@@ -54,7 +54,7 @@ async fn an_update_adds_new_references_and_removes_deleted_ones() {
     lab.git(&["-C", "up/org/repo", "symbolic-ref", "HEAD", "refs/heads/main"]).await;
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.shelf.slot(&key("org/repo"));
+    let slot = provider.mirrors.store.slot(&key("org/repo"));
     assert_eq!(fs::read_to_string(slot.join("HEAD")).unwrap().trim(), "ref: refs/heads/main");
 }
 
@@ -117,7 +117,7 @@ async fn many_updates_do_not_pile_up_packs() {
     let lab = Lab::new().await;
     let provider = lab.provider("a");
     provider.update(&key("org/repo"), alone()).await.unwrap();
-    let slot = provider.mirrors.shelf.slot(&key("org/repo"));
+    let slot = provider.mirrors.store.slot(&key("org/repo"));
     let pack = fs::read_dir(slot.join("objects/pack"))
         .unwrap()
         .map(|entry| entry.unwrap().path())

@@ -120,7 +120,7 @@ impl Lab {
     }
 
     async fn same_references(&self, provider: &Git, name: &str) -> bool {
-        let slot = provider.mirrors.shelf.slot(&key(name));
+        let slot = provider.mirrors.store.slot(&key(name));
         let upstream = self.path("up").join(name);
         self.git(&["ls-remote", slot.to_str().unwrap()]).await
             == self.git(&["ls-remote", upstream.to_str().unwrap()]).await

@@ -9,7 +9,7 @@ async fn unreachable_objects_go_two_weeks_after_they_were_found_whatever_the_age
     let provider = lab.provider("a");
     let repo = key("org/repo");
     provider.update(&repo, alone()).await.unwrap();
-    let slot = provider.mirrors.shelf.slot(&repo);
+    let slot = provider.mirrors.store.slot(&repo);
     let path = slot.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
     // Makes the pack years old.
@@ -40,7 +40,7 @@ async fn unreachable_objects_go_when_no_client_reads_the_mirror() {
     let provider = Arc::new(Git::open(config).unwrap());
     let repo = key("org/repo");
     provider.update(&repo, alone()).await.unwrap();
-    let slot = provider.mirrors.shelf.slot(&repo);
+    let slot = provider.mirrors.store.slot(&repo);
     let path = slot.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
     // A response that is not read to its end counts as being read.

@@ -43,7 +43,7 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
     let (lab, key) = (Lab::new().await, key("org/repo"));
     let provider = lab.provider("a");
     provider.update(&key, alone()).await.unwrap();
-    let (old, shelf) = (named(&provider).await.unwrap(), &provider.mirrors.shelf);
+    let (old, store) = (named(&provider).await.unwrap(), &provider.mirrors.store);
     lab.commit("two").await;
     lab.push("trunk").await;
     let ahead = lab.provider("b");
@@ -51,8 +51,8 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
     let new = ahead.version(&key).await.unwrap().unwrap();
     assert_ne!(old, new);
 
-    let slot = shelf.slot(&key);
-    announce_version(&shelf.durable, &slot, new).unwrap();
+    let slot = store.slot(&key);
+    announce_version(&store.durable, &slot, new).unwrap();
     assert_eq!(named(&provider).await, Some(old));
     lab.git(&["--git-dir", slot.to_str().unwrap(), "fetch", "-q", "up/org/repo", "+refs/*:refs/*"]).await;
     assert_eq!(named(&provider).await, Some(new));

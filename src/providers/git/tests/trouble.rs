@@ -34,7 +34,7 @@ async fn a_corrupt_mirror_is_made_anew_and_locks_of_a_killed_git_do_not_matter()
     let lab = Lab::new().await;
     let provider = lab.provider("a");
     provider.update(&key("org/repo"), alone()).await.unwrap();
-    let slot = provider.mirrors.shelf.slot(&key("org/repo"));
+    let slot = provider.mirrors.store.slot(&key("org/repo"));
     fs::write(slot.join("packed-refs.lock"), "").unwrap();
     fs::write(slot.join("refs/heads/trunk.lock"), "").unwrap();
     lab.commit("two").await;

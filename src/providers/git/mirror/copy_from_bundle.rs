@@ -1,0 +1,140 @@
+//! A copy of a large mirror begins with the bundle of other nodes, which is read from all at once that have the same
+//! one. Their git does nothing for it.
+
+use std::{future::ready, path::Path, sync::Arc, time::Duration};
+
+use bytes::BytesMut;
+use futures::{FutureExt, StreamExt, TryStreamExt, future::join_all, stream};
+use headers::{ContentLength, ETag, HeaderMapExt, IfMatch};
+use http::{Method, Request, StatusCode, header};
+use http_body_util::BodyExt;
+
+use super::{
+    refresh::{path_text, succeed},
+    store::Mirrors,
+};
+use crate::{
+    key::{Key, NodeName},
+    provider::{UpdateContext, UpdateError, empty},
+    providers::{
+        git::{
+            origin::template::url_encoded,
+            protocol::references::Format,
+            serve::bundle::{HEAD_BYTES_MAX, write_record},
+        },
+        parts::several::{self, Ask},
+    },
+};
+
+/// Nodes that are asked whether they have a bundle, and for how long.
+const ASKED_MAX: usize = 8;
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+
+/// A bundle that nodes have.
+struct Offer {
+    etag: ETag,
+    bytes: u64,
+    holders: Vec<NodeName>,
+}
+
+impl Mirrors {
+    /// Begins a copy of the mirror of `key` in `folder` with a bundle of the `context`'s peers: its objects and
+    /// references. Returns whether there is a large one.
+    ///
+    /// # Errors
+    /// It could not be read to its end, or is damaged.
+    pub(crate) async fn begin_copy(
+        &self,
+        key: &Key,
+        folder: &Path,
+        context: &UpdateContext,
+    ) -> Result<bool, UpdateError> {
+        let Some(Offer { etag, bytes, holders }) = offered(key, context).await else { return Ok(false) };
+        tracing::debug!(%key, bytes, holders = holders.len(), "a copy begins with a bundle");
+        context.expect_bytes(bytes);
+        let mut parts = several::read(holders, bytes, parts_of(key, etag, context));
+        let mut head = BytesMut::new();
+        let end = loop {
+            let Some(part) = parts.try_next().await? else { return Err(unusable("ends before its pack")) };
+            head.extend_from_slice(&part);
+            match head.windows(2).position(|two| two == b"\n\n") {
+                Some(at) => break at + 2,
+                None if head.len() > HEAD_BYTES_MAX + part.len() => return Err(unusable("has no pack")),
+                None => {}
+            }
+        };
+        let begin = head.split_off(end).freeze();
+        let text = String::from_utf8(head.to_vec()).map_err(|_| unusable("has names that are not UTF-8"))?;
+        let references: Vec<(&str, &str)> = text.lines().filter_map(|line| line.split_once(' ')).collect();
+        let named = references.iter().filter(|(id, name)| Format::of(id).is_some() && name.starts_with("refs/"));
+        let packed: String = named.clone().map(|(id, name)| format!("{id} {name}\n")).collect();
+        let format = named.clone().find_map(|(id, _)| Format::of(id)).ok_or_else(|| unusable("has no references"))?;
+        self.init(folder, format).await?;
+        // As a clone does, git checks that all to which the pack's objects lead is there.
+        let (path, check) = (path_text(folder)?, "--check-self-contained-and-connected");
+        let unpack = self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None);
+        let unpacked = succeed(self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?)?;
+        let hash = unpacked.stdout.trim().rsplit('\t').next().unwrap_or_default().to_owned();
+        let folder = folder.to_owned();
+        let written = self.store.durable.run(move |durable| {
+            durable.write_new(&folder.join("packed-refs"), packed.as_bytes())?;
+            write_record(durable, &folder, &hash, text.as_bytes())
+        });
+        written.await?;
+        Ok(true)
+    }
+}
+
+fn unusable(reason: &str) -> UpdateError {
+    UpdateError::Unavailable(format!("the bundle {reason}"))
+}
+
+fn request(key: &Key, method: Method) -> http::request::Builder {
+    Request::builder().method(method).uri(format!("/{}.git/info/bundle", url_encoded(key)))
+}
+
+/// The bundle of the first peer that has a large one, and all who have the same.
+async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
+    let ask = |peer: &NodeName| {
+        let (peer, request) = (peer.clone(), request(key, Method::HEAD).body(empty()).expect("a valid path"));
+        async move {
+            let response = tokio::time::timeout(ANSWER_TIME, context.fetch(&peer, key, request)).await.ok()?.ok()?;
+            let (etag, bytes) =
+                (response.headers().typed_get::<ETag>()?, response.headers().typed_get::<ContentLength>()?.0);
+            (response.status() == StatusCode::OK).then_some((peer, etag, bytes))
+        }
+    };
+    let answers = join_all(context.peers().iter().take(ASKED_MAX).map(ask)).await;
+    let large = answers.into_iter().flatten().filter(|(_, _, bytes)| *bytes >= several::BYTES_MIN);
+    let large: Vec<(NodeName, ETag, u64)> = large.collect();
+    let (_, etag, bytes) = large.first()?.clone();
+    let holders = large.into_iter().filter(|(_, other, _)| *other == etag).map(|(holder, ..)| holder).collect();
+    Some(Offer { etag, bytes, holders })
+}
+
+/// Requests parts of a bundle.
+fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> Ask {
+    let (key, context) = (key.clone(), context.clone());
+    Arc::new(move |holder, range| {
+        let (key, context, length) = (key.clone(), context.clone(), range.end - range.start);
+        let asked = format!("bytes={}-{}", range.start, range.end - 1);
+        let mut request = request(&key, Method::GET).header(header::RANGE, asked).body(empty()).expect("a valid path");
+        request.headers_mut().typed_insert(IfMatch::from(etag.clone()));
+        async move {
+            let broken = |error: &dyn std::fmt::Display| UpdateError::Unavailable(format!("{holder}: {error}"));
+            let response = context.fetch(&holder, &key, request).await.map_err(|error| broken(&error))?;
+            if response.status() != StatusCode::PARTIAL_CONTENT {
+                return Err(broken(&response.status()));
+            }
+            let (mut body, mut part) = (response.into_body(), BytesMut::new());
+            while let Some(frame) = body.frame().await {
+                part.extend_from_slice(&frame.map_err(|error| broken(&error))?.into_data().unwrap_or_default());
+                if part.len() as u64 > length {
+                    break;
+                }
+            }
+            if part.len() as u64 == length { Ok(part.freeze()) } else { Err(broken(&"a part has the wrong length")) }
+        }
+        .boxed()
+    })
+}

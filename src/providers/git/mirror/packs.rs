@@ -1,0 +1,54 @@
+//! The files of a mirror, and the packs among them.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use crate::durable::Durable;
+
+/// The files directly in `dir`, or none if it does not exist. Blocks.
+pub(crate) fn files(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    if !durable.exists(dir)? {
+        return Ok(Vec::new());
+    }
+    let listed = durable.system().list(dir)?.into_iter();
+    Ok(listed.filter(|entry| !entry.is_folder).map(|entry| dir.join(entry.name)).collect())
+}
+
+/// The files in `dir` and in all folders below it. Blocks.
+pub(crate) fn files_below(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = files(durable, dir)?;
+    if durable.exists(dir)? {
+        for entry in durable.system().list(dir)?.into_iter().filter(|entry| entry.is_folder) {
+            found.extend(files_below(durable, &dir.join(entry.name))?);
+        }
+    }
+    Ok(found)
+}
+
+/// A pack in a mirror.
+#[derive(Debug)]
+pub(crate) struct Pack {
+    pub(crate) made: SystemTime,
+    /// Whether it holds unreachable objects.
+    pub(crate) is_cruft: bool,
+    pub(crate) bytes: u64,
+}
+
+/// The packs of a mirror, by their names without an ending. Blocks.
+pub(crate) fn packs(durable: &Durable, slot: &Path) -> io::Result<BTreeMap<String, Pack>> {
+    let mut found = BTreeMap::new();
+    for file in files(durable, &slot.join("objects/pack"))? {
+        if file.extension().is_some_and(|end| end == "pack")
+            && let Some(name) = file.file_stem().and_then(|name| name.to_str())
+        {
+            let about = durable.system().about(&file)?;
+            let is_cruft = durable.exists(&file.with_extension("mtimes"))?;
+            found.insert(name.to_owned(), Pack { made: about.modified, is_cruft, bytes: about.length });
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,201 @@
+//! The node's own HTTP requests to origins: allow list, address pinning, credentials and redirects.
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use url::Url;
+
+use super::{
+    template::{Remote, Scheme},
+    templates::Origins,
+};
+use crate::{
+    key::Key,
+    provider::{Admission, Body, UpdateError},
+    providers::{
+        AllowList, OriginCredentials,
+        credentials::Secret,
+        git::{
+            app::Tokens,
+            path,
+            process::{program::Program, stderr::may_say_when},
+        },
+        later::asks_for_patience,
+        reach::{REDIRECTS_MAX, REFUSED, is_proxied, is_same_host, is_sign_in, public_addresses},
+    },
+};
+
+/// The request that every fetch begins with.
+const ADVERTISEMENT: &str = "/info/refs?service=git-upload-pack";
+
+/// Decides which origins may be contacted, and sends requests to them.
+pub(crate) struct OriginClient {
+    pub(crate) origins: Origins,
+    pub(crate) allow: AllowList,
+    pub(crate) credentials: OriginCredentials,
+    pub(in crate::providers::git) tokens: Tokens,
+    /// Whether a host taken from a key may resolve to a private address.
+    pub(crate) private_origins: bool,
+    pub(crate) program: Program,
+}
+
+impl OriginClient {
+    /// The remote of a repository that may be fetched.
+    ///
+    /// # Errors
+    /// A rule forbids it.
+    pub(crate) fn allowed(&self, repository: &Key) -> Result<Remote, UpdateError> {
+        self.allow.check(repository)?;
+        let remote = path::check(repository).and_then(|()| self.origins.remote(repository));
+        remote.map_err(|error| UpdateError::Forbidden(error.to_string()))
+    }
+
+    /// Adds the addresses that `remote` may have, and the node's credentials for it. Returns its URL.
+    pub(crate) async fn prepare(&self, remote: &mut Remote) -> Result<Url, UpdateError> {
+        let url = Url::parse(&remote.url).map_err(|error| UpdateError::Failed(error.to_string()))?;
+        if remote.host_from_key && !self.private_origins {
+            remote.addresses = pin(&url).await?;
+        }
+        if remote.scheme != Scheme::Ssh && remote.authorization.is_none() {
+            remote.authorization = self.authorization(&url).await?;
+        }
+        Ok(url)
+    }
+
+    async fn authorization(&self, url: &Url) -> Result<Option<HeaderValue>, UpdateError> {
+        match self.credentials.of(url) {
+            None => Ok(None),
+            Some(Secret::Header(header)) => Ok(Some(header)),
+            Some(Secret::Helper(helper)) => self.program.credential(&helper, url).await.map(Some),
+            Some(Secret::App(app)) => self.tokens.of(&self.program.tools, &app, url).await.map(Some),
+        }
+    }
+
+    /// The error for an origin's status that may come with `Retry-After`: git does not pass that on, so
+    /// this asks the origin once more. Hosts answer a bare 403 for repositories that are not public.
+    pub(crate) async fn refusal(&self, url: &Url, remote: &Remote, reason: String) -> UpdateError {
+        let was_forbidden = may_say_when(&reason) == Some(403);
+        let answer = match advertisement(url) {
+            Ok(request) => self.ask(request, remote).await,
+            Err(error) => Err(error.to_string()),
+        };
+        match answer.map(|answer| asks_for_patience(answer.status(), answer.headers())) {
+            Ok(Some(later)) => later,
+            _ if was_forbidden => UpdateError::NotFound,
+            _ => UpdateError::Unavailable(reason),
+        }
+    }
+
+    /// Sends the secret with the request, because it is for the remote's host; but not over HTTP if
+    /// the remote uses HTTPS.
+    async fn ask(&self, mut request: Request<Bytes>, remote: &Remote) -> Result<Response<Body>, String> {
+        request.headers_mut().extend(remote.authorization.clone().map(|own| (header::AUTHORIZATION, own)));
+        self.program.tools.ask(request, &remote.addresses).await
+    }
+
+    /// Whether the origin gives the repository to a client with this credential.
+    pub(crate) async fn authorize_client(
+        &self,
+        mut remote: Remote,
+        credential: Option<&HeaderValue>,
+    ) -> Result<Admission, UpdateError> {
+        if !remote.scheme.is_http() {
+            return Err(UpdateError::Failed("the origin is not reached by HTTP, and knows no clients".to_owned()));
+        }
+        let url = Url::parse(&remote.url).map_err(|error| UpdateError::Failed(error.to_string()))?;
+        if remote.host_from_key && !self.private_origins {
+            remote.addresses = pin(&url).await?;
+        }
+        // Never the node's own.
+        remote.authorization = credential.cloned().map(|mut credential| {
+            credential.set_sensitive(true);
+            credential
+        });
+        let (_, answer) = self.exchange(advertisement(&url)?, &remote).await?;
+        if let Some(later) = asks_for_patience(answer.status(), answer.headers()) {
+            return Err(later);
+        }
+        match answer.status().as_u16() {
+            200..=299 => Ok(Admission::Granted),
+            401 => Ok(Admission::Unauthorized),
+            403 | 404 | 410 | 451 => Ok(Admission::Refused),
+            _ => Err(UpdateError::Unavailable(format!("the origin answered {}", answer.status()))),
+        }
+    }
+
+    /// The new URL of a repository that the host of `url` redirects.
+    ///
+    /// # Errors
+    /// It is not on that host.
+    pub(crate) async fn moved(&self, url: &Url, remote: &Remote) -> Result<Url, UpdateError> {
+        let (at, _) = self.exchange(advertisement(url)?, remote).await?;
+        let moved = at.as_str().strip_suffix(ADVERTISEMENT).filter(|moved| *moved != url.as_str());
+        let moved = moved.ok_or_else(|| redirected("to something that is not a repository"))?;
+        Url::parse(moved).map_err(|error| UpdateError::Failed(error.to_string()))
+    }
+
+    /// The origin's answer to `request`, and the URL where it gave it.
+    ///
+    /// # Errors
+    /// It has none, or redirects to another host.
+    pub(crate) async fn exchange(
+        &self,
+        mut request: Request<Bytes>,
+        remote: &Remote,
+    ) -> Result<(Url, Response<Body>), UpdateError> {
+        let mut at = Url::parse(&request.uri().to_string()).map_err(|error| UpdateError::Failed(error.to_string()))?;
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.ask(request.clone(), remote).await.map_err(UpdateError::Unavailable)?;
+            if !is_moved(response.status()) {
+                return Ok((at, response));
+            }
+            let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            let next = location.and_then(|location| at.join(location).ok());
+            let next = next.ok_or_else(|| redirected("it has no target"))?;
+            if is_sign_in(&next) && !is_sign_in(&at) {
+                return Err(UpdateError::Forbidden("the origin redirects to a sign-in page".to_owned()));
+            }
+            if !is_same_host(&at, &next) || !next.username().is_empty() || next.password().is_some() {
+                return Err(redirected("to another host or port, which this node does not follow"));
+            }
+            *request.uri_mut() = next.as_str().parse().map_err(|_| redirected("its target is not valid"))?;
+            at = next;
+        }
+        Err(redirected("too often"))
+    }
+}
+
+pub(crate) fn redirected(where_to: &str) -> UpdateError {
+    UpdateError::Unavailable(format!("the origin redirects: {where_to}"))
+}
+
+/// The addresses of the host in a key, for git to connect to; none if a proxy resolves it.
+pub(crate) async fn pin(url: &Url) -> Result<Vec<std::net::SocketAddr>, UpdateError> {
+    if is_proxied(url) {
+        return Ok(Vec::new());
+    }
+    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    public_addresses(host, port).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::PermissionDenied => UpdateError::Forbidden(REFUSED.to_owned()),
+        _ => UpdateError::Unavailable(format!("{host} cannot be resolved")),
+    })
+}
+
+fn advertisement(url: &Url) -> Result<Request<Bytes>, UpdateError> {
+    let request = Request::get(format!("{}{ADVERTISEMENT}", url.as_str().trim_end_matches('/')));
+    request.body(Bytes::new()).map_err(|error| UpdateError::Failed(error.to_string()))
+}
+
+/// An error about a host that a stranger chose: its reason would reveal what is there.
+pub(crate) fn redact(key: &Key, error: UpdateError) -> UpdateError {
+    match error {
+        UpdateError::Unavailable(reason) | UpdateError::Failed(reason) => {
+            tracing::info!(%key, reason, "fetching from the origin failed");
+            UpdateError::Unavailable("its host did not give it; see the log of the node that asked".to_owned())
+        }
+        other => other,
+    }
+}
+
+fn is_moved(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
+}

@@ -1,0 +1,9 @@
+//! Runs git as a child process, monitors it, and interprets its errors.
+
+pub(super) mod program;
+pub(super) mod progress;
+pub(super) mod ssh;
+pub(super) mod stderr;
+pub(super) mod system;
+pub(super) mod tools;
+mod usage;

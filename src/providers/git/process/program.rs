@@ -1,0 +1,350 @@
+//! Runs of git: with an almost empty environment, and never for longer than their caller lives.
+//!
+//! Settings come from one file that is written at start; the system's and the user's are not read,
+//! prompts and credential helpers are off, and only the protocol of the remote is allowed. The output
+//! of a run is read to its end but kept only in part.
+
+use std::{
+    ffi::{OsStr, OsString},
+    future::ready,
+    io,
+    net::IpAddr,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    pin::pin,
+    process::ExitStatus,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt, stream};
+use http::{HeaderMap, HeaderValue};
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tracing::{Instrument, Span};
+use url::Url;
+
+use super::{
+    ssh::Ssh,
+    tools::{Process, Run, Running, Tools},
+};
+use crate::{
+    durable::Durable,
+    provider::{UpdateError, is_shortage},
+    providers::{
+        credentials::basic,
+        git::origin::template::{Remote, Scheme},
+    },
+    util::trace,
+};
+
+/// How much of a run's standard output is kept, from its beginning.
+const STDOUT_BYTES_KEPT: usize = 8 << 10;
+/// How git reports that a reference was deleted or moved back.
+const DROPPED: [&str; 2] = ["(forced update)", "[deleted]"];
+/// Longest line that is parsed as a whole: longer than the name of any reference.
+const LINE_BYTES_MAX: usize = 128 << 10;
+/// How much of a run's standard error is kept, from its end.
+pub(crate) const STDERR_BYTES_KEPT: usize = 16 << 10;
+
+/// git and its settings. A handle.
+#[derive(Debug, Clone)]
+pub(crate) struct Program {
+    pub(crate) tools: Arc<dyn Tools>,
+    settings: PathBuf,
+    home: PathBuf,
+    ssh: Ssh,
+    /// How many processes run.
+    running: Arc<AtomicU64>,
+}
+
+/// A process that counts as running.
+#[derive(Debug)]
+struct Counted {
+    process: Box<dyn Process>,
+    running: Arc<AtomicU64>,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.running.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[async_trait]
+impl Process for Counted {
+    async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.process.wait().await
+    }
+}
+
+impl Program {
+    /// Writes the settings below `root`. Blocks.
+    pub(crate) fn new(
+        tools: Arc<dyn Tools>,
+        durable: &Durable,
+        root: &Path,
+        stall: Duration,
+        ssh: Ssh,
+    ) -> io::Result<Self> {
+        let (settings, home) = (root.join("gitconfig"), root.join("home"));
+        durable.system().create_folder(&home)?;
+        durable.write_new(&settings, settings_text(stall).as_bytes())?;
+        Ok(Self { tools, settings, home, ssh, running: Arc::default() })
+    }
+
+    /// Starts git.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub(crate) fn start(&self, run: &Run) -> io::Result<Running> {
+        let Running { process, stdin, stdout, stderr } = self.tools.start(run)?;
+        self.running.fetch_add(1, Ordering::Relaxed);
+        let process = Box::new(Counted { process, running: self.running.clone() });
+        Ok(Running { process, stdin, stdout, stderr })
+    }
+
+    /// How many processes run.
+    pub(crate) fn running(&self) -> u64 {
+        self.running.load(Ordering::Relaxed)
+    }
+
+    /// A run of `git` with `args` that may use only `scheme`.
+    pub(crate) fn command<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, scheme: Option<Scheme>) -> Run {
+        let protocols = match scheme {
+            Some(Scheme::Http | Scheme::Https) => "http:https",
+            Some(Scheme::Ssh) => "ssh",
+            Some(Scheme::File) => "file",
+            None => "none",
+        };
+        let arguments = args.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
+        let mut run = Run { arguments, ..Run::default() };
+        run.set("LC_ALL", "C")
+            .set("HOME", &self.home)
+            .set("GIT_CONFIG_NOSYSTEM", "1")
+            .set("GIT_CONFIG_GLOBAL", &self.settings)
+            .set("GIT_TERMINAL_PROMPT", "0")
+            .set("GIT_ALLOW_PROTOCOL", protocols);
+        run
+    }
+
+    /// A run that connects to `remote`; credentials are in the environment, where other users
+    /// cannot read them.
+    pub(crate) fn to_remote<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, remote: &Remote) -> Run {
+        let mut run = self.command(args, Some(remote.scheme));
+        run.is_proxied = remote.proxied;
+        if remote.scheme == Scheme::Ssh {
+            run.set("GIT_SSH_COMMAND", self.ssh.command(remote)).set("GIT_SSH_VARIANT", "ssh");
+        }
+        let mut settings = Vec::new();
+        if let Some(authorization) = &remote.authorization {
+            let value = OsStr::from_bytes(authorization.as_bytes());
+            let header = [OsStr::new("Authorization: "), value].join(OsStr::new(""));
+            settings.push((format!("http.{}.extraHeader", remote.origin), header));
+        }
+        let mut fields = HeaderMap::new();
+        trace::pass_on(&Span::current(), &mut fields);
+        for (name, value) in &fields {
+            let field = format!("{name}: {}", value.to_str().unwrap_or_default());
+            settings.push((format!("http.{}.extraHeader", remote.origin), field.into()));
+        }
+        if let Ok(url) = Url::parse(&remote.origin)
+            && let (Some(host), false) = (url.host_str(), remote.addresses.is_empty())
+        {
+            let port = url.port_or_known_default().unwrap_or_default();
+            let addresses = remote.addresses.iter().map(|address| match address.ip() {
+                IpAddr::V4(ip) => ip.to_string(),
+                IpAddr::V6(ip) => format!("[{ip}]"),
+            });
+            let pinned = format!("{host}:{port}:{}", addresses.collect::<Vec<_>>().join(","));
+            settings.push(("http.curloptResolve".to_owned(), pinned.into()));
+        }
+        configure(&mut run, settings);
+        run
+    }
+
+    /// The authorization that the credential helper `helper` has for the host of `url`.
+    ///
+    /// # Errors
+    /// It has none.
+    pub(crate) async fn credential(&self, helper: &str, url: &Url) -> Result<HeaderValue, UpdateError> {
+        let mut run = self.command(["credential", "fill"], None);
+        // A helper may be a shell command with a secret in it.
+        configure(&mut run, vec![("credential.helper".to_owned(), helper.into())]);
+        let (host, port) = (url.host_str().unwrap_or_default(), url.port().map(|port| format!(":{port}")));
+        let port = port.unwrap_or_default();
+        let question = format!("protocol={}\nhost={host}{port}\n\n", url.scheme());
+        let outcome = self.ask(run, question.as_bytes(), STDOUT_BYTES_KEPT).await?;
+        let said = |name: &str| outcome.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        let header = said("password").map(|password| basic(said("username").unwrap_or_default(), password));
+        match header {
+            Some(Ok(header)) if outcome.success => Ok(header),
+            _ => Err(UpdateError::Unavailable(format!("the credential helper has nothing for {host}"))),
+        }
+    }
+
+    /// Runs git to its end. Dropping the future kills it.
+    ///
+    /// # Errors
+    /// It cannot be run; whether it succeeded is in the outcome.
+    pub(crate) async fn run(&self, run: Run) -> Result<Outcome, UpdateError> {
+        self.ask(run, &[], STDOUT_BYTES_KEPT).await
+    }
+
+    /// As [`Self::run`], and keeps at most `stdout_bytes` of the output.
+    pub(crate) async fn run_and_keep(&self, run: Run, stdout_bytes: usize) -> Result<Outcome, UpdateError> {
+        self.ask(run, &[], stdout_bytes).await
+    }
+
+    /// As [`Self::run`], with `input` on its standard input.
+    async fn ask(&self, mut run: Run, input: &[u8], stdout_bytes: usize) -> Result<Outcome, UpdateError> {
+        run.has_input = !input.is_empty();
+        let input = stream::once(ready(Ok(Bytes::copy_from_slice(input))));
+        let span = trace::span_within!("git", command = ?run.arguments.first());
+        self.ask_in(run, input, stdout_bytes).instrument(span).await
+    }
+
+    /// As [`Self::run`], with `input` on its standard input.
+    ///
+    /// # Errors
+    /// Also those of `input`.
+    pub(crate) async fn feed(
+        &self,
+        mut run: Run,
+        input: impl Stream<Item = Result<Bytes, UpdateError>> + Send,
+    ) -> Result<Outcome, UpdateError> {
+        run.has_input = true;
+        let span = trace::span_within!("git", command = ?run.arguments.first());
+        self.ask_in(run, input, STDOUT_BYTES_KEPT).instrument(span).await
+    }
+
+    async fn ask_in(
+        &self,
+        run: Run,
+        input: impl Stream<Item = Result<Bytes, UpdateError>> + Send,
+        stdout_bytes: usize,
+    ) -> Result<Outcome, UpdateError> {
+        let cannot = |error: io::Error| {
+            let passes = is_shortage(&error);
+            let reason = format!("git cannot be run: {error}");
+            if passes { UpdateError::Unavailable(reason) } else { UpdateError::Failed(reason) }
+        };
+        let Running { mut process, stdin, stdout, stderr } = self.start(&run).map_err(cannot)?;
+        let write = async move {
+            let (Some(mut stdin), mut input) = (stdin, pin!(input)) else { return Ok(()) };
+            while let Some(piece) = input.try_next().await? {
+                if stdin.write_all(&piece).await.is_err() {
+                    // A program that does not read its input reports that with its status.
+                    break;
+                }
+            }
+            let _ = stdin.shutdown().await;
+            Ok::<_, UpdateError>(())
+        };
+        let (written, out, (stderr, drops), status) =
+            tokio::join!(write, digest(stdout, stdout_bytes), complaints(stderr), process.wait());
+        written?;
+        let (stdout, digest) = out.map_err(cannot)?;
+        Ok(Outcome { success: status.map_err(cannot)?.success(), stdout, digest, stderr, drops })
+    }
+}
+
+/// Passes settings for one run in the environment.
+fn configure(run: &mut Run, settings: Vec<(String, OsString)>) {
+    run.set("GIT_CONFIG_COUNT", settings.len().to_string());
+    for (number, (name, value)) in settings.into_iter().enumerate() {
+        run.set(format!("GIT_CONFIG_KEY_{number}"), name).set(format!("GIT_CONFIG_VALUE_{number}"), value);
+    }
+}
+
+fn settings_text(stall: Duration) -> String {
+    let seconds = stall.as_secs().max(1);
+    // Mirrors carry the objects that the origin has: objects are hashed and checked for
+    // completeness as they arrive, but not checked by fsck's rules (transfer.fsckObjects), which
+    // many well-known repositories break.
+    format!(
+        "# Written at every start; changes are lost.\n\
+         [core]\n\tfsync = all\n\tfsyncMethod = fsync\n\thooksPath = /dev/null\n\
+         [safe]\n\tdirectory = *\n\
+         [init]\n\tdefaultBranch = main\n\
+         [gc]\n\tauto = 0\n[maintenance]\n\tauto = false\n\
+         [fetch]\n\tunpackLimit = 1\n\tfsckObjects = false\n\
+         [transfer]\n\tfsckObjects = false\n\tbundleURI = false\n\
+         [uploadpack]\n\tallowFilter = true\n\tallowAnySHA1InWant = true\n\
+         [credential]\n\thelper =\n\
+         [protocol]\n\tallow = never\n[protocol \"ext\"]\n\tallow = never\n\
+         [http]\n\tfollowRedirects = false\n\treceivepack = false\n\tlowSpeedLimit = 1\n\tlowSpeedTime = {seconds}\n"
+    )
+}
+
+/// The outcome of a run. Its output may be secret.
+pub(crate) struct Outcome {
+    pub(crate) success: bool,
+    /// The beginning of its standard output.
+    pub(crate) stdout: String,
+    /// A hash of its whole standard output, without the targets of symbolic references other than
+    /// HEAD. A mirror has those as plain references with the resolved object.
+    pub(crate) digest: [u8; 32],
+    /// The end of its standard error.
+    pub(crate) stderr: String,
+    /// Whether it reported a reference that was deleted, or moved to something that is not newer.
+    pub(crate) drops: bool,
+}
+
+async fn digest(mut from: impl AsyncRead + Unpin, bytes_kept: usize) -> io::Result<(String, [u8; 32])> {
+    let (mut kept, mut hash, mut buffer) = (Vec::new(), Sha256::new(), vec![0; 16 << 10]);
+    let mut line = Vec::new();
+    loop {
+        match from.read(&mut buffer).await? {
+            0 => {
+                hash.update(&line);
+                return Ok((String::from_utf8_lossy(&kept).into_owned(), hash.finalize().into()));
+            }
+            read => {
+                for part in buffer[..read].split_inclusive(|byte| *byte == b'\n') {
+                    line.extend_from_slice(part);
+                    if line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {
+                        if !is_symbolic(&line) {
+                            hash.update(&line);
+                        }
+                        line.clear();
+                    }
+                }
+                let room = bytes_kept - kept.len();
+                kept.extend_from_slice(&buffer[..read.min(room)]);
+            }
+        }
+    }
+}
+
+/// Whether this line of `ls-remote --symref` has the target of a symbolic reference other than
+/// HEAD.
+fn is_symbolic(line: &[u8]) -> bool {
+    line.starts_with(b"ref: ") && !line.ends_with(b"\tHEAD\n")
+}
+
+/// The last [`STDERR_BYTES_KEPT`] bytes of a stream, up to its end or an error.
+pub(crate) async fn tail(from: impl AsyncRead + Unpin) -> String {
+    complaints(from).await.0
+}
+
+/// As [`tail`], and whether any line reports that a reference was dropped.
+async fn complaints(mut from: impl AsyncRead + Unpin) -> (String, bool) {
+    let (mut kept, mut buffer, mut drops) = (Vec::new(), vec![0; 4 << 10], false);
+    while let Ok(read) = from.read(&mut buffer).await
+        && read > 0
+    {
+        // Words may be split between this piece and the one before.
+        let from = kept.len().saturating_sub(DROPPED.map(str::len).into_iter().sum());
+        kept.extend_from_slice(&buffer[..read]);
+        drops |= DROPPED.iter().any(|words| kept[from..].windows(words.len()).any(|part| part == words.as_bytes()));
+        let surplus = kept.len().saturating_sub(STDERR_BYTES_KEPT);
+        kept.drain(..surplus);
+    }
+    (String::from_utf8_lossy(&kept).into_owned(), drops)
+}

@@ -1,0 +1,68 @@
+//! How git reaches an origin by ssh: with the keys, the known hosts and the proxies of ssh's own configuration. Pure.
+
+use std::{ffi::OsString, path::Path};
+
+use url::Url;
+
+use crate::providers::git::origin::template::Remote;
+
+/// ssh never asks, and connects only to hosts whose keys it knows. It gives a host up that has not answered for a minute.
+const OPTIONS: &str = "-o BatchMode=yes -o StrictHostKeyChecking=yes -o ConnectTimeout=20 -o ServerAliveInterval=20";
+
+/// The program `ssh` and its configuration.
+#[derive(Debug, Clone)]
+pub(crate) struct Ssh(OsString);
+
+impl Ssh {
+    /// With this file instead of the configuration of the user and the machine.
+    pub(crate) fn new(config: Option<&Path>) -> Self {
+        let mut command = OsString::from("ssh");
+        if let Some(config) = config {
+            command.push(" -F ");
+            command.push(quoted(&config.to_string_lossy()));
+        }
+        command.push(" ");
+        command.push(OPTIONS);
+        Self(command)
+    }
+
+    /// The command for `remote`, which git has a shell run.
+    pub(crate) fn command(&self, remote: &Remote) -> OsString {
+        let mut command = self.0.clone();
+        let url = Url::parse(&remote.url).ok();
+        if let (Some(address), Some(host)) = (remote.addresses.first(), url.as_ref().and_then(Url::host_str)) {
+            // The address that was checked, and the key of the host that was named.
+            command.push(format!(" -o HostName={} -o HostKeyAlias={}", address.ip(), quoted(host)));
+        }
+        command
+    }
+}
+
+/// `text` as one word of a shell.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::providers::git::origin::template::Scheme;
+
+    #[test]
+    fn a_name_is_one_word_and_an_address_that_was_checked_is_used() {
+        let mut remote = Remote {
+            url: "ssh://git@git.example/a".to_owned(),
+            origin: String::new(),
+            authorization: None,
+            scheme: Scheme::Ssh,
+            addresses: Vec::new(),
+            proxied: true,
+            host_from_key: false,
+        };
+        let ssh = Ssh::new(Some(Path::new("/etc/it's here")));
+        assert_eq!(ssh.command(&remote), *format!(r"ssh -F '/etc/it'\''s here' {OPTIONS}"));
+        remote.addresses = vec!["192.0.2.7:22".parse().unwrap()];
+        let expected = format!("ssh {OPTIONS} -o HostName=192.0.2.7 -o HostKeyAlias='git.example'");
+        assert_eq!(Ssh::new(None).command(&remote), *expected);
+    }
+}

@@ -1,0 +1,72 @@
+//! What a git that fetches uses, as the kernel counts it.
+
+use std::{fs, path::Path};
+
+use super::tools::Usage;
+
+/// What the process that clones or fetches into `repository` uses, with its whole group. Blocks.
+pub(crate) fn of(repository: &Path) -> Option<Usage> {
+    let Process { ticks, memory, .. } = group(repository)?;
+    Some(Usage { ticks, memory })
+}
+
+fn group(repository: &Path) -> Option<Process> {
+    let wanted = repository.to_str()?;
+    let numbers = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let processes: Vec<Process> = numbers.filter_map(Process::read).collect();
+    // Programs that serve the repository have its path too.
+    let fetches = |process: &&Process| {
+        let line = fs::read(format!("/proc/{}/cmdline", process.number)).unwrap_or_default();
+        let mut arguments = line.split(|byte| *byte == 0);
+        arguments.clone().any(|argument| argument == wanted.as_bytes())
+            && arguments.any(|argument| [&b"clone"[..], b"fetch", b"ls-remote", b"repack"].contains(&argument))
+    };
+    let leader = processes.iter().filter(|process| process.number == process.group).find(fetches)?;
+    let members = processes.iter().filter(|process| process.group == leader.group);
+    Some(members.fold(Process { number: leader.number, group: leader.group, ..Process::default() }, |sum, process| {
+        Process { ticks: sum.ticks + process.ticks, memory: sum.memory + process.memory, ..sum }
+    }))
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Process {
+    number: i32,
+    group: i32,
+    ticks: u64,
+    /// Bytes of private memory, without mapped files.
+    memory: u64,
+}
+
+impl Process {
+    fn read(number: i32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{number}/stat")).ok()?;
+        let statm = fs::read_to_string(format!("/proc/{number}/statm")).ok()?;
+        Self::parse(number, &stat, &statm)
+    }
+
+    /// Parses `/proc/NUMBER/stat` and `statm`; the name in parentheses may have any character.
+    fn parse(number: i32, stat: &str, statm: &str) -> Option<Self> {
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
+        // Its own time, and that of its children that have ended.
+        let ticks = ticks(11)? + ticks(12)? + ticks(13)? + ticks(14)?;
+        let mut pages = statm.split_whitespace().skip(1).map_while(|field| field.parse::<u64>().ok());
+        let (resident, shared) = (pages.next()?, pages.next()?);
+        let memory = resident.saturating_sub(shared) * rustix::param::page_size() as u64;
+        Some(Self { number, group: fields.get(2)?.parse().ok()?, ticks, memory })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_parsed_whatever_its_name_is() {
+        let stat = "7 (a) b) S 1 5 7 0 -1 4194560 10 20 0 0 3 4 10 20 20 0 1 0";
+        let memory = 3 * rustix::param::page_size() as u64;
+        let expected = Process { number: 7, group: 5, ticks: 37, memory };
+        assert_eq!(Process::parse(7, stat, "90 5 2 1 0 9 0"), Some(expected));
+        assert_eq!(Process::parse(7, "7 (a) S 1", "90 5 2 1 0 9 0"), None);
+    }
+}

@@ -1,0 +1,304 @@
+//! What git clients get while the mirror that they want is still being made, which may take longer
+//! than clients and proxies wait for an answer. Protocol version 2 allows the wait where the user
+//! sees it:
+//!
+//! ```text
+//!   info/refs    what this git can do: the same for every repository
+//!   ls-refs      what the origin has, from the node that makes the mirror (`pending`)
+//!   fetch        "packfile", then every few seconds the progress of the mirror, then the pack itself
+//! ```
+//!
+//! A fetch whose response does not begin with the pack, a shallow one for instance, gets no
+//! progress, but waits as long. Older protocols wait like any request.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use bytesize::ByteSize;
+use futures::{Stream, stream};
+use http::{Method, Request, Response, StatusCode, request::Parts};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+
+use crate::{
+    key::Key,
+    provider::{Body, BoxError, MissPolicy, PendingResponse, ServeError, body, full},
+    providers::git::{
+        mirror::pending::Advertised,
+        path::{self, GitRequest},
+        protocol::{
+            packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, PACKFILE, Packet, on, result},
+            references::{Answer, Format},
+        },
+        setup::Git,
+    },
+    route_error::RouteError,
+};
+
+/// How often a client gets a sign that its response goes on: as often as from git's own servers.
+const BEAT: Duration = Duration::from_secs(5);
+/// Longest reason that is sent to a client.
+const REASON_CHARS_MAX: usize = 1_000;
+/// The first packet of a response ends within this length, as git makes packets.
+const START_BYTES_MAX: usize = 64 << 10;
+
+/// The early response that `request` allows while the mirror is being made.
+pub(crate) fn meanwhile(request: &Parts, body: &[u8]) -> MissPolicy {
+    if !packets::speaks_version_2(request) {
+        return MissPolicy::Wait;
+    }
+    match path::classify(&request.method, request.uri.path(), request.uri.query()) {
+        GitRequest::Advertisement if request.method == Method::GET => MissPolicy::Part { on: true },
+        GitRequest::UploadPack => match Command::read(request, body) {
+            Some(command) if command.name == "ls-refs" => MissPolicy::Part { on: true },
+            Some(command) if command.name == "fetch" && command.begins_with_pack() => MissPolicy::Begin,
+            Some(command) if command.name == "fetch" => MissPolicy::WaitOn,
+            _ => MissPolicy::Wait,
+        },
+        _ => MissPolicy::Wait,
+    }
+}
+
+impl Git {
+    /// Answers from what is known about a mirror that is being made: the references of its origin.
+    pub(crate) async fn respond_early(
+        &self,
+        key: &Key,
+        request: Request<Bytes>,
+    ) -> Result<Option<Response<Body>>, ServeError> {
+        // The references that a client is sent must be in the mirror later: so the origin is asked
+        // even where its answer is not needed yet.
+        let Some(advertised) = self.mirrors.advertised(key).await else { return Ok(None) };
+        let (parts, sent) = request.into_parts();
+        if parts.method == Method::GET {
+            let empty_repository = self.empty_repository(advertised.references.format).await?;
+            let request = Request::from_parts(parts, full(sent));
+            return self.backend.exchange(&empty_repository, "/info/refs", request).await.map(Some);
+        }
+        let command = Command::read(&parts, &sent).filter(|command| command.name == "ls-refs");
+        Ok(command.map(|command| result(body(StreamBody::new(references(advertised, Answer::to(&command)))))))
+    }
+
+    /// An empty repository, which is made when it is first needed: git's capabilities are the same
+    /// for all.
+    async fn empty_repository(&self, format: Format) -> Result<PathBuf, ServeError> {
+        let path = self.mirrors.store.root().join(format!("blank-{}", format.name()));
+        let make = async {
+            let made = self.mirrors.init(&path, format).await;
+            made.map(|()| path.clone()).map_err(|error| ServeError::Failed(error.to_string().into()))
+        };
+        self.empty_repositories[format as usize].get_or_try_init(|| make).await.cloned()
+    }
+}
+
+/// `answer`, made while its client reads it, from references that all clients share. Yields between
+/// the pieces.
+fn references(
+    advertised: Arc<Advertised>,
+    answer: Answer,
+) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
+    stream::unfold((advertised, answer), |(advertised, mut answer)| async move {
+        loop {
+            let piece = advertised.references.piece(&mut answer)?;
+            tokio::task::yield_now().await;
+            if !piece.is_empty() {
+                return Some((Ok(Frame::data(piece.into())), (advertised, answer)));
+            }
+        }
+    })
+}
+
+/// Begins the response to a fetch, with the progress of the mirror.
+pub(crate) fn begin(request: &Request<Bytes>, awaited: PendingResponse) -> Result<Response<Body>, PendingResponse> {
+    let (parts, ()) = request.clone().map(drop).into_parts();
+    let Some(command) = Command::read(&parts, request.body()) else { return Err(awaited) };
+    let fetch = Fetch { quiet: command.has("no-progress"), step: Step::Begins(awaited) };
+    Ok(result(body(StreamBody::new(fetch.frames()))))
+}
+
+/// A response that begins before its content exists.
+struct Fetch {
+    /// Whether the client wants no progress messages.
+    quiet: bool,
+    step: Step,
+}
+
+enum Step {
+    Begins(PendingResponse),
+    Waits(PendingResponse),
+    /// The mirror's answer is passed on.
+    Passes(Body),
+    Ended,
+}
+
+impl Fetch {
+    fn frames(self) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
+        stream::try_unfold(
+            self,
+            |mut fetch| async move { Ok(fetch.next().await?.map(|bytes| (Frame::data(bytes), fetch))) },
+        )
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
+        match std::mem::replace(&mut self.step, Step::Ended) {
+            Step::Begins(awaited) => {
+                self.step = Step::Waits(awaited);
+                let words = self.words("Waiting for the mirror to be made\r");
+                Ok(Some([PACKFILE, &words[..]].concat().into()))
+            }
+            Step::Waits(mut awaited) => {
+                tokio::select! {
+                    response = awaited.response() => self.go_on(response).await.map(Some),
+                    () = tokio::time::sleep(BEAT) => {
+                        let words = match awaited.progress().await {
+                            Some(bytes) => format!("Waiting for the mirror to be made: {} received\r", ByteSize(bytes).display().iec()),
+                            None => "Waiting for the mirror to be made\r".to_owned(),
+                        };
+                        self.step = Step::Waits(awaited);
+                        Ok(Some(self.words(&words)))
+                    }
+                }
+            }
+            Step::Passes(mut body) => {
+                while let Some(frame) = body.frame().await {
+                    if let Ok(data) = frame?.into_data() {
+                        self.step = Step::Passes(body);
+                        return Ok(Some(data));
+                    }
+                }
+                Ok(None)
+            }
+            Step::Ended => Ok(None),
+        }
+    }
+
+    fn words(&self, words: &str) -> Bytes {
+        if self.quiet { Bytes::from_static(KEEP_ALIVE) } else { on(Channel::Progress, words) }
+    }
+
+    /// Continues with the mirror's own response, without the beginning that was sent already.
+    async fn go_on(&mut self, response: Result<Response<Body>, RouteError>) -> Result<Bytes, BoxError> {
+        let response = match response {
+            Ok(response) if response.status() == StatusCode::OK => response,
+            Ok(response) => return Ok(fatal(&format!("the mirror answered {}", response.status()))),
+            Err(error) => return Ok(fatal(&error.to_string())),
+        };
+        let mut rest = response.into_body();
+        let mut start = BytesMut::new();
+        while packets::first(&start).is_none()
+            && start.len() < START_BYTES_MAX
+            && let Some(frame) = rest.frame().await
+        {
+            start.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        match packets::first(&start) {
+            Some((Packet::Data(b"packfile\n"), more)) => {
+                let words = self.words("Waiting for the mirror to be made: done\n");
+                let bytes = [&words[..], more].concat();
+                self.step = Step::Passes(rest);
+                Ok(bytes.into())
+            }
+            Some((Packet::Data(text), _)) if text.starts_with(b"ERR ") => {
+                Ok(fatal(&String::from_utf8_lossy(&text[b"ERR ".len()..])))
+            }
+            _ => Ok(fatal("the mirror is here now, and cannot go on with this response; ask again")),
+        }
+    }
+}
+
+/// Ends a response with the reason for which it cannot go on; git shows it and fails.
+fn fatal(reason: &str) -> Bytes {
+    let reason: String = reason.trim().chars().take(REASON_CHARS_MAX).collect();
+    [&on(Channel::Fatal, &format!("{reason}\n"))[..], FLUSH].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::providers::git::protocol::packets::packet;
+
+    fn fetch(arguments: &[&str]) -> Request<Bytes> {
+        let lines = [&["want 1"], arguments, &["done"]].concat();
+        let lines: Vec<u8> = lines.iter().flat_map(|line| packet(format!("{line}\n").as_bytes())).collect();
+        let body = [packet(b"command=fetch\n"), b"0001".to_vec(), lines, FLUSH.to_vec()].concat();
+        let request = Request::post("/a/git-upload-pack").header("git-protocol", "version=2");
+        request.body(body.into()).unwrap()
+    }
+
+    fn pack(parts: &[&'static str]) -> Response<Body> {
+        let frames = parts.iter().map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from_static(part.as_bytes()))));
+        Response::new(body(StreamBody::new(stream::iter(frames.collect::<Vec<_>>()))))
+    }
+
+    /// What a client reads if its mirror is made after twelve seconds and then has this response.
+    async fn read(request: &Request<Bytes>, response: Result<Response<Body>, RouteError>) -> Result<String, BoxError> {
+        let made = async {
+            tokio::time::sleep(Duration::from_secs(12)).await;
+            response
+        };
+        let awaited = PendingResponse::new(made, || async { Some(5 << 19) }.boxed());
+        let response = begin(request, awaited).unwrap();
+        Ok(String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec())?)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_the_progress_of_the_mirror_and_then_the_pack() {
+        let text = read(&fetch(&[]), Ok(pack(&["000", "dpackfi", "le\n000", "bx\u{1}PACK0000"]))).await.unwrap();
+        assert!(text.starts_with("000dpackfile\n0027\u{2}Waiting for the mirror to be made\r"), "{text:?}");
+        assert_eq!(text.matches("2.5 MiB received\r").count(), 2, "{text:?}");
+        assert!(text.ends_with("done\n000bx\u{1}PACK0000"), "{text:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_wants_no_progress_gets_keep_alive_packets() {
+        let text = read(&fetch(&["no-progress"]), Ok(pack(&["000dpackfile\nPACK"]))).await.unwrap();
+        assert_eq!(text, format!("000dpackfile\n{}PACK", "0005\u{1}".repeat(4)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_that_cannot_continue_ends_with_the_reason() {
+        let gone = RouteError::NotFound { key: Key::new("a").unwrap() };
+        let refused = Response::builder().status(500).body(full("no")).unwrap();
+        for (response, reason) in [
+            (Err(gone), "there is no key a"),
+            (Ok(refused), "500"),
+            (Ok(pack(&["000fERR not ours"])), "not our"),
+            (Ok(pack(&["0011shallow-info\n"])), "ask again"),
+            (Ok(pack(&["000dpack"])), "ask again"),
+        ] {
+            let text = read(&fetch(&["no-progress"]), response).await.unwrap();
+            let (_, said) = text.rsplit_once('\u{3}').unwrap();
+            assert!(said.contains(reason) && said.ends_with("\n0000"), "{text:?}");
+        }
+        let broken = stream::iter([Ok(Frame::data(Bytes::from_static(b"000dpackfile\nPA"))), Err("gone")]);
+        assert!(read(&fetch(&[]), Ok(Response::new(body(StreamBody::new(broken))))).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_that_does_not_begin_with_a_packet_is_not_read_for_ever() {
+        let endless = stream::repeat_with(|| Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"no packet"))));
+        let text = read(&fetch(&[]), Ok(Response::new(body(StreamBody::new(endless))))).await.unwrap();
+        assert!(text.contains("ask again"), "{text:?}");
+    }
+
+    #[test]
+    fn the_kind_of_early_response_follows_from_the_request() {
+        let ask = |request: &Request<Bytes>| {
+            let (parts, body) = request.clone().into_parts();
+            meanwhile(&parts, &body)
+        };
+        assert_eq!(ask(&fetch(&[])), MissPolicy::Begin);
+        assert_eq!(ask(&fetch(&["deepen 1"])), MissPolicy::WaitOn);
+        let refs = |version: &str| {
+            let request = Request::get("/a/info/refs?service=git-upload-pack").header("git-protocol", version);
+            request.body(Bytes::new()).unwrap()
+        };
+        assert_eq!(ask(&refs("version=2")), MissPolicy::Part { on: true });
+        assert_eq!(ask(&refs("version=1")), MissPolicy::Wait);
+        let mut old = fetch(&[]);
+        old.headers_mut().clear();
+        assert_eq!(ask(&old), MissPolicy::Wait);
+    }
+}

@@ -1,0 +1,6 @@
+//! Serves mirrors to clients and peers over smart HTTP.
+
+pub(super) mod backend;
+pub(super) mod bundle;
+pub(super) mod early;
+pub(super) mod pack_cache;
