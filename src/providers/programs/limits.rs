@@ -9,12 +9,14 @@
 //! their size. A fetch is watched for how much it writes to the disk (`providers/git/watch.rs`), because
 //! the disk is shared.
 
-use std::fs;
+mod memory;
 
 use rustix::{
     io::Result,
     process::{Pid, Resource, Rlimit, getrlimit, prlimit},
 };
+
+use self::memory::memory_bytes;
 
 #[cfg(feature = "git")]
 const PROGRAMS_PER_PROCESSOR: u64 = 16;
@@ -24,6 +26,8 @@ const PROGRAM_BYTES: u64 = 256 << 20;
 const PROGRAMS_MIN: u64 = 4;
 #[cfg(feature = "git")]
 const PROGRAMS_MAX: u64 = 64;
+/// The limit also counts untouched thread stacks, so a program may not even start with less.
+const STARTUP_BYTES: u64 = 256 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 30;
 const MEMORY_BYTES_MAX: u64 = 8 << 30;
 /// As long as an update that makes progress may take, on each processor: resolving the deltas of a
@@ -32,8 +36,8 @@ const PROCESSOR_SECONDS_MAX: u64 = 24 * 3_600;
 /// Enough for git, which opens some packs and their indices.
 const FILES_MAX: u64 = 1_024;
 
-/// The limits of one program: a quarter of this machine's memory, between 1 and 8 GiB; a day of all
-/// processors; 1,024 files; no core dump.
+/// The limits of one program: a quarter of the available memory, between 1 GiB (less in a small container) and
+/// 8 GiB; a day of all processors; 1,024 files; no core dump.
 pub(crate) fn limits_of_children() -> [(Resource, u64); 4] {
     [
         (Resource::Data, memory_of_children()),
@@ -49,7 +53,11 @@ fn processors() -> u64 {
 
 /// How much memory one program may use.
 pub(crate) fn memory_of_children() -> u64 {
-    memory_bytes().map_or(MEMORY_BYTES_MIN, |all| (all / 4).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX))
+    memory_bytes().map_or(MEMORY_BYTES_MIN, |all| {
+        // In a small container, the program must fail before the kernel kills the whole container.
+        let minimum = (all / 4 * 3).clamp(STARTUP_BYTES, MEMORY_BYTES_MIN);
+        (all / 4).clamp(minimum, MEMORY_BYTES_MAX)
+    })
 }
 
 /// How many programs at once this machine has the processors and the memory for: 16 for each processor, because they also
@@ -91,12 +99,6 @@ fn lower(process: Option<Pid>, resource: Resource, wanted: u64) -> Result<()> {
     let lowest = |limit: Option<u64>| Some(limit.map_or(wanted, |limit| limit.min(wanted)));
     let lower = Rlimit { current: lowest(known.current), maximum: lowest(known.maximum) };
     prlimit(process, resource, lower).map(drop)
-}
-
-fn memory_bytes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
 #[cfg(test)]
