@@ -1,5 +1,5 @@
-//! A limit that holds in the whole cluster. Each client may do something ten times; whichever node it asks, one actor counts.
-//! When the node of that actor stops, the count goes on at another one.
+//! A cluster-wide quota. Each client gets ten uses, counted by one actor no matter which node receives the request.
+//! When that actor's node stops, the count moves to another node.
 //!
 //! ```sh
 //! cargo run --release --example allowance
@@ -17,7 +17,7 @@ use datad_gossip::{
 
 const ALLOWED: u32 = 10;
 
-/// The actor of a client: counts what the client may still do.
+/// Tracks one client's remaining quota.
 struct Allowance {
     node: NodeName,
 }
@@ -55,7 +55,7 @@ impl Actor for Allowance {
 
 impl KeyActor for Allowance {
     type Request = ();
-    /// The node that has counted, and how often the client may do it again. `None`: it may not.
+    /// The actor's node and the remaining quota, or `None` if it is exhausted.
     type Reply = (NodeName, Option<u32>);
     type Memory = u32;
     const NAME: &'static str = "allowance";
@@ -69,7 +69,7 @@ impl KeyActor for Allowance {
     }
 }
 
-/// Spends once at each node, stops the one that has counted, and spends at the others until nothing is left.
+/// Spends once through each node, stops the actor's node, then spends the rest through the others.
 pub(crate) async fn spend_all(client: &str) -> anyhow::Result<Vec<(NodeName, Option<u32>)>> {
     let secret = ClusterKey::generate();
     let mut nodes: Vec<Node> = Vec::new();
@@ -108,7 +108,7 @@ pub(crate) async fn spend_all(client: &str) -> anyhow::Result<Vec<(NodeName, Opt
 async fn main() -> anyhow::Result<()> {
     for (node, left) in spend_all("client/anna").await? {
         match left {
-            Some(left) => println!("{node}: yes, and {left} more times"),
+            Some(left) => println!("{node}: allowed, {left} left"),
             None => println!("{node}: no"),
         }
     }

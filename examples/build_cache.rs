@@ -1,5 +1,5 @@
-//! A build cache. `/COMMIT/TARGET` is what `make TARGET` makes of a commit. One node of the cluster runs `make` for the first
-//! request, all others wait for the result, and two nodes keep it on disk.
+//! A build cache. `/COMMIT/TARGET` serves the result of `make TARGET` at that commit. The first request runs `make` on
+//! one node, concurrent requests wait for it, and two nodes store the result.
 //!
 //! ```sh
 //! cargo run --release --example build_cache -- . target/builds               # prints how to start further processes
@@ -33,13 +33,13 @@ use tokio::{net::TcpListener, process::Command};
 use tower::ServiceExt;
 
 /// How long a build may take, and a request may wait for it.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// How much of the output of a failed build the client gets, from its end.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
+/// The client gets this much of the end of a failed build's output.
 const OUTPUT_BYTES: usize = 2_000;
-/// Makes the target `$3` of the commit `$2` of the repository `$1`.
+/// Builds target `$3` at commit `$2` of repository `$1`.
 const BUILD: &str = r#"exec 2>&1; git -C "$1" archive "$2" | tar -x && exec make "$3""#;
 
-/// The commit and the target that a key names. Both are arguments of programs, so anything unusual is refused.
+/// Splits a key into commit and target. Both become command arguments, so they are validated strictly.
 fn parse(key: &Key) -> Option<(&str, &str)> {
     let (commit, target) = key.as_str().split_once('/')?;
     let is_hash = commit.len() == 40 && commit.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
@@ -47,21 +47,21 @@ fn parse(key: &Key) -> Option<(&str, &str)> {
     (is_hash && is_path).then_some((commit, target))
 }
 
-/// Runs the build that `key` names, in a folder of its own that is deleted afterwards.
+/// Runs the build for `key` in a temporary folder.
 async fn build(repository: PathBuf, key: Key) -> Result<Bytes, UpdateError> {
-    let refusal = || UpdateError::Forbidden("a build is named by all 40 digits of a commit, and a target".to_owned());
+    let refusal = || UpdateError::Forbidden("expected COMMIT/TARGET, with all 40 digits of the commit".to_owned());
     let (commit, target) = parse(&key).ok_or_else(refusal)?;
     let folder = tempfile::tempdir()?;
     let mut shell = Command::new("sh");
     shell.args(["-c", BUILD, "build"]).arg(repository).args([commit, target]).current_dir(&folder);
-    // A build that is cancelled ends with the step that runs.
+    // A cancelled build stops after its current step.
     let output = shell.stdin(Stdio::null()).kill_on_drop(true).output().await?;
     if !output.status.success() {
         let end = &output.stdout[output.stdout.len().saturating_sub(OUTPUT_BYTES)..];
-        return Err(UpdateError::Failed(format!("the build fails\n{}", String::from_utf8_lossy(end).trim_end())));
+        return Err(UpdateError::Failed(format!("the build failed\n{}", String::from_utf8_lossy(end).trim_end())));
     }
     let result = tokio::fs::read(folder.path().join(target)).await;
-    Ok(result.map_err(|error| UpdateError::Failed(format!("make succeeds without this file: {error}")))?.into())
+    Ok(result.map_err(|error| UpdateError::Failed(format!("make did not produce the target file: {error}")))?.into())
 }
 
 pub(crate) async fn start(
@@ -76,9 +76,9 @@ pub(crate) async fn start(
     let config = NodeConfig {
         listen: "127.0.0.1:0".parse()?,
         seeds,
-        request_patience: PATIENCE,
-        stalled_fetch_patience: PATIENCE,
-        update_timeout: PATIENCE,
+        request_patience: BUILD_TIMEOUT,
+        stalled_fetch_patience: BUILD_TIMEOUT,
+        update_timeout: BUILD_TIMEOUT,
         profile: Profile::local(),
         ..NodeConfig::default()
     };
@@ -86,25 +86,25 @@ pub(crate) async fn start(
     Ok(builder.provider(Arc::new(results)).start().await?)
 }
 
-/// Answers with what the cluster has built, or with the reason why there is nothing.
-async fn answer(State(client): State<Client>, request: Request) -> Result<Response, (StatusCode, String)> {
+/// Responds with the build result or the error.
+async fn respond(State(client): State<Client>, request: Request) -> Result<Response, (StatusCode, String)> {
     let key = Key::from_path(request.uri().path()).map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
     let response = client.transport_for_key(key).oneshot(request).await;
     Ok(response.map_err(|error| (error.status(), format!("{error}\n")))?.map(axum::body::Body::new))
 }
 
 pub(crate) fn routes(client: Client) -> Router {
-    Router::new().fallback(answer).with_state(client)
+    Router::new().fallback(respond).with_state(client)
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let repository = arguments.next().context("which repository?")?;
-    let results = arguments.next().context("which folder is for the results?")?;
+    let results = arguments.next().context("missing argument: the results folder")?;
     let http: SocketAddr = arguments.next().unwrap_or_else(|| "127.0.0.1:8080".to_owned()).parse()?;
     let secret = arguments.next().map_or_else(|| Ok(ClusterKey::generate()), |text| ClusterKey::parse(&text))?;
-    let listener = TcpListener::bind(http).await.context("another process has the address")?;
+    let listener = TcpListener::bind(http).await.context("cannot bind the HTTP address")?;
     let http = listener.local_addr()?;
     let name = format!("node-{}", http.port());
     let node = start(&name, repository.as_ref(), results.as_ref(), &secret, arguments.collect()).await?;

@@ -1,5 +1,4 @@
-//! Three nodes in one process around a data source of one's own: requests before and after one of
-//! them is dropped.
+//! Runs three nodes with a custom provider in one process, and sends requests before and after one node is dropped.
 //!
 //! Run it with `cargo run --release --example embed`.
 
@@ -17,7 +16,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
 
-/// A data source that knows every key's length, and is slow to work it out.
+/// A provider that slowly computes the length of each key.
 #[derive(Default)]
 struct Lengths(Mutex<BTreeMap<Key, usize>>);
 
@@ -35,7 +34,7 @@ impl Provider for Lengths {
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         match context.peers() {
             [] => {
-                println!("  working out {key}");
+                println!("  computing {key}");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             [peer, ..] => println!("  copying {key} from {peer}"),
@@ -86,7 +85,7 @@ async fn main() -> anyhow::Result<()> {
     let holders = client.nodes_for_key(&key);
     let victim = nodes.iter().rposition(|node| holders.contains(node.name())).expect("one of ours holds it");
     if victim > 0 {
-        println!("dropping {}, without a goodbye", nodes.remove(victim).name());
+        println!("dropping {} to simulate a crash", nodes.remove(victim).name());
     }
     println!("  {key} still has {} bytes", ask().await?);
     for node in nodes {

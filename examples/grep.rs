@@ -1,5 +1,5 @@
-//! Searches git repositories where their mirrors are. Three nodes in this process mirror them, and the one that has a
-//! repository runs `git grep`: only what it finds travels.
+//! Searches git repositories on the nodes that mirror them. Three nodes run in this process; a holder of each
+//! repository runs `git grep` and returns only the matches.
 //!
 //! ```sh
 //! cargo run --release --example grep -- 'https://{key}.git' Hello github.com/octocat/Hello-World github.com/octocat/Spoon-Knife
@@ -19,21 +19,21 @@ use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-/// Asks for the lines of a repository that have this text.
+/// Requests the lines that contain this text.
 #[derive(Serialize, Deserialize)]
 struct Grep {
     text: String,
 }
 
 impl Message for Grep {
-    /// The node that has searched, and what it has found.
+    /// The node that searched, and its matches.
     type Reply = (NodeName, String);
     const NAME: &'static str = "grep";
-    /// Searching twice does no harm, so another node takes over if one fails.
+    /// A search is idempotent, so it may fail over to another node.
     const REPEATABLE: bool = true;
 }
 
-/// Answers [`Grep`] from the mirrors of one node.
+/// Handles [`Grep`] using one node's mirrors.
 fn handlers(node: &NodeName, git: &Arc<Git>) -> Handlers {
     let (node, git) = (node.clone(), git.clone());
     Handlers::new().on(move |key: Key, Grep { text }| {
@@ -41,10 +41,10 @@ fn handlers(node: &NodeName, git: &Arc<Git>) -> Handlers {
         async move {
             let mut search = Command::new("git");
             search.arg("--git-dir").arg(mirror).args(["grep", "-I", "--fixed-strings", "-e", &text, "HEAD"]);
-            // A caller that goes away ends the search.
+            // Cancelling the call kills the search.
             let output = search.kill_on_drop(true).output().await?;
             match output.status.code() {
-                // 1: there is no such line.
+                // Exit status 1 means no match.
                 Some(0 | 1) => Ok((node, String::from_utf8_lossy(&output.stdout).into_owned())),
                 _ => Err(String::from_utf8_lossy(&output.stderr).into()),
             }
@@ -85,10 +85,10 @@ pub(crate) async fn search(template: &str, text: &str, repositories: &[String]) 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let template = arguments.next().context("where are repositories? For instance at https://{key}.git")?;
-    let text = arguments.next().context("which text do you look for?")?;
+    let template = arguments.next().context("missing argument: the URL template, such as https://{key}.git")?;
+    let text = arguments.next().context("missing argument: the search text")?;
     let repositories: Vec<String> = arguments.collect();
-    ensure!(!repositories.is_empty(), "name repositories, such as github.com/octocat/Hello-World");
+    ensure!(!repositories.is_empty(), "missing arguments: repositories, such as github.com/octocat/Hello-World");
     for line in search(&template, &text, &repositories).await? {
         println!("{line}");
     }

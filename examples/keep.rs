@@ -1,5 +1,4 @@
-//! Keeps the results of a slow function: each is computed once for the whole cluster, lies on the disks of two nodes, and is there
-//! after a restart.
+//! Memoizes a slow function. Each result is computed once per cluster, stored on two nodes, and survives restarts.
 //!
 //! ```sh
 //! cargo run --release --example keep -- 600851475143 9007199254740991 600851475143
@@ -19,7 +18,7 @@ use http::Request;
 use http_body_util::BodyExt;
 use tower::ServiceExt;
 
-/// The prime factors of the number that the key names.
+/// Computes the prime factors of the number in the key.
 pub(crate) async fn factors(key: Key) -> Result<Bytes, UpdateError> {
     let mut rest: u64 = key.as_str().parse().map_err(|_| UpdateError::NotFound)?;
     let found = tokio::task::spawn_blocking(move || {

@@ -1,5 +1,4 @@
-//! Observers join and leave by the hundred, or stay; gossip stays small, and a third node can join
-//! at any time.
+//! Connects hundreds of observers, and shows that gossip stays small and that another node can still join.
 //!
 //! ```sh
 //! cargo run --release --example observers -- 900          # they come and go
@@ -17,14 +16,14 @@ use datad_gossip::{
 };
 use tokio::task::JoinSet;
 
-/// Observers that are there at once.
+/// The number of observers that join together.
 const BATCH: usize = 20;
 /// How long a join may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let total: usize = std::env::args().nth(1).context("how many observers?")?.parse()?;
+    let total: usize = std::env::args().nth(1).context("missing argument: the number of observers")?.parse()?;
     let stay = std::env::args().nth(2).is_some_and(|word| word == "stay");
     let mut staying = Vec::new();
     let secret = ClusterKey::generate();
@@ -46,16 +45,19 @@ async fn main() -> anyhow::Result<()> {
         if batch % 5 == 4 {
             let (identities, largest) = (status.gossip_identities, status.gossip_largest);
             println!(
-                "{} observers: gossip tells of {identities}, largest message {largest} bytes; {} follow this member",
+                "{} observers: {identities} identities in gossip, largest message {largest} bytes; {} follow \
+                 this member",
                 (batch + 1) * BATCH,
                 status.observers,
             );
         }
         ensure!(status.gossip_largest < 65_507, "a gossip message was too long");
     }
-    let c = tokio::time::timeout(PATIENCE, start("c", &secret, seeds)).await.context("a third node has to join")??;
-    tokio::time::timeout(PATIENCE, c.client().view_when(|view| view.ring().nodes().len() == 3)).await?;
-    println!("a third node has joined, and knows of all");
+    let c = tokio::time::timeout(JOIN_TIMEOUT, start("c", &secret, seeds))
+        .await
+        .context("the third node did not join")??;
+    tokio::time::timeout(JOIN_TIMEOUT, c.client().view_when(|view| view.ring().nodes().len() == 3)).await?;
+    println!("a third node has joined and sees all members");
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! A web service with a cluster inside. Each process is a node. Below `/texts/` is the HTTP interface of that node, with texts
-//! that the cluster fetches once. `/words/` is a route of the service itself; a node that has the text counts its words.
+//! A web service with an embedded cluster; each process is a node. `/texts/` mounts the node's gateway. `/words/` is
+//! the service's own route, which counts words on a node that holds the text.
 //!
 //! ```sh
 //! cargo run --release --example service                       # prints how to start further processes
@@ -77,7 +77,7 @@ async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let http: SocketAddr = arguments.next().unwrap_or_else(|| "127.0.0.1:8080".to_owned()).parse()?;
     let secret = arguments.next().map_or_else(|| Ok(ClusterKey::generate()), |text| ClusterKey::parse(&text))?;
-    let listener = TcpListener::bind(http).await.context("another process has the address")?;
+    let listener = TcpListener::bind(http).await.context("cannot bind the HTTP address")?;
     let http = listener.local_addr()?;
     let Service { node, gateway, router } =
         start(&format!("node-{}", http.port()), secret.clone(), arguments.collect()).await?;
@@ -86,7 +86,7 @@ async fn main() -> anyhow::Result<()> {
     let service = router.into_make_service_with_connect_info::<SocketAddr>();
     let stopped = async move {
         let _ = tokio::signal::ctrl_c().await;
-        // Clients that watch events would stay for ever.
+        // Event streams would otherwise block the shutdown.
         gateway.close();
     };
     axum::serve(listener, service).with_graceful_shutdown(stopped).await?;

@@ -1,5 +1,5 @@
-//! A provider of your own on top of SQLite. Three nodes in this process keep keys and values in a database each. What they have
-//! fetched is there when they start again.
+//! A custom provider backed by SQLite. Three nodes run in this process, each with its own database, which persists
+//! across restarts.
 //!
 //! ```sh
 //! cargo run --release --example sqlite -- target/texts one two/three        # a second time, nothing is fetched
@@ -28,8 +28,8 @@ use rusqlite::{Connection, OptionalExtension};
 use tokio::sync::Mutex;
 use tower::ServiceExt;
 
-/// With a write-ahead log, `FULL` means that a change is on disk when its statement ends. The version stands before the value, so
-/// that reading it does not read the value.
+/// With a write-ahead log, `FULL` makes each statement durable. The version column comes first, so that reading it does
+/// not load the value.
 const SCHEMA: &str = "
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = FULL;
@@ -50,8 +50,8 @@ impl<O: Origin> Sqlite<O> {
         Ok(Self { origin, database: Arc::new(Mutex::new(database)) })
     }
 
-    /// Runs `work` on a thread that may wait for the disk. The lock is taken before, and held until the work is done even if the
-    /// caller is dropped: so a cancelled update never writes after a later call.
+    /// Runs `work` on the blocking pool. The lock is acquired first and held until the work completes, even if the
+    /// caller is dropped, so a cancelled update never writes after a later call.
     async fn run<T, W>(&self, work: W) -> Result<T, ProviderError>
     where
         T: Send + 'static,
@@ -62,7 +62,7 @@ impl<O: Origin> Sqlite<O> {
         done.map_err(ProviderError::new)?.map_err(ProviderError::new)
     }
 
-    /// The value of a key, and its version.
+    /// Reads a key's value and version.
     async fn read(&self, key: &Key) -> Result<(Vec<u8>, String), ServeError> {
         let (key, query) = (key.to_string(), "SELECT value, version FROM held WHERE key = ?1");
         let found = self.run(move |database| database.query_row(query, [key], |row| row.try_into()).optional()).await?;
@@ -70,7 +70,7 @@ impl<O: Origin> Sqlite<O> {
     }
 }
 
-/// The value of a key, from the first peer that sends all of it.
+/// Copies a value from the first peer that sends it completely.
 async fn copy(key: &Key, context: &UpdateContext) -> Result<Bytes, UpdateError> {
     let mut reasons = Vec::new();
     for peer in context.peers() {
@@ -92,7 +92,7 @@ impl<O: Origin> Provider for Sqlite<O> {
         Ok(self.version(key).await?.is_some())
     }
 
-    /// Looks up one key after the other, so that other work goes on meanwhile.
+    /// Fetches one key per query, so that other calls are not blocked.
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         let after = move |last: String| async move {
             let query = "SELECT min(key) FROM held WHERE key > ?1";
@@ -134,7 +134,7 @@ impl<O: Origin> Provider for Sqlite<O> {
         self.run(move |database| database.execute("DELETE FROM held WHERE key = ?1", [key])).await.map(drop)
     }
 
-    /// Whatever the request, the answer is the value.
+    /// Responds to every request with the value.
     async fn serve(&self, key: &Key, _request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let (value, version) = self.read(key).await?;
         let response = Response::builder().header(VERSION, version).body(full(value));
@@ -145,7 +145,7 @@ impl<O: Origin> Provider for Sqlite<O> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let folder = arguments.next().context("which folder is for the databases?")?;
+    let folder = arguments.next().context("missing argument: the database folder")?;
     std::fs::create_dir_all(&folder)?;
     let (secret, mut nodes) = (ClusterKey::generate(), Vec::<Node>::new());
     for number in 1..=3 {

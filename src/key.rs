@@ -1,11 +1,8 @@
-//! Keys and node names: the two identifiers that cross every boundary of the system, so both are
-//! checked once, where they enter, and are plain data afterwards.
+//! Keys and node names. Both are validated once, on construction.
 //!
-//! A [`Key`] is the unit of storage and placement. It may come from an unauthenticated HTTP path
-//! and end up in a file name, a URL or the arguments of a program. So this module refuses
-//! everything that could change its meaning there: traversal, empty components, control characters,
-//! backslashes, a leading dash, `::`. Providers may narrow this further (git allows only a small
-//! alphabet) but never have to widen it.
+//! A [`Key`] is the unit of storage and placement. It may come from an unauthenticated HTTP path and end up in a file
+//! name, a URL or a command line. Validation therefore rejects anything with a special meaning there: path traversal,
+//! empty components, control characters, backslashes, a leading dash and `::`. Providers may restrict keys further.
 
 use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
 
@@ -25,11 +22,11 @@ pub const NODE_NAME_BYTES_MAX: usize = 63;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(ArcStr);
 
-/// Why a string is not a key. A retry does not help; nothing was changed.
+/// The reason why a string is not a valid key. Retrying does not help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// The path names nothing.
+    /// The key is empty.
     #[error("the key is empty")]
     Empty,
     /// Longer than [`KEY_BYTES_MAX`].
@@ -47,7 +44,7 @@ pub enum KeyError {
     /// A control character, a backslash, or invalid UTF-8 after percent-decoding.
     #[error("the key has a character that is not allowed: {0}")]
     Character(&'static str),
-    /// A component that starts with `-`, which a program could take for an option.
+    /// A component starts with `-`, so a program could mistake it for an option.
     #[error("a component of the key starts with `-`")]
     LeadingDash,
     /// Contains `::`, which names a transport helper in git.
@@ -59,7 +56,7 @@ pub enum KeyError {
 }
 
 impl Key {
-    /// Checks `text` and makes a key of it.
+    /// Validates `text` as a key.
     ///
     /// # Errors
     /// The first rule that `text` breaks.
@@ -69,10 +66,8 @@ impl Key {
         Ok(Self(text.into()))
     }
 
-    /// The key that a request path names when every path is a separate key: strips the leading
-    /// slash, decodes percent escapes once, and checks the result. An escape that survives decoding
-    /// (`%252e`) is refused, so that no later component can decode it a second time into something
-    /// else.
+    /// Converts a request path to a key: strips the leading slash, percent-decodes once, and validates the result.
+    /// Double encoding (`%252e`) is rejected, so that a later decoding step cannot change the meaning.
     ///
     /// # Errors
     /// As [`Key::new`], and [`KeyError::Character`] for escapes that are not UTF-8.
@@ -86,13 +81,13 @@ impl Key {
         Self::new(&decoded)
     }
 
-    /// The key as text.
+    /// Returns the key as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The components between the slashes; there is at least one and none is empty.
+    /// Iterates over the `/`-separated components. There is at least one, and none is empty.
     pub fn components(&self) -> impl Iterator<Item = &str> {
         self.0.split('/')
     }
@@ -131,7 +126,7 @@ fn check(text: &str) -> Result<(), KeyError> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
-/// Why a string is not a node name.
+/// A string that is not a valid node name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{0}` is not a node name: use 1 to {NODE_NAME_BYTES_MAX} lower-case letters, digits, `-`, `_` or `.`, \
@@ -140,10 +135,10 @@ pub struct NodeName(Arc<str>);
 pub struct NodeNameError(pub String);
 
 impl NodeName {
-    /// Checks `text` and makes a node name of it.
+    /// Validates `text` as a node name.
     ///
     /// # Errors
-    /// `text` breaks the rule above; the error repeats the text and the rule.
+    /// `text` does not follow the rules of [`NodeName`].
     pub fn new(text: impl AsRef<str>) -> Result<Self, NodeNameError> {
         let text = text.as_ref();
         let letter_or_digit = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
@@ -157,14 +152,14 @@ impl NodeName {
         if valid { Ok(Self(text.into())) } else { Err(NodeNameError(text.chars().take(80).collect())) }
     }
 
-    /// The name as text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// What both identifiers share: they are parsed, printed and converted as text.
+/// Implements parsing, formatting and serialization for a string identifier.
 macro_rules! text_identifier {
     ($type:ty, $error:ty) => {
         impl FromStr for $type {
@@ -197,7 +192,7 @@ macro_rules! text_identifier {
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                         f.write_str("text")
                     }
-                    // Checked on arrival, without a copy.
+                    // Validates without an intermediate copy.
                     fn visit_str<E: de::Error>(self, text: &str) -> Result<$type, E> {
                         <$type>::new(text).map_err(E::custom)
                     }

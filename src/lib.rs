@@ -1,29 +1,24 @@
-//! Spreads data that a program can fetch over a cluster: every key is kept on as many nodes as
-//! configured, and each request goes to a node that has it. There is no coordinator.
+//! A cluster cache without a coordinator. Each key is fetched from its origin once and replicated to a configured
+//! number of nodes, and every request is routed to a node that holds it.
 //!
 //! # A tour
 //!
-//! A program that takes part does four things, in this order.
+//! Embedding a node takes four steps.
 //!
-//! **1. It has a provider.** A [`Provider`](provider::Provider) keeps the data of one node. It
-//! knows what a [`Key`](key::Key) is, fetches it from its origin or copies it from peers
-//! ([`update`](provider::Provider::update)), and answers requests for it
-//! ([`serve`](provider::Provider::serve)). The node decides which keys it holds, and when it
-//! fetches them. The included providers are in [`providers`]; [`providers::Memory`] is enough for a
-//! first try.
+//! **1. Choose a provider.** A [`Provider`](provider::Provider) stores one node's data. It fetches a [`Key`](key::Key)
+//! from its origin or copies it from peers ([`update`](provider::Provider::update)), and serves requests for it
+//! ([`serve`](provider::Provider::serve)). The node decides which keys to hold and when to fetch them. See
+//! [`providers`] for the built-in ones; [`providers::Memory`] is the simplest.
 //!
-//! - A node whose provider reports its disk space ([`capacity`](provider::Provider::capacity)) gets
-//!   no new keys while its disk is full.
-//! - [`testing::provider_suite`] checks a provider of your own by every rule that nodes rely on, in an
-//!   ordinary test.
-//! - If a provider can tell whether its origin has a key
-//!   ([`is_at_origin`](provider::Provider::is_at_origin)), its node may give up last copies when no
-//!   node has free disk space.
+//! - If the provider reports its disk usage ([`capacity`](provider::Provider::capacity)), the node stops accepting keys
+//!   while its disk is full.
+//! - If it can check that the origin has a key ([`is_at_origin`](provider::Provider::is_at_origin)), the node may evict
+//!   last replicas when all nodes are full.
+//! - [`testing::provider_suite`] tests your own provider against the contract.
 //!
-//! **2. It starts a node.** [`Node::builder`] takes a name, a [`NodeConfig`](config::NodeConfig)
-//! with the addresses of other members, [`Credentials`] and the provider.
-//! [`NodeBuilder::start`] returns a [`Node`] that serves, or a [`StartError`].
-//! [`Node::shutdown`] ends it in good order; a node that is dropped stops at once.
+//! **2. Start a node.** [`Node::builder`] takes a name, a [`NodeConfig`](config::NodeConfig) with the addresses of
+//! other members, [`Credentials`] and the provider. [`NodeBuilder::start`] returns a running [`Node`] or a
+//! [`StartError`]. [`Node::shutdown`] stops it gracefully; dropping it stops it immediately.
 //!
 //! ```text
 //! let node = Node::builder(name)
@@ -36,86 +31,82 @@
 //! let response = transport.oneshot(request).await?;
 //! ```
 //!
-//! **3. It uses a client.** [`Node::client`] returns a [`Client`], which is cheap to clone. It
-//! answers from the node's own memory which members are in the cluster ([`Client::view`]) and which
-//! hold a key ([`Client::nodes_for_key`], [`Client::locate`]). [`Client::status`] has the cluster
-//! in numbers. It also changes things: [`Client::update`], [`Client::pin`], [`Client::forget`],
-//! [`Client::drain`].
+//! **3. Get a client.** [`Node::client`] returns a [`Client`], which is cheap to clone. It looks up the members
+//! ([`Client::view`]), the holders of a key ([`Client::nodes_for_key`], [`Client::locate`]) and a summary
+//! ([`Client::status`]) in local memory. It also manages the cluster: [`Client::update`], [`Client::pin`],
+//! [`Client::forget`], [`Client::drain`].
 //!
-//! **4. It sends requests through a transport.** [`Client::transport_for_key`] returns a
-//! [`KeyTransport`], bound to one key; [`Client::transport`] returns a [`PathTransport`], which
-//! derives the key from the path of each request. Both are `tower::Service`s of HTTP requests. A
-//! request without a response ends with a [`RouteError`] or a [`PathError`], which names the
-//! reason.
+//! **4. Send requests.** [`Client::transport_for_key`] returns a [`KeyTransport`], which is bound to one key.
+//! [`Client::transport`] returns a [`PathTransport`], which derives the key from each request's path. Both are
+//! `tower::Service`s for HTTP requests, and fail with a [`RouteError`] or a [`PathError`].
 //!
 //! `examples/embed.rs` does all of this with three nodes in one process.
 //!
 //! # Code next to the data
 //!
-//! A node can run code of yours where a key is, instead of sending its data to you. A
-//! [`Message`](provider::Message) is a type with `serde` and a name; [`provider::Handlers`], which
-//! [`NodeBuilder::handlers`] takes, answer it. Then
+//! Instead of downloading a key, you can run code on a node that holds it. Define a [`Message`](provider::Message), a
+//! named serializable type, and pass its [`provider::Handlers`] to [`NodeBuilder::handlers`].
 //!
-//! - [`Client::call`] has one node with the key answer. As with a request for data, a cold key is fetched
-//!   first, and another holder takes over from one that fails if the message is
-//!   [`REPEATABLE`](provider::Message::REPEATABLE).
-//! - [`Client::call_stream`] brings any number of replies, as they come.
-//! - [`Client::call_all`] has each holder answer.
-//! - [`Client::map`] has a message answered for all keys with a prefix.
+//! - [`Client::call`] sends the message to one holder, fetching the key first if necessary. It fails over to another
+//!   holder if the message is [`REPEATABLE`](provider::Message::REPEATABLE).
+//! - [`Client::call_stream`] returns a stream of replies.
+//! - [`Client::call_all`] sends the message to every holder.
+//! - [`Client::map`] sends it for every key with a prefix.
 //!
-//! `examples/grep.rs` searches mirrors of git repositories like that.
+//! `examples/grep.rs` uses this to search git mirrors.
 //!
 //! # Actors by key
 //!
-//! A [`KeyActor`] is a [`ractor`] actor of yours that lives once in the cluster for each key: a session, a limit, a game.
-//! [`NodeBuilder::actor`] has a node host them. [`Client::actor`] asks the one of a key, which the first request starts. When
-//! its node stops or another one comes first for the key, it moves, with what it hands over. `examples/allowance.rs` is a
-//! limit that holds in the whole cluster.
+//! A [`KeyActor`] is a [`ractor`] actor with one instance per key in the cluster, such as a session or a quota.
+//! Register it with [`NodeBuilder::actor`] and call it through [`Client::actor`]. The first request starts the
+//! instance. When its node stops or the key's owner changes, it moves along with its state. `examples/allowance.rs`
+//! implements a cluster-wide quota.
 //!
-//! # Changes
+//! # Watching for changes
 //!
-//! [`Client::watch`] is a stream of the nodes that hold a key, [`Client::watch_prefix`] one of all keys with
-//! a prefix, and [`Client::watch_members`] one of the members. Each begins with the present state and ends
-//! up at the latest one, however slow its reader is. So does [`Client::ownership`], which tells the keys that this node
-//! should keep; a provider gets it at the start ([`follow_ownership`](provider::Provider::follow_ownership)).
-//! [`Client::events`] tells each single step, and what caused it.
+//! [`Client::watch`] streams the holders of a key, [`Client::watch_prefix`] those of all keys with a prefix, and
+//! [`Client::watch_members`] the members. [`Client::ownership`] streams the keys that this node should hold; providers
+//! receive it in [`follow_ownership`](provider::Provider::follow_ownership). Each stream starts with the current state.
+//! A slow reader may skip intermediate states, but always reaches the latest. [`Client::events`] reports individual
+//! changes and their causes.
 //!
 //! # Observers
 //!
-//! A program that only reads joins as an observer, with the same local lookup: [`Client::join`]. An
-//! observer follows two members over a stream each instead of gossiping, so there may be thousands.
-//! [`Client::members`] does not list them; [`Status::observers`] counts those that follow a node.
-//! An observer has no provider, so it takes the path of a request as the key: name the key with
-//! [`Client::transport_for_key`] where that is wrong, as with git's requests.
-//! Where etcd coordinates, observers are members.
+//! A program that stores no data can join as an observer with [`Client::join`], and still gets local lookups. Observers
+//! subscribe to two members instead of gossiping, so a cluster can have thousands. [`Client::members`] does not list
+//! them; [`Status::observers`] counts those of one node. With etcd, observers are members.
+//!
+//! An observer has no provider, so it treats a request's path as the key. Use [`Client::transport_for_key`] if they
+//! differ, as they do for git.
 //!
 //! # Where else to look
 //!
-//! - HTTP for clients and operators, in front of a node: `gateway`; its documents: [`api`].
-//!   `Gateway::into_service` puts it into an app's own server, as `examples/service.rs` does.
-//! - Which nodes should keep a key, and what a node claims to hold: [`placement`] and [`registry`].
-//! - What a node uses of its machine (socket, small disk, clock, seeds): [`world`].
-//! - The simulator, which replaces the machine and runs nodes with your provider under faults:
-//!   `Simulation` in the crate `datad-sim`, folder `sim`.
-//! - What the cluster promises, and how to run it: `docs/`. How the code is structured:
-//!   `ARCHITECTURE.md`.
+//! - `gateway`: the HTTP server for clients and operators, with its JSON types in [`api`]. `Gateway::into_service`
+//!   mounts it in your own server; see `examples/service.rs`.
+//! - [`placement`] and [`registry`]: which nodes should hold a key, and which ones do.
+//! - [`world`]: a node's interface to sockets, disk, clock and randomness.
+//! - `Simulation` in the `datad-sim` crate: runs your provider in a simulated cluster with faults.
+//! - `docs/`: guarantees and operations. `ARCHITECTURE.md`: the structure of the code.
 //!
 //! # Features
 //!
-//! | feature | brings |
-//! | --- | --- |
-//! | none | the node, its client, the provider trait, and the provider of data in memory |
-//! | `gateway` | `gateway`: HTTP for clients and operators |
-//! | `metrics` | Prometheus text at the gateway's `/-/metrics` |
-//! | `git`, `files` | the providers of git repositories and of files |
-//! | `etcd` | `etcd`: coordination through etcd instead of gossip; needs `protoc` to build |
-//! | `cli` | nothing for the library; the program needs it, `files`, `gateway` and `git` |
+//! The node, the client, the provider trait and the in-memory provider need no feature.
 //!
-//! All but `etcd` are on by default.
+//! | feature | default | enables |
+//! | --- | --- | --- |
+//! | `gateway` | yes | the HTTP server |
+//! | `metrics` | yes | Prometheus metrics at `/-/metrics` |
+//! | `git` | yes | the provider for git repositories |
+//! | `files` | yes | the provider for directories, web servers and object stores |
+//! | `exec` | yes | the provider that runs an external program |
+//! | `cli` | yes | the `datad-gossip` program, which also needs `exec`, `files`, `gateway` and `git` |
+//! | `otlp` | no | export of OpenTelemetry traces by the program |
+//! | `etcd` | no | coordination through etcd instead of gossip; building it needs `protoc` |
+//! | `etcd-coordination` | no | the same without a real etcd client, for the simulator |
 
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
-// What only the gateway or a provider uses is unused in a build without them.
+// Some shared code is used only by optional features.
 #![cfg_attr(
     not(all(feature = "files", feature = "gateway", feature = "git", feature = "metrics")),
     allow(dead_code, unreachable_pub, unused_imports)
@@ -136,7 +127,7 @@ mod hop;
 pub mod key;
 mod key_actors;
 pub mod limits;
-/// For a search for bytes that a node cannot read; see `tests/fuzz`.
+/// Fuzz targets; see `tests/fuzz`.
 #[cfg(all(any(test, fuzzing), feature = "files", feature = "gateway", feature = "git"))]
 #[doc(hidden)]
 pub mod malformed;
@@ -183,3 +174,27 @@ pub use runtime::lifecycle::ActorKind;
 pub use transport::{KeyTransport, PathError, PathTransport};
 pub use util::trace::TRACES;
 pub use wiring::{AdvertiseError, StartError, StopReason};
+
+/// The former name of [`NodeReport`].
+#[deprecated(note = "renamed to `NodeReport`")]
+pub type Insight = NodeReport;
+
+/// The former name of [`PlannedAction`].
+#[deprecated(note = "renamed to `PlannedAction`")]
+pub type Intention = PlannedAction;
+
+/// The former name of [`PendingMember`].
+#[deprecated(note = "renamed to `PendingMember`")]
+pub type Lacking = PendingMember;
+
+/// The former name of [`RingStep`].
+#[deprecated(note = "renamed to `RingStep`")]
+pub type Place = RingStep;
+
+/// The former name of [`IntentAck`].
+#[deprecated(note = "renamed to `IntentAck`")]
+pub type Recorded = IntentAck;
+
+/// The former name of [`Unanswered`].
+#[deprecated(note = "renamed to `Unanswered`")]
+pub type Silent = Unanswered;

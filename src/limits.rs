@@ -1,15 +1,13 @@
-//! Sizes and times inside a node that no operator has to set: how much is done or kept at once, and
-//! how long one step waits.
+//! Internal batch sizes, capacities and timeouts, which operators do not need to tune.
 //!
-//! They come from the node's [`World`](crate::world::World). The real machine gives the usual
-//! values; the simulator draws them for each run, because faults hide where a limit is reached: with
-//! one change in a delta, ten keys are enough to cut a ledger into parts.
+//! A node gets them from its [`World`](crate::world::World). Production uses the defaults. The simulator randomizes
+//! them, because bugs hide at limits: with one change per delta, ten keys are enough to split a ledger across messages.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A value that can be drawn: a number of things, or milliseconds.
+/// A limit that can be randomized, as a count or in milliseconds.
 trait Drawn: Copy {
     fn to_number(self) -> u64;
     fn from_number(number: u64) -> Self;
@@ -37,7 +35,7 @@ impl Drawn for Duration {
 
 macro_rules! limits {
     ($($(#[$attribute:meta])* $name:ident: $kind:ty = $usual:expr, at least $least:expr;)*) => {
-        /// Sizes and times inside a node. The default has the usual values.
+        /// A node's internal limits. End a literal with `..Limits::default()`.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct Limits {
@@ -51,8 +49,8 @@ macro_rules! limits {
         }
 
         impl Limits {
-            /// Limits whose values `choose` picks. It gets the name of each, its least value at which
-            /// a node still keeps its promises, and its usual one; times are in milliseconds.
+            /// Creates limits with the values that `choose` returns. It receives each limit's name, minimum and
+            /// default. Durations are in milliseconds.
             #[must_use]
             pub fn chosen(mut choose: impl FnMut(&'static str, u64, u64) -> u64) -> Self {
                 $(let $name = {
@@ -63,15 +61,15 @@ macro_rules! limits {
                 Self { $($name,)* }
             }
 
-            /// Checks that no value is below its least one, at which a node still makes progress.
+            /// Checks that no limit is below the minimum that a node needs to make progress.
             ///
             /// # Errors
-            /// The name of the first one that is, with the least value; times in milliseconds.
+            /// Names the first such limit and its minimum. Durations are in milliseconds.
             pub fn check(&self) -> Result<(), String> {
                 $({
                     let least: $kind = $least;
                     if self.$name < least {
-                        return Err(format!("{}: {} at least", stringify!($name), least.to_number()));
+                        return Err(format!("{} must be at least {}", stringify!($name), least.to_number()));
                     }
                 })*
                 Ok(())
@@ -81,66 +79,58 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Changes of a ledger in one message. The usual number is well below a millisecond of work,
-    /// unless a table grows, and far below the largest frame.
+    /// Ledger changes per message. The default normally takes well under a millisecond to apply, and is far below the
+    /// frame size limit.
     delta_changes: usize = 128, at least 1;
-    /// Removed claims that a ledger remembers in any case; beyond it, one for every eight live
-    /// claims. With more, followers can be away longer without starting over, at about 50 bytes
-    /// each.
+    /// Tombstones that a ledger always retains, in addition to one per eight live claims. Each costs about 50 bytes.
+    /// More of them let followers be offline longer without a full resync.
     tombstones: usize = 1_024, at least 0;
-    /// Keys of the first scan that are claimed together.
+    /// Keys claimed per batch during the initial scan.
     scan_batch_keys: usize = 128, at least 1;
-    /// Keys that the balancer and the refresher look at before they handle other messages, and in
-    /// one question to an owner. The usual number is well below a millisecond of work.
+    /// Keys that the balancer and the refresher process before yielding, and keys per query to an owner. The default
+    /// takes well under a millisecond.
     slice_keys: usize = 256, at least 1;
-    /// Changed keys that the balancer remembers one by one; if there are more, it checks all keys.
+    /// Changed keys that the balancer tracks individually. On overflow, it rescans all keys.
     dirty_keys: usize = 65_536, at least 0;
-    /// Keys that wait to be copied or fetched by the balancer. A walk over all keys, which finds the
-    /// others again, costs little compared with copying this many.
+    /// Capacity of the balancer's copy queue. A rescan finds the overflow again, which is cheap compared with the
+    /// copies.
     queue_keys: usize = 65_536, at least 2;
-    /// Keys in one question whether an owner keeps its copies.
+    /// Keys per vouch request, which asks an owner to keep its replicas.
     vouch_keys: usize = 256, at least 1;
-    /// Keys that a node that is about to be away hands over at the same time.
+    /// Concurrent handoffs while a node stops.
     hand_overs: usize = 16, at least 1;
-    /// Hot keys of one node at a time: their names are gossiped.
+    /// Maximum hot keys per node. Their names are gossiped.
     hot_keys: usize = 16, at least 1;
-    /// Members in one message to an observer. Their hot keys take most of the space, some kilobytes for a
-    /// member.
+    /// Members per message to an observer. Each takes up to a few kilobytes, mostly for hot keys.
     told_members: usize = 32, at least 1;
-    /// Keys in one page of a walk over all known keys.
+    /// Page size for iterating over all keys.
     page_keys: usize = 1_024, at least 1;
-    /// Records in one page of a pulled catalog: usually a fraction of the largest frame, also with
-    /// the longest keys.
+    /// Page size for pulling a catalog. The default fits in a frame even with the longest keys.
     page_records: usize = 1_024, at least 1;
-    /// Obsolete entries in the log of the catalog before it is written anew, beside one for each live
-    /// entry.
+    /// Obsolete entries that the catalog log tolerates before compaction, in addition to one per live entry.
     log_slack_entries: usize = 1_024, at least 0;
-    /// Forgets that a node carries out at once.
+    /// Forgets that a node executes concurrently.
     forgets_at_once: usize = 64, at least 1;
-    /// Age of an unpin or forget before its record may be dropped. The usual week is longer than
-    /// members are usually away; a member that is away for longer may lose an intent that it alone
-    /// has.
+    /// Retention of unpin and forget records. A member that is offline for longer may lose an intent that only it has.
     #[serde(with = "humantime_serde")]
     intent_kept: Duration = Duration::from_secs(7 * 24 * 3600), at least Duration::from_secs(90);
-    /// How often a node looks for such records.
+    /// How often expired records are collected.
     #[serde(with = "humantime_serde")]
     collect_interval: Duration = Duration::from_secs(3600), at least Duration::from_secs(30);
     /// How long an owner that vouched for a key keeps its replica. A trim takes half of this at most
     /// after the last owner vouched.
     #[serde(with = "humantime_serde")]
     vouch_hold: Duration = Duration::from_secs(30), at least Duration::from_secs(2);
-    /// Bytes of a response that are held back, so that a holder that dies meanwhile costs the client
-    /// nothing.
+    /// Response bytes that are buffered before delivery, so that failover during that part is invisible to the client.
     hold_back_bytes: usize = 256 << 10, at least 0;
-    /// How long they are held back after the head of the response.
+    /// Time limit for that buffering, counted from the response headers.
     #[serde(with = "humantime_serde")]
     hold_back_time: Duration = Duration::from_millis(500), at least Duration::ZERO;
-    /// Bytes that one stream may be ahead of its reader. With the usual number, one stream alone can
-    /// fill a link of 8 Gbit/s at half a millisecond. For clients that do not read, a node holds that
-    /// much for each of their requests, and what quinn sorts packets with, a tenth of it, stays with
-    /// the connection.
+    /// The QUIC stream receive window. With the default, one stream can fill 8 Gbit/s at a round-trip time of 0.5 ms.
+    /// Each request of a stalled client holds this much memory, and quinn retains about a tenth of it with the
+    /// connection.
     stream_window_bytes: usize = 512 << 10, at least 16 << 10;
-    /// How long a small response of another node goes to further clients with the same request, unless the key changes.
+    /// TTL of the cache for small responses from other nodes. A change to the key invalidates its entries.
     #[serde(with = "humantime_serde")]
     repeated_for: Duration = Duration::from_secs(1), at least Duration::ZERO;
 }
@@ -163,6 +153,6 @@ mod tests {
         assert!(names.iter().all(|name| written.contains(name)));
         assert_eq!(toml::from_str::<Limits>(&written).unwrap(), least);
         assert_eq!(least.check(), Ok(()));
-        assert_eq!(Limits { slice_keys: 0, ..least }.check(), Err("slice_keys: 1 at least".to_owned()));
+        assert_eq!(Limits { slice_keys: 0, ..least }.check(), Err("slice_keys must be at least 1".to_owned()));
     }
 }

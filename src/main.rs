@@ -4,9 +4,8 @@ mod cli;
 
 use std::process::ExitCode;
 
-/// Returns the memory that stalled clients took to the system, also while nothing is allocated (it
-/// has threads for that). The system's allocator keeps it: 6.6 GB were measured, of which 151 MB
-/// were in use.
+/// jemalloc's background threads return freed memory to the system even while the node is idle. After a burst of
+/// stalled clients, the system allocator would retain gigabytes.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,8 +1,7 @@
-//! Everything a node uses of its machine: sockets, a little disk space, the wall clock, randomness.
+//! A node's interface to its machine: sockets, storage, the wall clock and randomness.
 //!
-//! This is where the deterministic simulator replaces the world. Nothing else in a node may open a
-//! socket, read the wall clock or draw from the operating system's generator. Monotonic time is not
-//! here: nodes use tokio's, which a paused runtime already controls.
+//! The deterministic simulator replaces this interface, so no other part of a node may open a socket, read the wall
+//! clock or use the system's random generator. Monotonic time comes from tokio, where a paused runtime controls it.
 
 use std::{
     fmt, io,
@@ -17,116 +16,113 @@ use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
-pub use crate::durable::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
+pub use crate::durable::{
+    About, About as Metadata, FileSystem, Listed, Listed as DirEntry, OpenAs, OpenFile, Space, Work,
+};
 use crate::{durable::Durable, key::NodeName, limits::Limits};
 
-/// Bytes of socket buffer that a node asks of the kernel. Large enough for a burst of a full send
-/// window; the kernel may grant less (`net.core.rmem_max`).
+/// The requested socket buffer size, enough for a full send window. The kernel may grant less (`net.core.rmem_max`).
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// A bound UDP socket and the runtime that drives it, as quinn wants them.
+/// A bound UDP socket and the quinn runtime that drives it.
 pub type Socket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>);
 
-/// What starts the sessions of connections that a node accepts, and of those that it dials.
+/// The QUIC crypto configurations for incoming and outgoing connections.
 pub type Sessions = (Arc<dyn crypto::ServerConfig>, Arc<dyn crypto::ClientConfig>);
 
 /// The machine as a node sees it.
 pub trait World: Send + Sync + fmt::Debug + 'static {
-    /// Binds the one UDP socket of a node.
+    /// Binds the node's UDP socket.
     ///
     /// # Errors
-    /// The address is taken, or this machine does not have it.
+    /// The address is in use or not local.
     fn bind(&self, listen: SocketAddr) -> io::Result<Socket>;
 
-    /// Where the node keeps its own small records; `None` for a node that remembers nothing.
+    /// Returns the storage for the node's own state, or `None` if nothing is persisted.
     fn disk(&self) -> Option<Arc<dyn Disk>>;
 
-    /// Milliseconds since 1970. The clock may jump; nodes use it only for times that they compare
-    /// across machines or restarts.
+    /// Returns the Unix time in milliseconds. It may jump, so nodes use it only for comparisons across machines or
+    /// restarts.
     fn unix_ms(&self) -> u64;
 
-    /// The address of this machine from which packets to `target` are sent. Sends nothing. A node
-    /// that listens on all interfaces can be reached at this address by nodes in that direction.
+    /// Returns the local address on the route to `target`, without sending anything. A node that listens on a wildcard
+    /// address advertises it.
     ///
     /// # Errors
-    /// No route leads there, or this world does not know it.
+    /// There is no route, or the lookup is unsupported.
     fn source_for(&self, target: SocketAddr) -> io::Result<IpAddr> {
         let _ = target;
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// A fresh seed for a generator. Each call returns a different one.
+    /// Returns a new random seed on each call.
     fn seed(&self) -> u64;
 
-    /// The version of the program, as the node tells it in gossip and events. It changes the size of messages, and with it their
-    /// timing, so a world whose runs have to repeat across releases returns a fixed one.
+    /// Returns the version reported in gossip and events. It affects message sizes and thus timing, so a simulation
+    /// that must be reproducible across releases returns a constant.
     fn program_version(&self) -> &str {
         env!("CARGO_PKG_VERSION")
     }
 
-    /// Whether the node uses only messages that the oldest supported version knows, as a node that is not
-    /// upgraded yet. For tests of rolling upgrades.
+    /// Returns whether to speak only the oldest supported protocol revision. For testing rolling upgrades.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// Sessions that the node `name` uses in place of mutual TLS; `None` keeps TLS. Only for simulated networks: the
-    /// node ignores its credentials, and trusts the [`NodeName`] that a session returns as the identity of its peer.
+    /// Returns a replacement for mutual TLS, or `None` to keep it. For simulated networks only: the node ignores its
+    /// credentials and trusts the [`NodeName`] that a session reports for the peer.
     fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {
         let _ = name;
         None
     }
 
-    /// Changes the settings of QUIC that the node has chosen. For tests; the usual world changes nothing.
+    /// Adjusts the QUIC settings. For tests; does nothing by default.
     fn adjust_transport(&self, transport: &mut TransportConfig) {
         let _ = transport;
     }
 
-    /// How many points a node of usual weight has on the ring; `None` keeps the usual number. Only for simulated clusters,
-    /// in which all nodes get the same answer: nodes with different rings do not agree on the owners of a key.
+    /// Overrides the number of virtual nodes for a member of default weight. For simulations only: all nodes must use
+    /// the same value, or they disagree about owners.
     fn virtual_nodes(&self) -> Option<u32> {
         None
     }
 
-    /// Sizes and times inside the node. The usual ones, unless a test wants to see what happens at
-    /// others. They have to pass [`Limits::check`].
+    /// Returns the internal limits, which must pass [`Limits::check`].
     fn limits(&self) -> Limits {
         Limits::default()
     }
 }
 
-/// A generator for one purpose, seeded by the world.
+/// Creates a random generator seeded by the world.
 pub(crate) fn rng(world: &dyn World) -> StdRng {
     StdRng::seed_from_u64(world.seed())
 }
 
-/// A few small named records. Each is replaced as a whole or added to, and is durable when the call
-/// returns.
+/// Storage for a few small named records. Every write is durable when it returns.
 #[async_trait]
 pub trait Disk: Send + Sync + fmt::Debug + 'static {
-    /// The record, if it was ever written.
+    /// Reads a record, or returns `None` if it does not exist.
     ///
     /// # Errors
-    /// The medium failed.
+    /// An I/O error.
     async fn read(&self, name: &str) -> io::Result<Option<Bytes>>;
 
-    /// Replaces the record; after a crash it is the old or the new one, never a mixture.
+    /// Atomically replaces a record.
     ///
     /// # Errors
-    /// The old record still stands.
+    /// An I/O error. The record is not left partially written.
     async fn replace(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 
-    /// Adds to the end of the record, which is empty at first. After a crash or an error, the
-    /// record has all that was there before, and any part of `bytes`. The caller has to recognise a
-    /// torn end, and to [replace](Disk::replace) the record before it adds more.
+    /// Appends to a record, creating it if necessary. After a crash or error, the previous content is intact but may be
+    /// followed by part of `bytes`. The caller must detect the torn write and [replace](Disk::replace) the record
+    /// before appending again.
     ///
     /// # Errors
-    /// As after a crash.
+    /// An I/O error, which may leave a torn write.
     async fn append(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 }
 
-/// The records of a node in a folder of this file system: what a real node uses. `folder` is created
-/// when it is first needed.
+/// Returns a [`Disk`] that stores records as files in `folder`, which is created on first use.
 #[must_use]
 pub fn records(files: Arc<dyn FileSystem>, folder: impl Into<PathBuf>) -> Arc<dyn Disk> {
     Arc::new(Folder::new(folder.into(), Durable::on(files)))
@@ -139,7 +135,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// A machine whose node keeps its records in `folder`, which is created when first needed.
+    /// Creates a machine that stores the node's records in `folder`, which is created on first use.
     #[must_use]
     pub fn with_folder(folder: impl Into<PathBuf>) -> Self {
         Self { folder: Some(Folder::new(folder.into(), Durable::default())) }
@@ -170,7 +166,7 @@ impl World for Machine {
     fn source_for(&self, target: SocketAddr) -> io::Result<IpAddr> {
         let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind((any, 0))?;
-        // Connecting a datagram socket looks the route up, and no more.
+        // Connecting a UDP socket only looks up the route.
         socket.connect(target)?;
         Ok(socket.local_addr()?.ip())
     }
@@ -185,8 +181,8 @@ impl World for Machine {
 pub(crate) struct Folder {
     path: PathBuf,
     durable: Durable,
-    /// Whether this process has made the folder durable, with the names in it. Held during each
-    /// operation, because an operation that has begun continues after its caller is gone.
+    /// Whether this process has synced the folder. The lock also serializes operations, which keep running when their
+    /// caller is cancelled.
     is_durable: Arc<Mutex<bool>>,
 }
 
@@ -209,7 +205,7 @@ impl Folder {
         done.await
     }
 
-    /// The same, in a folder that is there and lasts.
+    /// Like [`Self::on`], but first creates and syncs the folder.
     async fn change(
         &self,
         name: &str,
@@ -219,7 +215,7 @@ impl Folder {
         let changed = self.on(name, move |durable, file, is_durable| {
             if !*is_durable || !durable.exists(&folder)? {
                 durable.create_folder(&folder)?;
-                // An earlier process may have been killed between a file and its name.
+                // An earlier process may have died after syncing a file but before syncing the folder.
                 durable.sync(&folder)?;
                 *is_durable = true;
             }

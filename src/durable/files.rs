@@ -1,5 +1,4 @@
-//! Whole files: replaced, appended to, renamed and synced so that a crash leaves the old content or
-//! the new one.
+//! Crash-safe operations on whole files.
 
 use std::{
     ffi::OsString,
@@ -15,26 +14,24 @@ use tokio::sync::oneshot;
 
 use super::system::{FileSystem, OpenAs, OpenFile, Os};
 
-/// Bytes that are read at once beyond the length that a file is known to have.
+/// Extra buffer space for reading past a file's reported length.
 const READ_BEYOND: usize = 1 << 10;
 
-/// Runs `work` where blocking is allowed. Once begun, it runs to its end, also when the future is
-/// dropped.
+/// Runs `work` on the blocking pool. Dropping the future does not cancel it.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Reads and writes files, and writes durably. A handle; clones use the same file system and count
-/// together. All methods that are not `async` block.
+/// A handle for durable file operations. Clones share the file system and the counters. Non-`async` methods block.
 #[derive(Debug, Clone)]
 pub(crate) struct Durable {
     system: Arc<dyn FileSystem>,
     pub(super) counts: Arc<Counts>,
 }
 
-/// What was acknowledged since the start.
+/// Counters of successful writes.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     appends: AtomicU64,
@@ -45,22 +42,22 @@ pub(crate) struct Counts {
 
 #[cfg(test)]
 impl Counts {
-    /// Additions to files.
+    /// Returns the number of appends.
     pub(crate) fn appends(&self) -> u64 {
         self.appends.load(Ordering::Relaxed)
     }
 
-    /// Files that were replaced as a whole.
+    /// Returns the number of replaced files.
     pub(crate) fn replacements(&self) -> u64 {
         self.replacements.load(Ordering::Relaxed)
     }
 
-    /// Files that were written as new ones.
+    /// Returns the number of new files.
     pub(crate) fn files(&self) -> u64 {
         self.files.load(Ordering::Relaxed)
     }
 
-    /// Bytes of all of these.
+    /// Returns the total bytes written.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -73,7 +70,7 @@ impl Default for Durable {
 }
 
 impl Durable {
-    /// On a file system other than the machine's.
+    /// Creates a handle for the given file system.
     pub(crate) fn on(system: Arc<dyn FileSystem>) -> Self {
         Self { system, counts: Arc::default() }
     }
@@ -83,26 +80,22 @@ impl Durable {
         &self.counts
     }
 
-    /// The file system, for what need not be durable.
+    /// Returns the file system, for operations that need no durability.
     pub(crate) fn system(&self) -> &dyn FileSystem {
         &*self.system
     }
 
-    /// Runs `work` where blocking is allowed. Once begun, it runs to its end, also when the future is
-    /// dropped.
+    /// Runs blocking `work`. Dropping the future does not cancel it.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (durable, (done, outcome)) = (self.clone(), oneshot::channel());
         self.system.run(Box::new(move || _ = done.send(work(&durable)))).await;
-        outcome.await.map_err(|_| io::Error::other("an operation on files panicked"))?
+        outcome.await.map_err(|_| io::Error::other("a file operation panicked"))?
     }
 
-    /// The content of the file at `path`.
-    ///
-    /// # Errors
-    /// It is not there, or the medium fails.
+    /// Reads a whole file.
     pub(crate) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.system.open(path, OpenAs::Present)?;
         let (mut bytes, mut length) = (Vec::new(), 0);
@@ -122,16 +115,16 @@ impl Durable {
         Ok(bytes)
     }
 
-    /// Makes `bytes` the content of the file at `path`, which need not be there.
+    /// Atomically creates or replaces a file.
     ///
     /// # Errors
-    /// The file is the old one, or the whole new one; after a crash too.
+    /// After an error or a crash, the file has either its old or its complete new content.
     pub(crate) fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let aside = beside(path, ".new");
-        let written = self.write(&aside, bytes).and_then(|()| self.verify(&aside, bytes));
-        if let Err(error) = written.and_then(|()| self.system.rename(&aside, path)) {
-            // It takes up space, which may be what is missing.
-            let _ = self.system.remove_file(&aside);
+        let temporary = with_suffix(path, ".new");
+        let written = self.write(&temporary, bytes).and_then(|()| self.verify(&temporary, bytes));
+        if let Err(error) = written.and_then(|()| self.system.rename(&temporary, path)) {
+            // Free the space, since the disk may be full.
+            let _ = self.system.remove_file(&temporary);
             return Err(error);
         }
         self.sync(parent(path))?;
@@ -139,28 +132,27 @@ impl Durable {
         Ok(())
     }
 
-    /// As [`Self::replace`], but after a crash the file may be the old one, or damaged.
+    /// Like [`Self::replace`], but without syncing: after a crash, the file may be old or corrupt.
     ///
     /// # Errors
     /// As [`Self::replace`].
     pub(crate) fn replace_soon(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let aside = beside(path, ".new");
-        write_all(&*self.system.open(&aside, OpenAs::Empty)?, bytes)?;
-        self.system.rename(&aside, path)
+        let temporary = with_suffix(path, ".new");
+        write_all(&*self.system.open(&temporary, OpenAs::Empty)?, bytes)?;
+        self.system.rename(&temporary, path)
     }
 
-    /// Adds `bytes` to the end of the file at `path`, which is created empty if it is not there.
+    /// Appends to a file, creating it if necessary.
     ///
     /// # Errors
-    /// What was there before is still there. Any part of `bytes` may follow it: replace the file
-    /// before adding more.
+    /// The previous content is intact, but part of `bytes` may follow it. Replace the file before appending again.
     pub(crate) fn append(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let is_new = !self.exists(path)?;
         let file = self.system.open(path, OpenAs::Log)?;
         let length = file.length()?;
         let written = write_all(&*file, bytes);
         if let Err(error) = written.and_then(|()| finish(&*file, length + bytes.len() as u64)) {
-            // Best effort: the caller has to expect debris anyway.
+            // Best effort: the caller must handle a torn write anyway.
             let _ = file.truncate(length).and_then(|()| file.sync());
             return Err(error);
         }
@@ -174,33 +166,33 @@ impl Durable {
     /// Writes a file that has no readers yet. Its name is durable once its folder is synced.
     ///
     /// # Errors
-    /// Part of the file may be there.
+    /// A partial file may remain.
     pub(crate) fn write_new(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.write(path, bytes)?;
         self.acknowledge(&self.counts.files, bytes.len());
         Ok(())
     }
 
-    /// Moves a file to another name, and makes that durable.
+    /// Renames a file durably.
     ///
     /// # Errors
-    /// It may have moved or not.
+    /// The rename may or may not have happened.
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.system.rename(from, to)?;
         self.sync(parent(to))
     }
 
-    /// Creates a folder, and those above it, if they are not there, and makes their names durable.
+    /// Durably creates a folder and any missing parents.
     ///
     /// # Errors
-    /// There is a file, or no space. Some of those above it may be there.
+    /// A file is in the way, or the disk is full. Some parents may have been created.
     pub(crate) fn create_folder(&self, path: &Path) -> io::Result<()> {
         use io::ErrorKind as K;
         self.system.create_folder(path)?;
-        // Also those that are there: an earlier process may have been killed before it did this.
+        // Sync existing folders too: an earlier process may have died before doing so.
         for folder in path.ancestors().filter(|folder| folder.file_name().is_some()) {
             match self.sync(parent(folder)) {
-                // A folder of others, in which this process made nothing.
+                // This process cannot have created anything in such a folder.
                 Err(error) if matches!(error.kind(), K::PermissionDenied | K::ReadOnlyFilesystem | K::InvalidInput) => {
                 }
                 synced => synced?,
@@ -209,15 +201,15 @@ impl Durable {
         Ok(())
     }
 
-    /// Makes a file or folder durable that was written by another program, or by several renames.
+    /// Syncs a file or folder, for example one that a subprocess wrote.
     ///
     /// # Errors
-    /// What is on the medium is not known.
+    /// The state on disk is unknown.
     pub(crate) fn sync(&self, path: &Path) -> io::Result<()> {
         self.system.open(path, OpenAs::Present)?.sync()
     }
 
-    /// Makes a folder durable with everything in it.
+    /// Syncs a folder recursively.
     ///
     /// # Errors
     /// As [`Self::sync`].
@@ -229,10 +221,7 @@ impl Durable {
         self.sync(path)
     }
 
-    /// Whether there is a file or folder at `path`.
-    ///
-    /// # Errors
-    /// That cannot be found out.
+    /// Returns whether `path` exists.
     pub(crate) fn exists(&self, path: &Path) -> io::Result<bool> {
         match self.system.about(path) {
             Ok(_) => Ok(true),
@@ -250,9 +239,9 @@ impl Durable {
     fn verify(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let found = self.read(path)?;
         if found.len() != bytes.len() {
-            return Err(cut_short(found.len() as u64, bytes.len() as u64));
+            return Err(length_mismatch(found.len() as u64, bytes.len() as u64));
         }
-        if found == bytes { Ok(()) } else { Err(io::Error::other("what was written is not what can be read back")) }
+        if found == bytes { Ok(()) } else { Err(io::Error::other("the data read back differs from the data written")) }
     }
 
     pub(super) fn acknowledge(&self, what: &AtomicU64, bytes: usize) {
@@ -261,11 +250,11 @@ impl Durable {
     }
 }
 
-/// Syncs a file that should have `length` bytes now.
+/// Syncs a file and checks its length.
 pub(super) fn finish(file: &dyn OpenFile, length: u64) -> io::Result<()> {
     file.sync()?;
     let found = file.length()?;
-    if found == length { Ok(()) } else { Err(cut_short(found, length)) }
+    if found == length { Ok(()) } else { Err(length_mismatch(found, length)) }
 }
 
 pub(super) fn write_all(file: &dyn OpenFile, mut bytes: &[u8]) -> io::Result<()> {
@@ -280,8 +269,8 @@ pub(super) fn write_all(file: &dyn OpenFile, mut bytes: &[u8]) -> io::Result<()>
     Ok(())
 }
 
-/// `path` with something added to its name.
-fn beside(path: &Path, end: &str) -> PathBuf {
+/// Appends a suffix to the file name.
+fn with_suffix(path: &Path, end: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(end);
     name.into()
@@ -291,7 +280,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn cut_short(found: u64, wanted: u64) -> io::Error {
+fn length_mismatch(found: u64, wanted: u64) -> io::Error {
     io::Error::new(io::ErrorKind::WriteZero, format!("the file has {found} bytes instead of {wanted}"))
 }
 
@@ -302,7 +291,7 @@ mod tests {
     use super::*;
     use crate::durable::testing::{Fault, Faulty, SmallDisk};
 
-    /// A folder, and files on a medium that fails from its `nth` operation of that kind on.
+    /// Returns a temporary folder and a file system with an injectable fault.
     fn failing(fault: Fault) -> (tempfile::TempDir, Arc<Faulty>, Durable) {
         let medium = Arc::new(Faulty::new(fault));
         (tempfile::tempdir().unwrap(), medium.clone(), Durable::on(medium))

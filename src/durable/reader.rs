@@ -1,4 +1,4 @@
-//! A file that is read in pieces.
+//! Chunked file reads.
 
 use std::{io, ops::Range, path::PathBuf, sync::Arc};
 
@@ -10,7 +10,7 @@ use super::{
     system::{OpenAs, OpenFile},
 };
 
-/// The most bytes that are read at once.
+/// The maximum chunk size.
 pub(crate) const PIECE_BYTES: u64 = 128 << 10;
 
 /// An open file. A handle; clones read independently of each other.
@@ -18,15 +18,12 @@ pub(crate) const PIECE_BYTES: u64 = 128 << 10;
 pub(crate) struct FileReader {
     pub(super) durable: Durable,
     pub(super) file: Arc<dyn OpenFile>,
-    /// The number of its bytes when it was opened.
+    /// The file's size when it was opened.
     pub(crate) length: u64,
 }
 
 impl Durable {
-    /// Opens the file at `path` to read it.
-    ///
-    /// # Errors
-    /// It is not there.
+    /// Opens a file for reading.
     pub(crate) async fn open(&self, path: PathBuf) -> io::Result<FileReader> {
         let opened = self.run(move |durable| {
             let file = durable.system().open(&path, OpenAs::Present)?;
@@ -38,10 +35,10 @@ impl Durable {
 }
 
 impl FileReader {
-    /// The first bytes of `range`, as many as are read at once.
+    /// Reads the first chunk of `range`.
     ///
     /// # Errors
-    /// The file ends before, or the medium fails.
+    /// An I/O error, or the file is too short.
     pub(crate) async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let (file, length) = (self.file.clone(), (range.end - range.start).min(PIECE_BYTES));
         let read = self.durable.run(move |_| {
@@ -60,7 +57,7 @@ impl FileReader {
         read.await
     }
 
-    /// The bytes of `range`, piece by piece. If the file ends before, the stream ends with an error.
+    /// Streams `range` in chunks. Yields an error if the file is too short.
     pub(crate) fn bytes(self, range: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + Send {
         stream::try_unfold((self, range), |(file, range)| async move {
             if range.is_empty() {

@@ -1,7 +1,6 @@
-//! A new file that is written as its bytes arrive.
+//! Streaming writes to a new file.
 //!
-//! Bytes gather in memory and go to the blocking pool in large parts, so a small file costs one
-//! trip there: it is created, written, synced and renamed at once.
+//! Writes are buffered, so a small file is created, written, synced and renamed in one call to the blocking pool.
 
 use std::{
     io,
@@ -15,8 +14,8 @@ use super::{
     system::{OpenAs, OpenFile},
 };
 
-/// Bytes that gather before they are written.
-const PART_BYTES: usize = 256 << 10;
+/// The write buffer size.
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// A file that is being written. If dropped before [`FileStream::finish`], it leaves part of a file
 /// behind.
@@ -25,26 +24,25 @@ pub(crate) struct FileStream {
     durable: Durable,
     path: PathBuf,
     file: Option<Arc<dyn OpenFile>>,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     length: u64,
 }
 
 impl Durable {
-    /// Begins a file that is written in parts.
+    /// Starts a streaming write to `path`.
     pub(crate) fn stream(&self, path: PathBuf) -> FileStream {
-        FileStream { durable: self.clone(), path, file: None, gathered: Vec::new(), length: 0 }
+        FileStream { durable: self.clone(), path, file: None, buffer: Vec::new(), length: 0 }
     }
 }
 
 impl Durable {
-    /// Begins a file of which nothing is left once it is closed, and returns a reader of it. It has the name `path` for
-    /// a moment only.
+    /// Creates an anonymous temporary file, and returns a writer and a reader. `path` is unlinked immediately.
     ///
     /// # Errors
     /// It cannot be created.
     pub(crate) async fn unnamed(&self, path: PathBuf) -> io::Result<(FileStream, FileReader)> {
         let named = path.clone();
-        // In one step, which is not cancelled.
+        // One blocking call, so that cancellation cannot leave the file behind.
         let opened = self.run(move |durable| {
             let system = durable.system();
             let written = system.open(&named, OpenAs::Empty)?;
@@ -59,32 +57,31 @@ impl Durable {
 }
 
 impl FileStream {
-    /// Adds `bytes`. They need not be on the medium when this returns.
+    /// Appends `bytes`, without syncing.
     ///
     /// # Errors
-    /// They, or bytes before them, cannot be written; the file is no longer usable.
+    /// This write or an earlier buffered one failed. The file is unusable.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.gathered.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         self.length += bytes.len() as u64;
-        if self.gathered.len() < PART_BYTES { Ok(()) } else { self.flush().await }
+        if self.buffer.len() < BUFFER_BYTES { Ok(()) } else { self.flush().await }
     }
 
-    /// How many bytes of the file can be read.
+    /// Returns the number of flushed bytes.
     pub(crate) fn readable(&self) -> u64 {
-        self.length - self.gathered.len() as u64
+        self.length - self.buffer.len() as u64
     }
 
-    /// Writes what has gathered, so that it can be read. It need not be on the medium when this
-    /// returns.
+    /// Makes the buffered bytes visible to readers, without syncing.
     ///
     /// # Errors
     /// As [`FileStream::write`].
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        if self.gathered.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
         let path = self.path.clone();
-        let (file, mut part) = (self.file.take(), std::mem::take(&mut self.gathered));
+        let (file, mut part) = (self.file.take(), std::mem::take(&mut self.buffer));
         let written = self.durable.run(move |durable| {
             let file = file.map_or_else(|| durable.system().open(&path, OpenAs::Empty), Ok)?;
             write_all(&*file, &part)?;
@@ -92,20 +89,19 @@ impl FileStream {
             Ok((file, part))
         });
         let (file, part) = written.await?;
-        (self.file, self.gathered) = (Some(file), part);
+        (self.file, self.buffer) = (Some(file), part);
         Ok(())
     }
 
-    /// Makes the file durable and gives it the name `to`, which is durable once its folder is
-    /// synced.
+    /// Syncs the file and renames it to `to`. The caller must sync the folder to make the name durable.
     ///
     /// # Errors
-    /// The file does not have that name, and part of it may be there under its first one.
+    /// The file was not renamed, and a partial file may remain.
     pub(crate) async fn finish(self, to: &Path) -> io::Result<()> {
-        let (to, Self { durable, path, file, gathered, length }) = (to.to_owned(), self);
+        let (to, Self { durable, path, file, buffer, length }) = (to.to_owned(), self);
         let written = durable.run(move |durable| {
             let file = file.map_or_else(|| durable.system().open(&path, OpenAs::Empty), Ok)?;
-            write_all(&*file, &gathered)?;
+            write_all(&*file, &buffer)?;
             finish(&*file, length)?;
             durable.system().rename(&path, &to)?;
             durable.acknowledge(&durable.counts.files, usize::try_from(length).unwrap_or(usize::MAX));

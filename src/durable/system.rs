@@ -1,4 +1,4 @@
-//! The operations on files that a node needs. The simulator replaces them, and tests make them fail.
+//! The file system interface, which the simulator and fault injection tests replace.
 
 use std::{
     ffi::OsString,
@@ -20,162 +20,160 @@ use tokio::runtime::Handle;
 /// Work that may block.
 pub type Work = Box<dyn FnOnce() + Send>;
 
-/// The files of a machine. All methods but [`run`](FileSystem::run) block, and are called only within
-/// it or before a node starts. Nothing is durable before it is synced: the content of a file by
-/// itself, and the names in a folder with the folder.
+/// A file system. All methods except [`run`](FileSystem::run) block, and are called only inside it or before the node
+/// starts. File content is durable once the file is synced, and a name once its folder is synced.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
-    /// Runs `work` where blocking is allowed. It begins at once and runs to its end; the future only
-    /// waits for that.
+    /// Starts blocking `work` immediately. The future only waits for it; dropping the future does not cancel it.
     fn run(&self, work: Work) -> BoxFuture<'static, ()>;
 
     /// Opens a file, or a folder to sync it.
     ///
     /// # Errors
-    /// It is not there, or cannot be created.
+    /// The file does not exist or cannot be created.
     fn open(&self, path: &Path, how: OpenAs) -> io::Result<Arc<dyn OpenFile>>;
 
-    /// What is known about a file or folder; links are followed.
+    /// Returns the metadata of a file or folder, following symlinks.
     ///
     /// # Errors
-    /// It is not there.
+    /// The path does not exist.
     fn about(&self, path: &Path) -> io::Result<About>;
 
-    /// The files and folders in a folder, without links and others.
+    /// Lists the regular files and subfolders of a folder.
     ///
     /// # Errors
-    /// It is not there, or no folder.
+    /// The path does not exist or is not a folder.
     fn list(&self, folder: &Path) -> io::Result<Vec<Listed>>;
 
-    /// Creates a folder, and those above it, if they are not there.
+    /// Creates a folder and any missing parents.
     ///
     /// # Errors
-    /// There is a file, or no space.
+    /// A file is in the way, or the disk is full.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
 
-    /// Gives a file or folder another name. It replaces a file that has this name.
+    /// Renames a file or folder, replacing an existing file.
     ///
     /// # Errors
-    /// It is not there, or a folder has that name. Nothing has changed.
+    /// `from` does not exist, or `to` is a folder. Nothing was changed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Swaps the names of two files or folders, in one step.
+    /// Atomically swaps two files or folders.
     ///
     /// # Errors
-    /// One is not there. Nothing has changed.
+    /// One of them does not exist. Nothing was changed.
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()>;
 
     /// Deletes a file.
     ///
     /// # Errors
-    /// It is not there.
+    /// The file does not exist.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Deletes a folder with everything in it.
+    /// Deletes a folder recursively.
     ///
     /// # Errors
-    /// It is not there. Otherwise, a part of it may be gone.
+    /// The folder does not exist, or was only partly deleted.
     fn remove_folder(&self, path: &Path) -> io::Result<()>;
 
-    /// Sets the time of the last change of a file to the present.
+    /// Sets a file's modification time to now.
     ///
     /// # Errors
-    /// It is not there.
+    /// The file does not exist.
     fn touch(&self, path: &Path) -> io::Result<()>;
 
-    /// The present time, by the clock that dates its files.
+    /// Returns the current time of the clock used for modification times.
     fn now(&self) -> SystemTime;
 
-    /// The absolute path without links.
+    /// Returns the absolute path with symlinks resolved.
     ///
     /// # Errors
-    /// There is nothing.
+    /// The path does not exist.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf>;
 
-    /// The space where `path` is.
+    /// Returns the usage of the file system that contains `path`.
     ///
     /// # Errors
-    /// There is nothing.
+    /// The path does not exist.
     fn space(&self, path: &Path) -> io::Result<Space>;
 }
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenAs {
-    /// To read or sync it.
+    /// Open an existing file for reading or syncing.
     Present,
-    /// As an empty file to write, whether there is one or not.
+    /// Create or truncate the file for writing.
     Empty,
-    /// To add to its end; created if it is not there.
+    /// Open the file for appending, creating it if necessary.
     Log,
 }
 
-/// An open file or folder. It stays usable when its name is gone.
+/// An open file or folder. It remains usable after being unlinked.
 pub trait OpenFile: fmt::Debug + Send + Sync {
-    /// Writes some of `bytes` at the end, and returns how many.
+    /// Appends a prefix of `bytes`, and returns its length.
     ///
     /// # Errors
-    /// There is no space, or the medium fails.
+    /// An I/O error, such as a full disk.
     fn write(&self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Reads into `buffer` from position `at` on, and returns how many bytes: 0 at the end.
+    /// Reads into `buffer` at offset `at`, and returns the number of bytes, or 0 at the end of the file.
     ///
     /// # Errors
-    /// The medium fails.
+    /// An I/O error.
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Makes the content durable; of a folder, the names in it.
+    /// Makes a file's content or a folder's entries durable.
     ///
     /// # Errors
-    /// It is not known what is on the medium.
+    /// The state on disk is unknown.
     fn sync(&self) -> io::Result<()>;
 
-    /// Cuts it to `length` bytes.
+    /// Truncates the file to `length` bytes.
     ///
     /// # Errors
-    /// The medium fails.
+    /// An I/O error.
     fn truncate(&self, length: u64) -> io::Result<()>;
 
-    /// The number of bytes in it.
+    /// Returns the size in bytes.
     ///
     /// # Errors
-    /// The medium fails.
+    /// An I/O error.
     fn length(&self) -> io::Result<u64>;
 }
 
-/// What is known about a file or folder.
+/// The metadata of a file or folder. `Metadata` and `About` name the same type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct About {
-    /// In bytes.
+    /// The size in bytes.
     pub length: u64,
     /// Whether it is a folder.
     pub is_folder: bool,
-    /// When it was changed or touched last.
+    /// The modification time.
     pub modified: SystemTime,
 }
 
-/// A file or folder in a folder.
+/// An entry of a folder. `DirEntry` and `Listed` name the same type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name there.
+    /// The file name.
     pub name: OsString,
     /// Whether it is a folder.
     pub is_folder: bool,
 }
 
-/// The space of a file system.
+/// The usage of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     /// Bytes in use.
     pub bytes_used: u64,
-    /// Bytes that users other than root can write.
+    /// Bytes available to unprivileged users.
     pub bytes_free: u64,
-    /// Files in use; 0 if it does not count them.
+    /// Inodes in use, or 0 if the file system does not count them.
     pub files_used: u64,
-    /// Files that can be created.
+    /// Free inodes.
     pub files_free: u64,
 }
 
-/// The operating system.
+/// The real file system.
 #[derive(Debug)]
 pub(crate) struct Os;
 

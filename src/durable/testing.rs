@@ -1,4 +1,4 @@
-//! Disks for tests: a real one that is small, and a medium that fails on request.
+//! Test disks: a small tmpfs, and a file system with fault injection.
 
 use std::{
     fs, io,
@@ -15,12 +15,12 @@ use futures::future::BoxFuture;
 
 use super::system::{About, FileSystem, Listed, OpenAs, OpenFile, Os, Space, Work};
 
-/// A file system of its own, in memory.
+/// A private tmpfs mount.
 #[derive(Debug)]
 pub(crate) struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// A file system of `kib` KiB. `None`, with a line of output, where mounting is not permitted.
+    /// Mounts a file system of `kib` KiB. Prints a notice and returns `None` if mounting is not permitted.
     ///
     /// # Panics
     /// Mounting is permitted and fails.
@@ -28,7 +28,7 @@ impl SmallDisk {
         Self::mount_with(&format!("size={kib}k"))
     }
 
-    /// A file system of `kib` KiB and `files` files, including the root.
+    /// Mounts a file system of `kib` KiB with `files` inodes, including the root.
     pub(crate) fn mount_for_files(kib: u64, files: u64) -> Option<Self> {
         Self::mount_with(&format!("size={kib}k,nr_inodes={files}"))
     }
@@ -40,10 +40,10 @@ impl SmallDisk {
         if mounted.status.success() {
             return Some(Self(dir));
         }
-        let complaint = String::from_utf8_lossy(&mounted.stderr).to_lowercase();
-        let forbidden = ["permission denied", "superuser", "not permitted"].iter().any(|why| complaint.contains(why));
-        assert!(forbidden, "cannot mount a small disk: {complaint}");
-        eprintln!("SKIPPED: a small disk needs permission to mount: {complaint}");
+        let stderr = String::from_utf8_lossy(&mounted.stderr).to_lowercase();
+        let forbidden = ["permission denied", "superuser", "not permitted"].iter().any(|why| stderr.contains(why));
+        assert!(forbidden, "cannot mount a small disk: {stderr}");
+        eprintln!("SKIPPED: a small disk needs permission to mount: {stderr}");
         None
     }
 
@@ -66,25 +66,25 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Also while something on it is still open.
+        // Unmount even if files are still open.
         let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
     }
 }
 
-/// How a medium fails.
+/// An injectable fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// No write writes anything.
+    /// Every write fails.
     Write,
-    /// A write writes some bytes, and the next one none.
+    /// One write is partial, and later ones fail.
     WriteHalf,
-    /// A write reports that it wrote all, but did not.
+    /// Writes report success but lose data.
     WriteCut,
-    /// Each write writes a few bytes: no failure.
+    /// Writes succeed, a few bytes at a time.
     WriteShort,
-    /// Nothing can be synced.
+    /// Every sync fails.
     Sync,
-    /// Nothing can be renamed.
+    /// Every rename fails.
     Rename,
 }
 
@@ -104,13 +104,13 @@ impl Faulty {
         Self(Arc::new(State { fault, failing: AtomicBool::new(false), began_to_write: AtomicBool::new(false) }))
     }
 
-    /// It fails from now on.
+    /// Enables the fault.
     pub(crate) fn begin(&self) {
         self.0.began_to_write.store(false, Ordering::SeqCst);
         self.0.failing.store(true, Ordering::SeqCst);
     }
 
-    /// It works from now on.
+    /// Disables the fault.
     pub(crate) fn end(&self) {
         self.0.failing.store(false, Ordering::SeqCst);
     }

@@ -1,4 +1,4 @@
-//! Asking the actor of a key, wherever it is.
+//! Routes requests to the actor of a key.
 
 use std::{marker::PhantomData, time::Duration};
 
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{
     KeyActor,
-    orders::{Order, Told, place_of},
+    orders::{Order, Outcome, host_of},
 };
 use crate::{
     client::{Client, MessageError, text_of},
@@ -14,10 +14,10 @@ use crate::{
     route_error::{Attempt, RouteError, retry_after},
 };
 
-/// Pause before asking again where the instance is.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before locating the instance again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The actor of a key. Cheap to clone; it need not have started.
+/// A handle to the actor of a key, which need not be running. Cheap to clone.
 pub struct KeyActorHandle<A> {
     client: Client,
     key: Key,
@@ -25,7 +25,7 @@ pub struct KeyActorHandle<A> {
 }
 
 impl Client {
-    /// The actor of this type for `key`, wherever in the cluster it is.
+    /// Returns a handle to the actor of type `A` for `key`.
     #[must_use]
     pub fn actor<A: KeyActor>(&self, key: &Key) -> KeyActorHandle<A> {
         KeyActorHandle { client: self.clone(), key: key.clone(), actor: PhantomData }
@@ -33,12 +33,12 @@ impl Client {
 }
 
 impl<A: KeyActor> KeyActorHandle<A> {
-    /// Has the actor reply to `request`; starts it if it does not run.
+    /// Sends `request` and waits for the reply, starting the actor if necessary.
     ///
-    /// While it moves, the request waits, for [`request_patience`](crate::config::NodeConfig::request_patience) at most. A
-    /// request that the actor may have got is sent again only if it is [repeatable](KeyActor::REPEATABLE).
+    /// If the actor is moving, waits up to the [request timeout](crate::config::NodeConfig::request_patience). A
+    /// request that may have been delivered is retried only if it is [repeatable](KeyActor::REPEATABLE).
     ///
-    /// Dropping the future does not keep the actor from acting on the request.
+    /// The actor may still process the request after the future is dropped.
     ///
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`]: the actor did not start, or ended before it replied.
@@ -47,30 +47,30 @@ impl<A: KeyActor> KeyActorHandle<A> {
         let deadline = Instant::now() + self.client.shared().context.config.request_patience;
         let mut attempts: Vec<Attempt> = Vec::new();
         loop {
-            if let Some(node) = place_of(&self.client.view(), &self.key) {
+            if let Some(node) = host_of(&self.client.view(), &self.key) {
                 match self.client.call_at::<Order<A>>(&node, &self.key, text.clone()).await {
-                    Ok(Ok(Told::Reply(reply))) => return Ok(reply),
-                    // Nodes disagree about the place; soon they agree.
+                    Ok(Ok(Outcome::Reply(reply))) => return Ok(reply),
+                    // The nodes briefly disagree about the host.
                     Ok(Ok(_)) => {}
                     Ok(Err(error)) => return Err(error),
                     Err(undelivered) => {
-                        let may_go_on = A::REPEATABLE || !undelivered.may_have_acted;
+                        let may_retry = A::REPEATABLE || !undelivered.may_have_acted;
                         attempts.retain(|attempt| attempt.node != node);
                         attempts.push(Attempt { node, error: undelivered.error });
-                        if !may_go_on {
+                        if !may_retry {
                             return Err(failed(&self.key, attempts));
                         }
                     }
                 }
             }
-            if Instant::now() + PAUSE >= deadline {
+            if Instant::now() + RETRY_INTERVAL >= deadline {
                 return Err(failed(&self.key, attempts));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Its key.
+    /// Returns the actor's key.
     #[must_use]
     pub fn key(&self) -> &Key {
         &self.key

@@ -1,19 +1,20 @@
-//! Actors of the program that live once in the cluster for each key, at the node that comes first for the key.
+//! Application actors with one instance per key, hosted by the key's first serving node on the ring.
 //!
 //! ```text
 //!   Client::actor::<A>(key).ask(request)  ->  the leader of the key  ->  its instance, started by the first request
 //!
-//!   the leader changes: the old one ends its instance, and gives what it hands over to the new one
+//!   the leader changes: the old one stops its instance and sends the state to the new one
 //! ```
 //!
-//! As grains in Orleans ([Bernstein et al., 2014](https://www.microsoft.com/en-us/research/publication/orleans-distributed-virtual-actors-for-programmability-and-scalability/)),
-//! they always exist, and none has to be created. There is no directory of them: the ring tells where each one is.
+//! Like grains in Orleans ([Bernstein et al.,
+//! 2014](https://www.microsoft.com/en-us/research/publication/orleans-distributed-virtual-actors-for-programmability-and-scalability/)),
+//! they are activated on demand. The ring determines their location, so no directory is needed.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `orders` | what callers and nodes send to the node of an instance |
-//! | `handle` | asking an instance, wherever it is |
-//! | `host` | the instances of one type on one node: start, idle, move |
+//! | `orders` | the messages to an instance's host |
+//! | `handle` | routes requests to an instance |
+//! | `host` | starts, stops and moves local instances |
 
 mod handle;
 mod host;
@@ -28,55 +29,54 @@ pub use self::handle::KeyActorHandle;
 pub(crate) use self::host::{Home, Host, Hosting};
 use crate::key::Key;
 
-/// A [ractor] actor that lives once in the cluster for each key: a session, a limit, a game.
+/// A [ractor] actor with one instance per key in the cluster, such as a session or a quota.
 ///
-/// [`NodeBuilder::actor`](crate::NodeBuilder::actor) has a node host them, and [`Client::actor`](crate::Client::actor) asks one.
-/// The node that comes first for the key starts its instance at the first request, and ends it after [`KeyActor::IDLE`].
-/// The key need not have data; if it has, that node is the first that should keep it.
+/// Register it with [`NodeBuilder::actor`](crate::NodeBuilder::actor) and call it through
+/// [`Client::actor`](crate::Client::actor). The key's first owner starts the instance on the first request, and stops
+/// it after [`KeyActor::IDLE`]. The key does not need to have data.
 ///
-/// **What holds.** While the members agree on who is alive, there is one instance of a key. When its node drains, restarts
-/// or leaves its place to another one, the instance ends first, and the next one begins with what it
-/// [handed over](KeyActor::hand_over). When its node dies, the next one begins without that. Nodes that cannot reach each
-/// other may have an instance each, for as long as that lasts. Where this does harm, write to a store that refuses writes
-/// with a smaller [`Activation::fence`] than it has seen.
+/// **Guarantees.** While the members agree on who is alive, a key has one instance. When its node drains, restarts or
+/// loses ownership, the instance stops first, and its successor starts with the state that it [handed
+/// over](KeyActor::hand_over). If the node dies, that state is lost. During a partition, each side may run an instance.
+/// If that is unsafe, write to a store that rejects an [`Activation::fence`] lower than one it has seen.
 pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
-    /// What callers send. At most 256 KiB as JSON.
+    /// The request type. At most 256 KiB as JSON.
     type Request: Serialize + DeserializeOwned + Send + 'static;
-    /// What they get. At most 4 MiB as JSON.
+    /// The reply type. At most 4 MiB as JSON.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
-    /// What an instance leaves to the next one. At most 256 KiB as JSON.
+    /// The state that is passed to the next instance. At most 256 KiB as JSON.
     type Memory: Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// The name, the same at all nodes: letters, digits, `.`, `-` and `_`. No [message](crate::provider::Message) has it too.
+    /// The actor type's name on all nodes: letters, digits, `.`, `-` and `_`. Must differ from all
+    /// [message](crate::provider::Message) names.
     const NAME: &'static str;
-    /// Grows with each change that another version of the program would not understand.
+    /// Increase this with every incompatible change.
     const VERSION: u16 = 1;
-    /// Whether an instance may get the same request twice. Then a request goes to the next instance if the first one is
-    /// lost before it has replied.
+    /// Whether requests are idempotent. If so, they are retried when an instance is lost before replying.
     const REPEATABLE: bool = false;
-    /// An instance that gets no request for this time ends. It hands nothing over: what has to last, it saves in
-    /// [`Actor::post_stop`] or before.
+    /// The idle timeout. An idle instance stops without a handoff, so persist any state by [`Actor::post_stop`] at the
+    /// latest.
     const IDLE: Duration = Duration::from_secs(600);
 
-    /// The message that has the actor reply to `request`.
+    /// Wraps `request` in an actor message.
     fn message(request: Self::Request, reply: RpcReplyPort<Self::Reply>) -> Self::Msg;
 
-    /// The message that has the actor reply with what it leaves to the next instance. It gets no other message afterwards.
-    /// `None`, the default: it leaves nothing.
+    /// Returns the message that asks the actor for its state. It is the last message that the instance receives. The
+    /// default, `None`, passes on no state.
     fn hand_over(reply: RpcReplyPort<Self::Memory>) -> Option<Self::Msg> {
         let _ = reply;
         None
     }
 }
 
-/// What an instance begins with.
+/// The start arguments of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Activation<M> {
-    /// The key that it is the actor of.
+    /// The instance's key.
     pub key: Key,
-    /// A number that no other instance has, and larger than that of the instance before, which handed over. After a death it is
-    /// larger too, unless the clocks of the two nodes differ by more than the time between them.
+    /// A fencing token: unique, and greater than the predecessor's after a handoff. After a crash it is also greater,
+    /// unless the clock skew between the two nodes exceeds the time between the activations.
     pub fence: u64,
-    /// What that instance left. `None`: it left nothing, was lost, or there was none.
+    /// The predecessor's state, or `None` if there was none or it was lost.
     pub memory: Option<M>,
 }

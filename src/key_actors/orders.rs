@@ -1,4 +1,4 @@
-//! What callers and nodes send to the node of an instance, as [messages](Message) to its key.
+//! The [messages](Message) that callers and other nodes send to an instance's host.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,53 +14,52 @@ use crate::{
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) enum Order<A: KeyActor> {
-    /// A caller asks the instance.
+    /// A request for the instance.
     Ask(A::Request),
-    /// This node is about to start one: the one there ends, and says what it leaves.
+    /// The named node is starting an instance: stop the local one and return its state.
     GiveUp(NodeName),
-    /// An instance has ended at a node that is not the place for it any more.
-    TakeOver(Left),
+    /// The previous host has stopped its instance and sends the state.
+    TakeOver(Handoff),
 }
 
-/// What an instance leaves to the next one.
+/// The state that an instance passes to its successor.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Left {
-    /// Its number.
+pub(super) struct Handoff {
+    /// The fencing token.
     pub(super) fence: u64,
-    /// What it handed over, if it did.
+    /// The actor's own state, if any.
     pub(super) memory: Option<Value>,
 }
 
-/// The answer to an order.
+/// The reply to an [`Order`].
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(super) enum Told<A: KeyActor> {
-    /// To `Ask`: what the instance replied.
+pub(super) enum Outcome<A: KeyActor> {
+    /// To `Ask`: the instance's reply.
     Reply(A::Reply),
     /// To `Ask`: the instance belongs on another node.
     Elsewhere,
-    /// To `GiveUp`: what the instance left, if there was one.
-    GaveUp(Option<Left>),
+    /// To `GiveUp`: the state, if there was an instance.
+    GaveUp(Option<Handoff>),
     /// To `TakeOver`.
     TakenOver,
 }
 
 impl<A: KeyActor> Message for Order<A> {
-    type Reply = Told<A>;
+    type Reply = Outcome<A>;
     const NAME: &'static str = A::NAME;
     const VERSION: u16 = A::VERSION;
     const REPEATABLE: bool = A::REPEATABLE;
 }
 
-/// The node on which the instance of `key` belongs: the first one that serves. `None`: there is none, or this node does not know
-/// the others yet.
-pub(super) fn place_of(view: &View, key: &Key) -> Option<NodeName> {
+/// Returns the first serving node for `key`, or `None` if there is none or this node is still joining.
+pub(super) fn host_of(view: &View, key: &Key) -> Option<NodeName> {
     let is_joining = view.member(view.me()).is_some_and(|me| me.state == MemberState::Joining);
-    if is_joining { None } else { places(view, key).next().cloned() }
+    if is_joining { None } else { candidates(view, key).next().cloned() }
 }
 
-/// The nodes that serve, in the order in which they are places for the instance of `key`.
-pub(super) fn places<'a>(view: &'a View, key: &Key) -> impl Iterator<Item = &'a NodeName> {
+/// Lists the serving nodes in order of preference for `key`.
+pub(super) fn candidates<'a>(view: &'a View, key: &Key) -> impl Iterator<Item = &'a NodeName> {
     let serves = |name: &&NodeName| view.member(name).is_some_and(|member| member.state == MemberState::Serving);
     view.ring().walk(key).filter(serves)
 }

@@ -1,4 +1,4 @@
-//! From settings to a running node.
+//! Configures and starts a node.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::{
     world::{Machine, World},
 };
 
-/// Settings of a node that is to start.
+/// Configures a [`Node`].
 pub struct NodeBuilder {
     name: NodeName,
     config: NodeConfig,
@@ -51,8 +51,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Coordinates the cluster through this etcd instead of gossip; it must be the same for all
-    /// nodes. Seeds are not needed then.
+    /// Coordinates through etcd instead of gossip. All nodes must use the same etcd, and need no seeds.
     #[cfg(feature = "etcd-coordination")]
     #[must_use]
     pub fn etcd(mut self, etcd: crate::etcd::EtcdConfig) -> Self {
@@ -60,44 +59,42 @@ impl NodeBuilder {
         self
     }
 
-    /// How the node proves that it belongs to the cluster.
+    /// Sets the credentials that prove cluster membership.
     #[must_use]
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
         self
     }
 
-    /// The provider. A node without one is an observer: it looks keys up and routes requests, and
-    /// never keeps a key.
+    /// Sets the provider. A node without one is an observer: it routes requests but stores no keys.
     #[must_use]
     pub fn provider(mut self, provider: Arc<dyn Provider>) -> Self {
         self.provider = Some(provider);
         self
     }
 
-    /// The code that answers [messages](crate::provider::Message) to keys that this node holds.
+    /// Sets the handlers for [messages](crate::provider::Message) to the keys that this node holds.
     #[must_use]
     pub fn handlers(mut self, handlers: Handlers) -> Self {
         self.handlers = handlers;
         self
     }
 
-    /// Has this node host [actors of keys](KeyActor) of the type that `make` returns. Only nodes with a provider do.
+    /// Hosts [key actors](KeyActor) of the type that `make` returns. Requires a provider.
     #[must_use]
     pub fn actor<A: KeyActor>(mut self, make: impl Fn() -> A + Send + Sync + 'static) -> Self {
         self.hosts.push(Arc::new(Host::new(make)));
         self
     }
 
-    /// Where the node keeps its own records (a few bytes). A node without a folder remembers
-    /// nothing over restarts.
+    /// Sets the folder for the node's own state, such as pins. Without one, that state is lost on restart.
     #[must_use]
     pub fn data_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.folder = Some(folder.into());
         self
     }
 
-    /// URL of this node's HTTP gateway, which the node publishes for operators to read.
+    /// Sets the gateway URL that is shown in the member list.
     #[must_use]
     pub fn advertise_http(mut self, url: impl Into<String>) -> Self {
         self.http = Some(url.into());
@@ -111,8 +108,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node and waits until it serves: it knows what the other members hold, or has
-    /// found no other member.
+    /// Starts the node and waits until it is serving: it has learned what the other members hold, or has found none.
     ///
     /// Cancelling leaves nothing running.
     ///
@@ -124,8 +120,7 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    /// Starts an observer, whatever provider the builder has: as [`Client::join`], with all
-    /// settings of the builder.
+    /// Starts an observer with these settings, ignoring any provider. See [`Client::join`].
     ///
     /// # Errors
     /// See [`StartError`].
@@ -134,15 +129,14 @@ impl NodeBuilder {
         Ok(self.start().await?.into_client())
     }
 
-    /// As [`NodeBuilder::start`], but returns as soon as the node runs, while it may still be
-    /// joining. For programs that show the progress of joining; wait for [`Node::serving`] before
-    /// relying on the node's answers.
+    /// Like [`NodeBuilder::start`], but returns while the node may still be joining. Wait for [`Node::serving`] before
+    /// relying on its lookups.
     ///
     /// # Errors
     /// See [`StartError`].
     pub async fn launch(self) -> Result<Node, StartError> {
         let Self { name, config, coordination, credentials, provider, handlers, hosts, world, folder, http } = self;
-        let handlers = hosts.iter().cloned().fold(handlers, |handlers, host| host.answering(handlers));
+        let handlers = hosts.iter().cloned().fold(handlers, |handlers, host| host.register(handlers));
         let world = world.unwrap_or_else(|| match folder {
             Some(folder) => Arc::new(Machine::with_folder(folder)),
             None => Arc::new(Machine::default()),
@@ -153,7 +147,7 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Begins to set up a node of this name.
+    /// Returns a builder for a node with this name.
     #[must_use]
     pub fn builder(name: NodeName) -> NodeBuilder {
         NodeBuilder::new(name)
@@ -161,11 +155,11 @@ impl Node {
 }
 
 impl Client {
-    /// Joins the cluster as an observer, which only reads: it has the same local lookup and never
-    /// owns a key. It follows the view of two members over a stream each instead of gossiping, so
-    /// there may be thousands. The members do not list it, but its name has to be one that neither
-    /// a member nor another observer has. It leaves when the last clone of the client is dropped,
-    /// or with [`Client::leave`].
+    /// Joins the cluster as an observer, which has local lookups but never owns a key. Observers subscribe to two
+    /// members instead of gossiping, so a cluster can have thousands. They are not listed as members, but the name must
+    /// be unique among members and observers.
+    ///
+    /// The observer leaves on [`Client::leave`], or when the last clone of the client is dropped.
     ///
     /// # Errors
     /// See [`StartError`].

@@ -1,8 +1,8 @@
-//! A node: its actors under a supervisor, one endpoint, one provider. Programs embed this.
+//! The embeddable node: supervised actors, one QUIC endpoint and one provider.
 //!
-//! Life of a node: `builder` -> `start` (bind, take an incarnation, join, catch up) -> serve ->
-//! `shutdown` (say goodbye, finish the requests that it is answering, stop). A node that is dropped
-//! without `shutdown` stops at once; peers consider it dead. Either way none of its tasks is left.
+//! Lifecycle: `builder` -> `start` (bind, take an incarnation, join, catch up) -> serve -> `shutdown` (announce the
+//! departure, finish running requests, stop). A dropped node stops immediately, and peers consider it dead. No task
+//! survives in either case.
 
 mod builder;
 mod waiting;
@@ -24,25 +24,26 @@ use crate::{
     wiring::{Running, StopReason},
 };
 
-/// How long a stopping node waits for the requests that it is answering, and for its connections.
-const DRAIN: Duration = Duration::from_secs(10);
-/// Time between two checks that these have ended.
-const DRAIN_LOOK: Duration = Duration::from_millis(20);
-const CLOSE: Duration = Duration::from_secs(2);
+/// How often a stopping node checks for running requests.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running member of the cluster.
 pub struct Node {
     running: Running,
-    /// Those of the program's own actors.
+    /// One host for each type of key actor.
     hosts: Vec<Arc<dyn Hosting>>,
 }
 
 impl Node {
+    /// How long [`Node::shutdown`] waits for running requests.
+    pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
     fn new(running: Running, hosts: Vec<Arc<dyn Hosting>>) -> Self {
         for host in &hosts {
             let shared = Arc::downgrade(&running.shared);
-            host.settle(Home { shared, supervisor: running.supervisor.get_cell() });
-            running.shared.context.spawn(host.clone().tend());
+            host.attach(Home { shared, supervisor: running.supervisor.get_cell() });
+            running.shared.context.spawn(host.clone().sweep());
         }
         let node = Self { running, hosts };
         if let Some(provider) = &node.running.shared.context.provider {
@@ -52,25 +53,25 @@ impl Node {
         node
     }
 
-    /// Its name.
+    /// Returns the node's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
         &self.running.shared.context.name
     }
 
-    /// The address at which other nodes reach this node, and which they name as a seed.
+    /// Returns the advertised address, which other nodes can use as a seed.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.running.shared.peers.net.advertise()
     }
 
-    /// A handle to the cluster. Cheap; it does not keep the node running.
+    /// Returns a cheap handle to the cluster. It does not keep the node running.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::new(self.running.shared.clone())
     }
 
-    /// A client that is this node. Dropping its last clone ends the node.
+    /// Converts the node to a client that owns it.
     fn into_client(self) -> Client {
         Client::of_observer(self.running.shared.clone(), Box::new(self))
     }
@@ -80,8 +81,7 @@ impl Node {
         &self.running.shared
     }
 
-    /// Waits until the node ends by itself, and returns the reason. Pending for ever on a healthy
-    /// node. Cancel safe.
+    /// Waits until the node fails, and returns the reason. Never completes for a healthy node. Cancel safe.
     pub async fn failed(&self) -> StopReason {
         let mut ended = self.running.ended.clone();
         let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
@@ -91,53 +91,57 @@ impl Node {
         }
     }
 
-    /// Announces that this node is about to stop and will be back soon, and lets other nodes copy
-    /// what only it holds, for at most `patience` (zero: nothing is copied). It keeps its place on
-    /// the ring for `repair_delay`, so that its return costs nothing, and continues to answer until
-    /// [`Node::shutdown`]. To take a node away for good, drain it ([`Client::drain`]).
+    /// Announces a restart, and spends up to `timeout` handing off keys that only this node holds (zero skips the
+    /// handoff). The node keeps serving until [`Node::shutdown`], and stays on the ring for `repair_delay`, so a quick
+    /// restart moves no other data. To remove a node permanently, use [`Client::drain`].
     ///
     /// Cancelling leaves the node announced as leaving.
-    pub async fn retire(&self, patience: Duration) {
-        drain::retire(&self.running.shared, patience).await;
+    pub async fn retire(&self, timeout: Duration) {
+        drain::retire(&self.running.shared, timeout).await;
     }
 
-    /// Says goodbye for now (for good, if the node was drained), finishes the requests that it is
-    /// answering within limits, and stops. The local data stays where it is.
-    pub async fn shutdown(mut self) {
+    /// Announces the departure, waits up to [`Node::SHUTDOWN_TIMEOUT`] for running requests, and stops. The departure
+    /// is temporary unless the node was drained. Local data is kept.
+    pub async fn shutdown(self) {
+        self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await;
+    }
+
+    /// Like [`Node::shutdown`], but waits up to `timeout` for running requests.
+    pub async fn shutdown_within(mut self, timeout: Duration) {
         self.running.shared.events.note(&What::Stopping);
         if !self.hosts.is_empty() {
-            // Other nodes ask this one for its actors, which they do not once it has said goodbye.
+            // Hand off actors first: peers do not ask a departed node for their state.
             drain::retire(&self.running.shared, Duration::ZERO).await;
             futures::future::join_all(self.hosts.iter().map(|host| host.leave())).await;
         }
         drain::say_goodbye(&self.running.shared).await;
-        self.finish_requests().await;
+        self.finish_requests(timeout).await;
         self.running.shared.context.stop.cancel();
         self.running.supervisor.stop(None);
         if let Some(supervising) = self.running.supervising.take() {
-            let _ = tokio::time::timeout(CLOSE, supervising).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, supervising).await;
         }
         self.running.shared.context.tasks.close();
-        let _ = tokio::time::timeout(CLOSE, self.running.shared.context.tasks.wait()).await;
-        let _ = tokio::time::timeout(CLOSE, self.running.shared.events.flush()).await;
-        self.running.shared.peers.net.close(CLOSE).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.context.tasks.wait()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.events.flush()).await;
+        self.running.shared.peers.net.close(CLOSE_TIMEOUT).await;
         debug!(node = %self.running.shared.context.name, "stopped");
     }
 
-    async fn finish_requests(&self) {
+    async fn finish_requests(&self, timeout: Duration) {
         let busy = || self.running.shared.admission.taken();
         if busy() > 0 {
-            debug!(busy = busy(), "finishing requests of peers");
+            debug!(busy = busy(), "waiting for requests from peers to finish");
         }
         let idle = async {
             while busy() > 0 {
-                tokio::time::sleep(DRAIN_LOOK).await;
+                tokio::time::sleep(IDLE_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(DRAIN, idle).await;
+        let _ = tokio::time::timeout(timeout, idle).await;
     }
 
-    /// Makes an actor panic, for tests of recovery: now, or in place of the next request that it gets within this time.
+    /// Makes an actor panic, for recovery tests: immediately, or on its next request within the given time.
     #[doc(hidden)]
     pub fn inject_panic(&self, kind: ActorKind, at_request_within: Option<Duration>) {
         let ports = &self.running.shared.ports;

@@ -1,4 +1,4 @@
-//! Waiting until a node serves, and until it is part of its cluster.
+//! Waits for a node to start serving and to join its cluster.
 
 use std::time::Duration;
 
@@ -11,17 +11,14 @@ use crate::{
     wiring::StartError,
 };
 
-/// How long a node whose name is in use waits for its namesake to leave: longer than nodes take to
-/// notice that the namesake died.
+/// How long to wait for another node with the same name to leave. Longer than failure detection takes.
 const NAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// Waits until this node has announced that it serves, unless other nodes report that its name
-    /// is taken. Cancel safe.
+    /// Waits until this node has announced that it is serving. Cancel safe.
     ///
     /// # Errors
-    /// [`StartError::NameInUse`], [`StartError::ServesOther`], or the node ended; shut it down or
-    /// drop it.
+    /// [`StartError::NameInUse`], [`StartError::ServesOther`], or the node failed. Shut it down or drop it.
     pub async fn serving(&self) -> Result<(), StartError> {
         let me = &self.running.shared.context.name;
         let mut refusals = self.running.shared.peers.net.refusals();
@@ -46,8 +43,7 @@ impl Node {
                 .wait_for(|view| view.member(me).is_some_and(|member| member.state == MemberState::Serving));
             tokio::select! {
                 _ = serving, if refused_since.is_none() => {
-                    // A round of gossip later the other nodes know it too, so that a caller that
-                    // waited for this node sees a cluster that agrees about it.
+                    // Wait one gossip round, so that the other nodes also see this one as serving.
                     tokio::time::sleep(self.running.shared.context.config.profile.gossip_interval).await;
                     return Ok(());
                 }
@@ -59,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Pending, unless this node is about to join members that serve another kind of data.
+    /// Completes only if this node is joining members that have a different kind of provider.
     async fn others_serve_something_else(&self) -> String {
         let me = &self.running.shared.context.name;
         let others = |view: &View| -> Vec<String> {
@@ -71,19 +67,19 @@ impl Node {
         let kind =
             self.running.shared.context.provider.as_ref().and_then(|provider| provider.kind()).unwrap_or_default();
         format!(
-            "this node serves {kind}, and {} something else: all nodes of a cluster must have providers of one kind, with the \
-             same key depth; give this node the same, or the key of another cluster",
+            "this node serves {kind}, but the other members ({}) serve something else: \
+             all nodes of a cluster need the same kind of provider and \
+             the same key depth; change these settings, or use another cluster's key",
             others(&view).join(", ")
         )
     }
 
-    /// Waits until this node is part of its cluster: it has met another member if it names seeds,
-    /// and as many members as `expect_members` requires. A node that reaches no other member serves
-    /// what it has and waits here; [`Client::status`](crate::Client::status) reports what for.
-    /// Returns at once for a first node. Cancel safe.
+    /// Waits until this node has joined its cluster: it has reached another member if it has seeds, and sees
+    /// `expect_members` members. Meanwhile it serves local data, and [`Client::status`](crate::Client::status) reports
+    /// what it is waiting for. Cancel safe.
     ///
     /// # Errors
-    /// The node ended; shut it down or drop it.
+    /// The node failed. Shut it down or drop it.
     pub async fn joined(&self) -> Result<(), StartError> {
         let mut joined = self.running.shared.lifecycle.joined();
         tokio::select! {

@@ -1,4 +1,4 @@
-//! The checks, from the simplest to those that need the others.
+//! The checks, ordered so that each relies only on earlier ones.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::{
     provider::{ScrubThrottle, ServeError, UpdateError},
 };
 
-/// At how many of its awaits an update is stopped, spread over all of them.
+/// The number of await points at which an update is cancelled, evenly spaced.
 const STOPS: usize = 12;
-/// How many updates are read from while they run.
+/// The number of updates that run with concurrent reads.
 const UPDATES: usize = 4;
-/// How often, and with which pause, the suite looks again while threads finish what a dropped update has begun.
-const LOOKS: usize = 100;
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// How long to poll while background threads finish the work of a cancelled update.
+const POLLS: usize = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reports whatever does not hold as a violation of one rule: the others were found to hold before.
+/// Attributes any failure to one rule, because the earlier rules have already passed.
 trait Under {
     fn under(self, rule: Rule, when: &str) -> Self;
 }
@@ -62,7 +62,7 @@ async fn holds_what_was_updated(suite: &ProviderSuite) -> Result<(), BrokenRule>
     let capacity = suite.within("capacity()", opened.provider.capacity()).await?;
     let makes_sense =
         matches!(&capacity, Ok(None)) || matches!(&capacity, Ok(Some(space)) if space.used <= space.total);
-    let expected = || "capacity() returns None, or at most as much used as there is in total".to_owned();
+    let expected = || "capacity() returns None, or used <= total".to_owned();
     expect(makes_sense, Rule::KnowsItsCapacity, expected, || format!("{capacity:?}"))?;
     for (place, key) in suite.keys.iter().enumerate() {
         opened.remove(key).await?;
@@ -90,7 +90,7 @@ async fn may_be_repeated(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     repeated.await.under(Rule::MayBeRepeated, "updates and removals, each twice")
 }
 
-/// Checks that a key that was updated is here.
+/// Checks that an updated key is still held.
 async fn stays(opened: &Opened<'_>, key: &Key) -> Result<(), BrokenRule> {
     let is_here = opened.is_here(key).await?;
     expect(is_here, Rule::KnowsWhatItHas, || format!("{key} is still here"), || "it is not".to_owned())
@@ -114,7 +114,7 @@ async fn fails_without_trace(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     let expected = || format!("UpdateError::NotFound from update({missing})");
     expect(matches!(failed, Err(UpdateError::NotFound)), Rule::FetchesFromOrigin, expected, || format!("{failed:?}"))?;
     let is_here =
-        opened.is_here(missing).await.under(Rule::FailsWithoutTrace, "after the origin has denied the key")?;
+        opened.is_here(missing).await.under(Rule::FailsWithoutTrace, "after the origin reported the key as missing")?;
     let expected = || format!("has({missing}) is false, because the origin has no such key");
     expect(!is_here, Rule::FailsWithoutTrace, expected, || is_here.to_string())
 }
@@ -122,7 +122,7 @@ async fn fails_without_trace(suite: &ProviderSuite) -> Result<(), BrokenRule> {
 async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     let (source, copy, key) = (suite.open_empty().await?, suite.open_empty().await?, &suite.keys[0]);
     let absent = suite.within("export()", source.provider.export(key, (suite.ask)(key))).await?;
-    let seen = || absent.as_ref().map_or_else(ToString::to_string, |answer| format!("status {}", answer.status()));
+    let seen = || absent.as_ref().map_or_else(ToString::to_string, |response| format!("status {}", response.status()));
     let expected = || format!("ServeError::NotHeld from export({key}), which is not here");
     expect(matches!(absent, Err(ServeError::NotHeld)), Rule::CopiesFromPeers, expected, seen)?;
     source.fetch(key).await?;
@@ -133,7 +133,7 @@ async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     let expected = || format!("update({key}) sends requests to its peers");
     expect(peers.requests() > 0, Rule::CopiesFromPeers, expected, || "none".to_owned())?;
     stays(&copy, key).await.under(Rule::CopiesFromPeers, "after a copy")?;
-    takes_no_half(suite, &source, key).await?;
+    rejects_partial_copies(suite, &source, key).await?;
     let (here, there) = (source.version(key).await?, copy.version(key).await?);
     let is_same =
         here.is_none() && there.is_none() || here.zip(there).is_some_and(|(here, there)| here.is_same_data(there));
@@ -141,12 +141,12 @@ async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     expect(is_same, Rule::KeepsVersions, expected, || "it is not".to_owned())
 }
 
-/// Has a peer die during each of its responses.
-async fn takes_no_half(suite: &ProviderSuite, source: &Opened<'_>, key: &Key) -> Result<(), BrokenRule> {
+/// Checks a copy from a peer that dies during every response.
+async fn rejects_partial_copies(suite: &ProviderSuite, source: &Opened<'_>, key: &Key) -> Result<(), BrokenRule> {
     let (copy, peers) = (suite.open_empty().await?, Peers::dying("dies", source.provider.clone()));
     let copied = copy.update(key, from_peers(&["dies"], &peers)).await?;
     let is_here = copy.is_here(key).await.under(Rule::CopiesFromPeers, "after a peer has died during a copy")?;
-    let expected = || format!("has({key}) tells whether the copy succeeded, from a peer that died: {copied:?}");
+    let expected = || format!("has({key}) matches the result of a copy from a dying peer: {copied:?}");
     expect(is_here == copied.is_ok(), Rule::CopiesFromPeers, expected, || is_here.to_string())
 }
 
@@ -172,7 +172,7 @@ async fn serves_during_updates(suite: &ProviderSuite) -> Result<(), BrokenRule> 
     Ok(())
 }
 
-/// Stops first updates, and updates of a key that is here, at their awaits, the last one first.
+/// Cancels initial fetches and refreshes at their await points, starting with the last.
 async fn may_be_stopped(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     let key = &suite.keys[0];
     for is_held in [false, true] {
@@ -189,32 +189,32 @@ async fn may_be_stopped(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     Ok(())
 }
 
-/// Looks at what an update leaves that is stopped at this await: by a crash, and by being dropped.
+/// Checks the state after a cancellation, and after a crash, at one await point.
 async fn stop(suite: &ProviderSuite, key: &Key, is_held: bool, place: usize) -> Result<(), BrokenRule> {
     let opened = suite.open_empty().await?;
     if is_held {
         opened.fetch(key).await?;
     }
-    let crash = || if suite.is_volatile { None } else { opened.left_by_a_crash() };
+    let crash = || if suite.is_volatile { None } else { opened.crash_snapshot() };
     let update = stop_at(place, opened.provider.update(key, from_origin()), crash);
     let stopped = suite.within(&format!("update({key})"), update).await?;
     let Err(left) = stopped else { return Ok(()) };
     let when = format!("after an update that was dropped at its await number {}", place + 1);
-    goes_on(&opened, key, is_held).await.under(Rule::MayBeCancelled, &when)?;
+    recovers(&opened, key, is_held).await.under(Rule::MayBeCancelled, &when)?;
     let Some(left) = left else { return Ok(()) };
     let when = format!("after a crash at await number {} of an update", place + 1);
     let crashed = suite.open_on(left).await.under(Rule::SurvivesCrashes, &when)?;
-    goes_on(&crashed, key, is_held).await.under(Rule::SurvivesCrashes, &when)
+    recovers(&crashed, key, is_held).await.under(Rule::SurvivesCrashes, &when)
 }
 
-/// Checks that an update that was stopped has left the key as it was or whole, and that the next one succeeds.
-async fn goes_on(opened: &Opened<'_>, key: &Key, was_held: bool) -> Result<(), BrokenRule> {
+/// Checks that an interrupted update left the key unchanged or complete, and that the next update succeeds.
+async fn recovers(opened: &Opened<'_>, key: &Key, was_held: bool) -> Result<(), BrokenRule> {
     let mut is_here = opened.is_here(key).await;
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS {
         if is_here.is_ok() {
             break;
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         is_here = opened.is_here(key).await;
     }
     let expected = || format!("{key} is still here");
@@ -231,7 +231,7 @@ async fn survives_crashes(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     for key in &suite.keys {
         opened.fetch(key).await?;
     }
-    if let Some(left) = opened.left_by_a_crash() {
+    if let Some(left) = opened.crash_snapshot() {
         let crashed = suite.open_on(left).await.under(Rule::SurvivesCrashes, "after a crash")?;
         for key in &suite.keys {
             stays(&crashed, key).await.under(Rule::SurvivesCrashes, "after updates and a crash")?;
@@ -241,7 +241,7 @@ async fn survives_crashes(suite: &ProviderSuite) -> Result<(), BrokenRule> {
         }
     }
     opened.remove(removed).await?;
-    let Some(left) = opened.left_by_a_crash() else { return Ok(()) };
+    let Some(left) = opened.crash_snapshot() else { return Ok(()) };
     let crashed = suite.open_on(left).await.under(Rule::SurvivesCrashes, "after a crash")?;
     let is_here = crashed.is_here(removed).await.under(Rule::SurvivesCrashes, "after a removal and a crash")?;
     let expected = || format!("{removed} is gone after its removal and a crash");

@@ -1,4 +1,4 @@
-//! Crashes: an update that is stopped at one of its awaits, and what a killed process leaves in its folder.
+//! Simulates crashes: stops an update at an await point and snapshots its folder.
 
 use std::{
     collections::BTreeMap,
@@ -10,14 +10,14 @@ use std::{
     task::Poll,
 };
 
-/// How often a folder is copied anew because it changed meanwhile.
+/// How often to retry a snapshot if the folder changes during the copy.
 const ATTEMPTS: usize = 100;
 
-/// Runs `update` until it has waited `awaits` times, and then drops it. `stopped` runs before that. Returns how often it has
-/// waited if it ends earlier.
+/// Runs `update` until it has yielded `awaits` times, then calls `stopped` and drops it. If it completes earlier,
+/// returns how often it yielded.
 ///
 /// # Errors
-/// What `stopped` returns.
+/// The result of `stopped`.
 pub(super) async fn stop_at<T, S>(
     awaits: usize,
     update: impl Future<Output = T>,
@@ -35,10 +35,10 @@ pub(super) async fn stop_at<T, S>(
     .await
 }
 
-/// A folder for temporary files, deleted in the end.
-pub(super) struct Scratch(PathBuf);
+/// A temporary folder, deleted on drop.
+pub(super) struct TempFolder(PathBuf);
 
-impl Scratch {
+impl TempFolder {
     pub(super) fn new() -> io::Result<Self> {
         let unused = (0..).map(|number| env::temp_dir().join(format!("datad-gossip-suite-{}-{number}", process::id())));
         for path in unused {
@@ -54,9 +54,8 @@ impl Scratch {
         &self.0
     }
 
-    /// What a process that is killed now would leave of this folder, in another one. `None`: threads or programs write
-    /// all the time, so that no copy would be of one moment.
-    pub(super) fn left_by_a_crash(&self) -> io::Result<Option<Self>> {
+    /// Copies the folder as a kill would leave it now. Returns `None` if constant writes prevent a consistent snapshot.
+    pub(super) fn crash_snapshot(&self) -> io::Result<Option<Self>> {
         for _ in 0..ATTEMPTS {
             let copy = Self::new()?;
             let before = files(&self.0);
@@ -69,16 +68,16 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempFolder {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// What shows that a file has changed: its number, length, and the times of its last changes.
-type Mark = (u64, u64, [i64; 4]);
+/// Detects file changes: the inode, size and timestamps.
+type Fingerprint = (u64, u64, [i64; 4]);
 
-fn files(folder: &Path) -> io::Result<BTreeMap<PathBuf, Mark>> {
+fn files(folder: &Path) -> io::Result<BTreeMap<PathBuf, Fingerprint>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;

@@ -1,4 +1,4 @@
-//! Tests for a [`Provider`] of your own: whether it keeps every rule that nodes rely on.
+//! A conformance test suite for your own [`Provider`].
 //!
 //! ```
 //! use datad_gossip::{key::Key, providers::Memory, testing::provider_suite};
@@ -9,17 +9,16 @@
 //! provider_suite(|_folder| async { Memory::new(|key: Key| async move { Ok(format!("value of {key}").into()) }) })
 //!     .keys(["a", "a/b"])
 //!     .judge(|key, bytes| bytes == format!("value of {key}").as_bytes())
-//!     .volatile() // Only for data that ends with its process.
+//!     .volatile() // Only for providers that do not persist data.
 //!     .await;
 //! # }
 //! ```
 //!
-//! The closure opens the provider on a folder, as at the start of a node. The suite opens it often: on empty folders, and on
-//! copies of folders as a killed process leaves them. The first rule that does not hold ends the suite with a panic that names
-//! the [`Rule`], what was expected, and what happened.
+//! The closure opens the provider on a folder, as a starting node does. The suite calls it many times, on empty folders
+//! and on crash snapshots. It panics at the first violation, with the [`Rule`], the expected result and the actual one.
 //!
-//! The suite does not cut the power: what the provider has written counts as written, synced or not. The simulator does that
-//! (`Simulation` in the crate `datad-sim`), and runs the provider in a cluster with faults.
+//! The suite does not simulate power loss: unsynced writes survive. For that, and for cluster faults, use `Simulation`
+//! in the `datad-sim` crate.
 
 mod checks;
 mod crash;
@@ -43,7 +42,7 @@ use crate::{
     provider::{Body, Provider, empty},
 };
 
-/// How long one call may take, unless the test says otherwise.
+/// The default timeout for one provider call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks every [`Rule`] for the provider that `open` returns; see the [module](self). Await the result.
@@ -62,58 +61,64 @@ where
         judge: None,
         first: Default::default(),
         is_volatile: false,
-        patience: TIMEOUT,
+        timeout: TIMEOUT,
     }
 }
 
 impl ProviderSuite {
-    /// Keys that the origin has; by default `a` and `a/b`.
+    /// Sets the keys that exist at the origin. The default is `a` and `a/b`.
     ///
     /// # Panics
-    /// There is none, or one is not a [`Key`].
+    /// If the list is empty or contains an invalid [`Key`].
     pub fn keys<K: AsRef<str>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
         self.keys = keys.into_iter().map(|name| key(name.as_ref())).collect();
         assert!(!self.keys.is_empty(), "the suite needs a key that the origin has");
         self
     }
 
-    /// A key that the origin lacks. Without one, the suite does not check what becomes of such keys.
+    /// Sets a key that does not exist at the origin. Without one, the checks for missing keys are skipped.
     ///
     /// # Panics
-    /// It is not a [`Key`].
+    /// If `name` is not a valid [`Key`].
     pub fn missing(mut self, name: &str) -> Self {
         self.missing = Some(key(name));
         self
     }
 
-    /// The request that reads a key; by default a GET of the key as a path.
+    /// Sets the request that reads a key. The default is a GET with the key as its path.
     pub fn request(mut self, request: impl Fn(&Key) -> Request<Body> + Send + Sync + 'static) -> Self {
         self.ask = Box::new(request);
         self
     }
 
-    /// Whether these are the right bytes for the key. Without it, all answers for a key have to be the same.
+    /// Sets the check for response bodies. By default, all responses for a key must be equal.
     pub fn judge(mut self, judge: impl Fn(&Key, &Bytes) -> bool + Send + Sync + 'static) -> Self {
         self.judge = Some(Box::new(judge));
         self
     }
 
-    /// The provider keeps its keys in memory only, so they need not survive a crash.
+    /// Skips the crash checks, for providers that keep data only in memory.
     pub fn volatile(mut self) -> Self {
         self.is_volatile = true;
         self
     }
 
-    /// How long one call of the provider may take; by default 30 seconds.
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    /// Sets the timeout for one provider call. The default is 30 seconds.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
-    /// The same as awaiting the suite, without a panic.
+    /// The former name of [`ProviderSuite::timeout`].
+    #[doc(hidden)]
+    pub fn patience(self, timeout: Duration) -> Self {
+        self.timeout(timeout)
+    }
+
+    /// Runs the suite, and returns a violation instead of panicking.
     ///
     /// # Errors
-    /// The first rule that does not hold.
+    /// The first violated rule.
     pub async fn check(self) -> Result<(), BrokenRule> {
         checks::check(&self).await
     }
@@ -143,7 +148,7 @@ fn key(name: &str) -> Key {
     Key::new(name).unwrap_or_else(|error| panic!("{name:?}: {error}"))
 }
 
-/// The path of a request for `key`.
+/// Returns the request path for `key`.
 fn path_of(key: &Key) -> String {
     let encoded = |part| percent_encoding::utf8_percent_encode(part, percent_encoding::NON_ALPHANUMERIC).to_string();
     key.components().map(|part| format!("/{}", encoded(part))).collect()

@@ -1,4 +1,4 @@
-//! A provider that was opened on a folder, and what it reports about its keys.
+//! A provider under test, with checked wrappers for its methods.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use futures::StreamExt;
 use http_body_util::BodyExt;
 
 use super::{
-    crash::Scratch,
+    crash::TempFolder,
     peers::Peers,
     rules::{BrokenRule, Rule, expect},
     suite::ProviderSuite,
@@ -20,10 +20,10 @@ use crate::{
 pub(super) struct Opened<'s> {
     suite: &'s ProviderSuite,
     pub(super) provider: Arc<dyn Provider>,
-    folder: Scratch,
+    folder: TempFolder,
 }
 
-/// An update without peers.
+/// Returns the context for an update without peers.
 pub(super) fn from_origin() -> UpdateContext {
     from_peers(&[], &Peers::new([]))
 }
@@ -34,12 +34,12 @@ pub(super) fn from_peers(names: &[&str], peers: &Arc<Peers>) -> UpdateContext {
 }
 
 impl ProviderSuite {
-    /// The provider of a node without keys.
+    /// Opens the provider on an empty folder.
     pub(super) async fn open_empty(&self) -> Result<Opened<'_>, BrokenRule> {
-        self.open_on(Scratch::new().expect("the folder for temporary files is writable")).await
+        self.open_on(TempFolder::new().expect("the folder for temporary files is writable")).await
     }
 
-    pub(super) async fn open_on(&self, folder: Scratch) -> Result<Opened<'_>, BrokenRule> {
+    pub(super) async fn open_on(&self, folder: TempFolder) -> Result<Opened<'_>, BrokenRule> {
         let path = folder.path().to_owned();
         let provider = self.within("opening the provider", async { (self.make)(path).await }).await?;
         Ok(Opened { suite: self, provider, folder })
@@ -47,9 +47,9 @@ impl ProviderSuite {
 }
 
 impl Opened<'_> {
-    /// What a crash would leave now, if that can be told.
-    pub(super) fn left_by_a_crash(&self) -> Option<Scratch> {
-        self.folder.left_by_a_crash().expect("the folder for temporary files is writable")
+    /// Snapshots the folder as a crash would leave it, if possible.
+    pub(super) fn crash_snapshot(&self) -> Option<TempFolder> {
+        self.folder.crash_snapshot().expect("the folder for temporary files is writable")
     }
 
     pub(super) async fn update(
@@ -69,7 +69,7 @@ impl Opened<'_> {
 
     pub(super) async fn has(&self, key: &Key) -> Result<bool, BrokenRule> {
         let has = self.suite.within(&format!("has({key})"), self.provider.has(key)).await?;
-        has.map_err(|error| Rule::KnowsWhatItHas.broken(format!("has({key}) tells"), format!("an error: {error}")))
+        has.map_err(|error| Rule::KnowsWhatItHas.broken(format!("has({key}) succeeds"), format!("an error: {error}")))
     }
 
     pub(super) async fn version(&self, key: &Key) -> Result<Option<DataVersion>, BrokenRule> {
@@ -90,26 +90,26 @@ impl Opened<'_> {
         expect(removed.is_ok(), Rule::RemovesKeys, || format!("remove({key}) succeeds"), || format!("{removed:?}"))
     }
 
-    /// The data of the key, or `None` if the provider reports that it does not hold it.
+    /// Reads the key, or returns `None` if the provider does not hold it.
     async fn read(&self, key: &Key) -> Result<Option<Bytes>, BrokenRule> {
         let request = (self.suite.ask)(key);
         let what = format!("{} {} for {key}", request.method(), request.uri());
-        let answer = async {
+        let response = async {
             let response = match self.provider.serve(key, request).await {
                 Ok(response) => response,
                 Err(ServeError::NotHeld) => return Ok(None),
                 Err(error) => return Err(error.to_string()),
             };
             let status = response.status();
-            let body =
-                response.into_body().collect().await.map_err(|error| format!("a body that breaks off: {error}"))?;
+            let body = response.into_body().collect().await.map_err(|error| format!("a truncated body: {error}"))?;
             if status.is_success() { Ok(Some(body.to_bytes())) } else { Err(format!("status {status}")) }
         };
-        let answer = self.suite.within(&what, answer).await?;
-        answer.map_err(|seen| Rule::ServesItsData.broken(format!("an answer to {what}, or ServeError::NotHeld"), seen))
+        let response = self.suite.within(&what, response).await?;
+        response
+            .map_err(|seen| Rule::ServesItsData.broken(format!("a response to {what}, or ServeError::NotHeld"), seen))
     }
 
-    /// Whether the key is here, about which all methods have to agree.
+    /// Returns whether the key is held, and checks that all methods agree.
     pub(super) async fn is_here(&self, key: &Key) -> Result<bool, BrokenRule> {
         let has = self.has(key).await?;
         let listed = self.keys().await?;
@@ -117,13 +117,13 @@ impl Opened<'_> {
         let expected =
             || format!("keys() lists {key} {}, because has({key}) is {has}", if has { "once" } else { "never" });
         expect(times == usize::from(has), Rule::ListsWhatItHas, expected, || format!("{listed:?}"))?;
-        let expected = || format!("an answer for {key}, because has({key}) is {has}");
+        let expected = || format!("a response for {key}, because has({key}) is {has}");
         match self.read(key).await? {
             Some(bytes) if has => self.suite.check_bytes(key, &bytes)?,
             None if has => return Err(Rule::ServesItsData.broken(expected(), "ServeError::NotHeld".into())),
             Some(bytes) => {
                 let expected = format!("ServeError::NotHeld for {key}, because has({key}) is false");
-                return Err(Rule::ServesItsData.broken(expected, format!("an answer of {} bytes", bytes.len())));
+                return Err(Rule::ServesItsData.broken(expected, format!("a response of {} bytes", bytes.len())));
             }
             None => {}
         }

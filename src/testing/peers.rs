@@ -19,11 +19,11 @@ use crate::{
     provider::{Body, BoxError, PeerFetch, Provider, body},
 };
 
-/// The providers of other nodes by name; a name without a provider stands for a node that cannot be reached.
+/// Peer providers by name. Any other name is an unreachable node.
 pub(crate) struct Peers {
     providers: BTreeMap<NodeName, Arc<dyn Provider>>,
     requests: BTreeMap<NodeName, AtomicUsize>,
-    /// Whether each response breaks off half way.
+    /// Whether every response fails halfway.
     are_dying: bool,
 }
 
@@ -35,18 +35,18 @@ impl Peers {
         Arc::new(Self { providers, requests, are_dying: false })
     }
 
-    /// A peer whose responses all break off half way.
+    /// Creates a peer whose responses all fail halfway.
     pub(super) fn dying(name: &'static str, provider: Arc<dyn Provider>) -> Arc<Self> {
         let peers = Arc::into_inner(Self::new([(name, provider)])).expect("nobody has it yet");
         Arc::new(Self { are_dying: true, ..peers })
     }
 
-    /// How many requests they got.
+    /// Returns the total number of requests.
     pub(crate) fn requests(&self) -> usize {
         self.requests.values().map(|requests| requests.load(Ordering::Relaxed)).sum()
     }
 
-    /// How many requests each of them got.
+    /// Returns the number of requests per peer.
     #[cfg(test)]
     pub(crate) fn requests_each(&self) -> Vec<usize> {
         self.requests.values().map(|requests| requests.load(Ordering::Relaxed)).collect()

@@ -1,44 +1,44 @@
-//! The rules, and what a test is told about one that does not hold.
+//! The rules of the provider contract, and their violations.
 
 use std::fmt;
 
-/// What nodes rely on; [`Provider`](crate::provider::Provider) has the whole contract. In the order in which the suite checks.
+/// A rule of the [`Provider`](crate::provider::Provider) contract. The suite checks them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// Each call ends.
+    /// Every call terminates.
     Ends,
     /// Calls return errors instead of panicking.
     DoesNotPanic,
-    /// `has` is true for the keys that are here, and for no other.
+    /// `has` is true exactly for the held keys.
     KnowsWhatItHas,
     /// `keys` lists these keys, each once.
     ListsWhatItHas,
-    /// `serve` gives the data of the keys that are here, and returns `ServeError::NotHeld` for all others. A response with
-    /// status 404 would be passed on to the client, although another node may have the key.
+    /// `serve` returns the data of held keys, and `ServeError::NotHeld` for all others. A 404 response would reach the
+    /// client, even though another node may hold the key.
     ServesItsData,
     /// `update` without peers fetches the key from the origin.
     FetchesFromOrigin,
-    /// `verify` reports no damage to sound data.
+    /// `verify` accepts intact data.
     FindsNoFalseDamage,
-    /// `capacity` returns what is used and what there is.
+    /// `capacity` reports no more used space than total space.
     KnowsItsCapacity,
     /// `remove` deletes its key and no other.
     RemovesKeys,
-    /// Whatever was updated or removed can be updated or removed again.
+    /// `update` and `remove` are idempotent.
     MayBeRepeated,
-    /// An `update` that fails leaves what was there before.
+    /// A failed `update` leaves the previous state.
     FailsWithoutTrace,
-    /// `update` copies from the peers that it is given. It never asks the origin then.
+    /// Given peers, `update` copies from them and never contacts the origin.
     CopiesFromPeers,
     /// `version` is the same for the same data, on each node and after a restart.
     KeepsVersions,
-    /// A key that is here is served while it is updated.
+    /// A held key is served during its update.
     ServesDuringUpdates,
-    /// An `update` that is dropped leaves what was there before, or the new data. It never leaves a half.
+    /// A cancelled `update` leaves either the previous state or the complete new data.
     MayBeCancelled,
-    /// What `update` has reported as done, and what `remove` has deleted, is so after a crash. A crash during an update leaves
-    /// what was there before, or the new data.
+    /// Completed updates and removals survive a crash. A crash during an update leaves either the previous state or the
+    /// complete new data.
     SurvivesCrashes,
 }
 
@@ -48,7 +48,7 @@ impl Rule {
     }
 }
 
-/// A rule that a provider does not keep.
+/// A violation of a rule.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub struct BrokenRule {

@@ -1,4 +1,4 @@
-//! What a suite checks, and how it calls the provider: each call has to end, without a panic.
+//! The suite's configuration, and its guard against provider calls that hang or panic.
 
 use std::{
     any::Any,
@@ -23,7 +23,7 @@ type Make = Box<dyn Fn(PathBuf) -> BoxFuture<'static, Arc<dyn Provider>> + Send 
 type Ask = Box<dyn Fn(&Key) -> Request<Body> + Send + Sync>;
 type Judge = Box<dyn Fn(&Key, &Bytes) -> bool + Send + Sync>;
 
-/// What [`provider_suite`](super::provider_suite) checks, and with which keys. A future once it is awaited.
+/// A configurable test suite, created by [`provider_suite`](super::provider_suite). Await it to run it.
 #[must_use = "await it"]
 pub struct ProviderSuite {
     pub(super) make: Make,
@@ -31,21 +31,21 @@ pub struct ProviderSuite {
     pub(super) missing: Option<Key>,
     pub(super) ask: Ask,
     pub(super) judge: Option<Judge>,
-    /// The first answer for each key, with which later ones are compared if there is no judge.
+    /// The first body for each key. Without a judge, later ones must equal it.
     pub(super) first: Mutex<BTreeMap<Key, Bytes>>,
     pub(super) is_volatile: bool,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl ProviderSuite {
-    /// The result of a call that ends in time and does not panic.
+    /// Runs a provider call, and reports a timeout or panic as a violation.
     pub(super) async fn within<T>(&self, what: &str, call: impl Future<Output = T>) -> Result<T, BrokenRule> {
-        match tokio::time::timeout(self.patience, AssertUnwindSafe(call).catch_unwind()).await {
+        match tokio::time::timeout(self.timeout, AssertUnwindSafe(call).catch_unwind()).await {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(panic)) => {
                 Err(Rule::DoesNotPanic.broken(format!("{what} returns"), format!("a panic: {}", text_of(&*panic))))
             }
-            Err(_) => Err(Rule::Ends.broken(format!("{what} ends within {:?}", self.patience), "it did not".into())),
+            Err(_) => Err(Rule::Ends.broken(format!("{what} ends within {:?}", self.timeout), "it did not".into())),
         }
     }
 
@@ -64,7 +64,12 @@ impl ProviderSuite {
                     .entry(key.clone())
                     .or_insert(bytes.clone())
                     .clone();
-                expect(first == bytes, Rule::ServesItsData, || format!("the first answer for {key} again"), seen)
+                expect(
+                    first == bytes,
+                    Rule::ServesItsData,
+                    || format!("the same body as in the first response for {key}"),
+                    seen,
+                )
             }
         }
     }
@@ -72,5 +77,5 @@ impl ProviderSuite {
 
 fn text_of(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a text")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

@@ -87,9 +87,9 @@ async fn clients_are_told_why_there_is_no_result() {
         assert_eq!(status, StatusCode::BAD_GATEWAY);
         assert!(text.contains("\n10000\nthis is why\n") && !text.contains("\n1000\n"), "{text}");
         let (_, text) = get(node, &format!("/{commit}/nothing")).await;
-        assert!(text.contains("make succeeds without this file"), "{text}");
+        assert!(text.contains("make did not produce the target file"), "{text}");
         let (status, text) = get(node, &format!("/{}/out/program", "0".repeat(40))).await;
-        assert!(status == StatusCode::BAD_GATEWAY && text.contains("the build fails"), "{text}");
+        assert!(status == StatusCode::BAD_GATEWAY && text.contains("the build failed"), "{text}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Commands: run one seed, sweep over many, make a failing one smaller, find out when it began to fail, list what there is.
+//! The simulator's command line.
 
 mod blame;
 mod list;
@@ -39,15 +39,14 @@ pub(crate) const SAFETY: u8 = 3;
 pub(crate) const LIVENESS: u8 = 4;
 pub(crate) const NONDETERMINISM: u8 = 5;
 
-/// The interval of lines of progress without a terminal.
+/// How often to print progress when there is no terminal.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs clusters of datad-gossip nodes on a simulated network, disk and clock.
 ///
-/// Everything in a run follows from its seed. Exit status: 0 all properties held, 3 a safety
-/// property was violated, 4 a liveness property was violated or a probe of a sweep never fired, 5 a
-/// seed did not repeat itself, 1 something panicked or failed, 2 wrong usage.
-/// RUST_LOG=datad_sim=info shows the events, RUST_LOG=debug the logs of the nodes.
+/// A run is fully determined by its seed. Exit status: 0 all properties held, 1 panic or other failure, 2 usage error,
+/// 3 safety violation, 4 liveness violation or a probe that never fired in a sweep, 5 nondeterminism.
+/// RUST_LOG=datad_sim=info shows the events, and RUST_LOG=debug the node logs.
 #[derive(Parser)]
 #[command(version)]
 struct Cli {
@@ -57,49 +56,47 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs one seed and shows how it ended.
+    /// Runs one seed and prints the result.
     Run {
         #[command(flatten)]
         what: What,
-        /// The seed, from which everything follows.
+        /// The random seed.
         #[arg(long)]
         seed: u64,
-        /// Writes every event to this file, one JSON document a line.
+        /// Writes every event to this file as JSON lines.
         #[arg(long, value_name = "F.jsonl")]
         trace: Option<PathBuf>,
-        /// Writes a web page: lanes of nodes, faults as bands, requests, claims and repairs as
-        /// marks.
+        /// Writes an HTML timeline of each node's faults, requests, claims and repairs.
         #[arg(long, value_name = "F.html")]
         timeline: Option<PathBuf>,
-        /// Shows what moved, how long replicas were missing, and the results of requests, with their
-        /// course in time, and writes it to this file.
+        /// Prints a report on data movement, under-replication and request results over time, and writes it to this
+        /// file.
         #[arg(long, value_name = "F.json")]
         report: Option<PathBuf>,
-        /// Writes what clients wrote and read to this file, as Jepsen does, for checkers of consistency.
+        /// Writes a Jepsen-style history of client operations, for consistency checkers.
         #[arg(long, value_name = "F.jsonl")]
         history: Option<PathBuf>,
-        /// Writes the script of the run, to read or to change.
+        /// Writes the run's script, which can be edited and used as a scenario.
         #[arg(long, value_name = "F.toml")]
         script: Option<PathBuf>,
-        /// Runs twice and names the first event that differs.
+        /// Runs twice and reports the first event that differs.
         #[arg(long)]
         check_determinism: bool,
-        /// Lets the operating system decide something, as a test.
+        /// Injects nondeterminism, to test the determinism check.
         #[arg(long, hide = true)]
         leak: bool,
     },
-    /// Runs many seeds, shows how to repeat those that fail, and sums up what happened.
+    /// Runs many seeds, and prints a summary and the commands that reproduce failures.
     Sweep {
         #[command(flatten)]
         what: What,
-        /// The seeds: `A..B`, without B.
+        /// The seed range `A..B`, excluding B.
         #[arg(long, value_parser = seeds)]
         seeds: Range<u64>,
         #[command(flatten)]
         how: sweep::How,
     },
-    /// Finds the smallest part of a failing seed's script that still fails, and writes it to a
-    /// file.
+    /// Minimizes the script of a failing seed and writes it to a file.
     Shrink {
         #[command(flatten)]
         what: What,
@@ -110,65 +107,65 @@ enum Command {
         #[arg(long, value_name = "F.toml")]
         output: Option<PathBuf>,
     },
-    /// Finds out when the failure of a seed was caused and from when on it was inevitable, and shows what happened then.
+    /// Finds when a failure was caused and when it became inevitable, and shows the events at those times.
     Blame {
         #[command(flatten)]
         what: What,
         /// The seed that fails.
         #[arg(long)]
         seed: u64,
-        /// Runs from each of about eight moments. With fewer, bad luck looks more like a cause.
+        /// Reruns from each of about eight points in time. Fewer reruns give a noisier result.
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         tries: u32,
-        /// Only tells the moment of the cause. For most violations, that needs no further runs.
+        /// Reports only the time of the cause, which usually needs no reruns.
         #[arg(long)]
         brief: bool,
     },
-    /// Measures a cluster of many nodes: how soon it forms, how soon all nodes know of a claim and of a death, and what
-    /// an idle node sends. Time and memory grow with the square of the number of nodes.
+    /// Measures a large cluster: time to form, time to propagate a claim and a failure, and idle traffic. Run time and
+    /// memory grow quadratically with the number of nodes.
     Scale {
         /// The number of nodes.
         #[arg(long, value_parser = clap::value_parser!(u16).range(2..=1_000))]
         nodes: u16,
-        /// The seed, from which everything follows.
+        /// The random seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// QUIC runs without TLS, which saves time and memory.
+        /// Runs QUIC without TLS, to save time and memory.
         #[arg(long)]
         plaintext: bool,
     },
-    /// Lists the scenarios, the properties that are checked, and the probes that have to fire.
+    /// Lists the scenarios, checked properties and coverage probes.
     List,
 }
 
 /// What to run, besides the seed.
 #[derive(Args, Clone)]
 struct What {
-    /// A scenario by name, a file, or what `datad-gossip record` has recorded [default: everything is drawn from the seed].
+    /// A scenario name, a script file, or a recording from `datad-gossip record` [default: generated from the seed].
     #[arg(long, value_name = "NAME|FILE.toml|FILE.jsonl")]
     scenario: Option<String>,
-    /// What if this node of a recording had not been there? Others get its requests.
+    /// Replays a recording without this node; the others receive its requests.
     #[arg(long, value_name = "NODE")]
     without: Vec<NodeName>,
-    /// Copies of each key [default: drawn, or those of the scenario].
+    /// Replicas of each key [default: random, or the scenario's].
     #[arg(long)]
     replicas: Option<usize>,
-    /// Machines with a provider [default: 5, or the scenario's number].
+    /// Number of storage nodes [default: 5, or the scenario's].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: Option<u16>,
-    /// Virtual minutes with faults; some drawn scripts need more [default: 1, or the scenario's length].
+    /// Simulated minutes with faults; some generated scripts run longer [default: 1, or the scenario's].
     #[arg(long, value_parser = minutes)]
     minutes: Option<f64>,
-    /// The nodes coordinate through etcd instead of gossip.
+    /// Coordinates through etcd instead of gossip.
     #[arg(long)]
     etcd: bool,
-    /// The nodes mirror git repositories, with a simulated git.
+    /// Mirrors git repositories, using a simulated git.
     #[arg(long)]
     git: bool,
-    /// A drawn script has more kinds of load, and several kinds of unusual clients and disks instead of one.
+    /// Generates scripts that combine more workloads, unusual clients and unusual disks.
     #[arg(long, conflicts_with = "scenario")]
     dense: bool,
-    /// QUIC runs without TLS, which saves time and memory with many nodes.
+    /// Runs QUIC without TLS, to save time and memory.
     #[arg(long)]
     plaintext: bool,
 }
@@ -294,7 +291,7 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
     let (from, to) = text.split_once("..").ok_or("expected A..B")?;
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("`{text}`: {error}"));
     let range = number(from)?..number(to)?;
-    if range.is_empty() { Err("there is no seed in this range".into()) } else { Ok(range) }
+    if range.is_empty() { Err("the range is empty".into()) } else { Ok(range) }
 }
 
 fn minutes(text: &str) -> Result<f64, String> {

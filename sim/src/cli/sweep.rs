@@ -39,28 +39,28 @@ const PROBES_AFTER: u64 = 1_000;
 /// Guided runs before the first one that branches. Faults excuse much, so common defects show sooner without branches.
 const UNBRANCHED: usize = 10;
 
-/// How to run many seeds, and where to write what came out.
+/// Sweep options.
 #[derive(Args)]
 pub(crate) struct How {
-    /// Runs at the same time [default: the number of processors].
+    /// Number of parallel runs [default: the number of processors].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
-    /// Runs every N-th seed a second time and demands the same trace.
+    /// Runs every Nth seed twice and checks that the traces match.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     check_determinism_every: Option<u64>,
-    /// Ends at the first seed that fails.
+    /// Stops at the first failure.
     #[arg(long)]
     fail_fast: bool,
-    /// Runs as many seeds as `--seeds` has, but other ones: of all from A on, those whose dense scripts bring together what was
-    /// seldom together before. Every second run after the first ten also branches: a fault hits a node the moment that
-    /// it is in a rare situation. If such a run fails, its script is written to `branched-SEED.toml`.
+    /// Runs as many seeds as `--seeds` contains, but picks those from A upwards whose dense scripts cover rare
+    /// combinations. After the first ten, every second run also injects a fault when a node reaches a rare state; if it
+    /// fails, its script is written to `branched-SEED.toml`.
     #[arg(long, conflicts_with_all = ["scenario", "results"])]
     guided: bool,
-    /// Adds the result of each seed to this file, one JSON document a line. Seeds that it already
-    /// has from the same simulator and scenario do not run again, so a sweep that was ended goes on.
+    /// Appends each result to this file as JSON lines. Seeds already recorded for the same simulator and scenario are
+    /// skipped, so an interrupted sweep resumes.
     #[arg(long, value_name = "F.jsonl")]
     results: Option<PathBuf>,
-    /// Writes the results to this file as JUnit does, for build servers.
+    /// Writes a JUnit XML report.
     #[arg(long, value_name = "F.xml")]
     junit: Option<PathBuf>,
 }
