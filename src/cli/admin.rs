@@ -1,5 +1,4 @@
-//! How a program gets the right to change something at a node: the admin token, or the Unix socket,
-//! which needs none.
+//! Admin access to a node: the admin token, or the Unix socket, which needs no token.
 //!
 //! Both are in the node's data folder, where only the node's user can read them.
 
@@ -15,28 +14,27 @@ use tokio::net::UnixListener;
 
 use super::secret;
 
-/// The name of the token's file, and of the socket, in a data folder.
+/// File names of the token and the socket in a data folder.
 pub(crate) const TOKEN: &str = "admin.token";
 pub(crate) const SOCKET: &str = "admin.sock";
 
 /// Longest path that fits into a socket's address.
 const ADDRESS_BYTES_MAX: usize = 107;
 
-/// The file of the admin token: the operator's, or the one in the folder `data`, which is created
-/// if it does not exist.
-pub(crate) fn token_file(data: &Path, operators: Option<&Path>) -> anyhow::Result<PathBuf> {
-    if let Some(path) = operators {
+/// Returns the configured admin token file, or else the one in `data`, which is generated if missing.
+pub(crate) fn token_file(data: &Path, configured: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if let Some(path) = configured {
         return Ok(path.to_owned());
     }
     let path = data.join(TOKEN);
-    if !path.try_exists().with_context(|| format!("cannot look for {}", path.display()))? {
+    if !path.try_exists().with_context(|| format!("cannot access {}", path.display()))? {
         secret::create(&path, &secret::fresh())?;
     }
+    secret::restore_mode(&path, data);
     Ok(path)
 }
 
-/// Listens on the Unix socket in `data`, which this process has locked: an existing socket belongs
-/// to a process that has ended.
+/// Listens on the Unix socket in `data`. This process holds the folder's lock, so an existing socket is stale.
 pub(crate) fn listen(data: &Path) -> anyhow::Result<UnixListener> {
     let path = data.join(SOCKET);
     let bind = || {
@@ -52,7 +50,7 @@ pub(crate) fn listen(data: &Path) -> anyhow::Result<UnixListener> {
     bind().with_context(|| format!("cannot listen on {}", path.display()))
 }
 
-/// Another name for a path that is too long for a socket's address, valid as long as this lives.
+/// A short alias for a path that does not fit in a socket address. Valid until dropped.
 pub(crate) struct ShortPath {
     pub(crate) path: PathBuf,
     _folder: Option<File>,

@@ -1,5 +1,4 @@
-//! What the commands that query a running node have in common: which node, and how they show its
-//! answer, for people or, with `--json`, for programs.
+//! Options and output handling shared by the commands that query a node.
 
 use anyhow::Context;
 use clap::Args;
@@ -14,13 +13,12 @@ use super::{endpoint::Endpoint, failure::Failure, output};
 pub(crate) struct Ask {
     #[command(flatten)]
     pub(super) endpoint: Endpoint,
-    /// Print one JSON document
+    /// Print JSON
     #[arg(long, env = "DATAD_JSON")]
     pub(super) json: bool,
 }
 
-/// A key as people write it, perhaps copied from a URL: slashes at its ends do not count. The
-/// provider of the node that is asked interprets the rest.
+/// Parses a key, ignoring leading and trailing slashes, since keys are often copied from URLs.
 pub(super) fn parse_key(text: &str) -> Result<Key, String> {
     let bare = text.strip_prefix('/').unwrap_or(text);
     Key::new(bare.trim_end_matches('/')).map_err(|error| error.to_string())
@@ -28,10 +26,10 @@ pub(super) fn parse_key(text: &str) -> Result<Key, String> {
 
 /// Deserializes `document`.
 pub(super) fn typed<T: DeserializeOwned>(document: Value) -> anyhow::Result<T> {
-    serde_json::from_value(document).context("this version does not know the format of the node's answer")
+    serde_json::from_value(document).context("cannot parse the node's response; it may run an incompatible version")
 }
 
-/// Prints `document`, as JSON or in the form that `shown` makes of it.
+/// Prints `document` as JSON, or as the text that `shown` renders.
 pub(super) fn print<T: DeserializeOwned>(
     document: Value,
     json: bool,

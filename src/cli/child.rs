@@ -1,9 +1,7 @@
-//! One child process of `dev`: its start, its output, its stop; it never outlives the parent.
+//! A node process started by `dev`. It never outlives its parent.
 //!
-//! A child runs in a process group of its own, so that Ctrl-C in a terminal reaches the parent
-//! alone, which then ends its children in order. It watches its standard input, which the parent
-//! keeps open: however the parent dies, even by SIGKILL, that pipe closes and the child stops by
-//! itself.
+//! The child has its own process group, so Ctrl-C reaches only the parent, which then stops it gracefully. The child
+//! also watches its standard input: if the parent dies, even by SIGKILL, the pipe closes and the child stops.
 
 use std::{
     net::SocketAddr,
@@ -24,15 +22,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::output;
 
-/// How long a child may take to stop. A little more than it needs to finish its requests.
+/// How long a child may take to stop: a little more than the default shutdown timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long to read the rest of its standard error after its end; another process may hold it open.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How long to keep reading standard error after the child exits. Another process may hold the pipe open.
+const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Variables that describe one node: a child gets its own, as flags or variables, or must not have
-/// them.
-const OF_ONE_NODE: [&str; 20] = [
+/// Variables that a child must not inherit, because `dev` sets them per node.
+const PER_NODE_VARIABLES: [&str; 20] = [
     "CONFIG",
     "NAME",
     "LISTEN",
@@ -55,38 +52,37 @@ const OF_ONE_NODE: [&str; 20] = [
     "REPLICAS",
 ];
 
-/// News from a child.
-pub(super) enum Said {
+/// An event from a child.
+pub(super) enum ChildEvent {
     /// The address at which other nodes reach it.
     Udp(SocketAddr),
-    /// The line with which it announces that it serves.
+    /// Its `ready` line.
     Ready(String),
-    /// It has ended.
+    /// It has exited.
     Ended(ExitStatus),
 }
 
 /// Two ways to stop a child.
 #[derive(Clone, Default)]
 pub(super) struct Stop {
-    /// Orderly.
-    pub(super) gently: CancellationToken,
-    /// At once.
+    /// SIGTERM, then SIGKILL after a timeout.
+    pub(super) graceful: CancellationToken,
+    /// SIGKILL.
     pub(super) now: CancellationToken,
 }
 
-/// Starts this program once more with `arguments` and `variables`, and reports its news, with its
-/// index, until it has ended.
+/// Runs this program with `arguments` and `variables`, and sends the child's events, tagged with `index`.
 pub(super) fn start(
     index: usize,
     arguments: &[String],
     variables: &[(String, String)],
     prefix: String,
-    said: mpsc::Sender<(usize, Said)>,
+    sender: mpsc::Sender<(usize, ChildEvent)>,
     stop: Stop,
 ) -> anyhow::Result<tokio::task::JoinHandle<()>> {
-    let program = std::env::current_exe().context("cannot find this program")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     let mut command = Command::new(program);
-    for name in OF_ONE_NODE {
+    for name in PER_NODE_VARIABLES {
         command.env_remove(format!("DATAD_{name}"));
     }
     command
@@ -96,18 +92,23 @@ pub(super) fn start(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn().context("cannot start a process")?;
-    let complaints = child.stderr.take().map(|stderr| tokio::spawn(pass_on(stderr, prefix)));
+    let forwarder = child.stderr.take().map(|stderr| tokio::spawn(forward_stderr(stderr, prefix)));
     Ok(tokio::spawn(async move {
-        let status = tend(index, &mut child, &said, stop).await;
-        // Its last output comes before the news of its end.
-        if let Some(complaints) = complaints {
-            let _ = timeout(LAST_WORDS, complaints).await;
+        let status = supervise(index, &mut child, &sender, stop).await;
+        // Forward the remaining output before reporting the exit.
+        if let Some(forwarder) = forwarder {
+            let _ = timeout(STDERR_TIMEOUT, forwarder).await;
         }
-        let _ = said.send((index, Said::Ended(status))).await;
+        let _ = sender.send((index, ChildEvent::Ended(status))).await;
     }))
 }
 
-async fn tend(index: usize, child: &mut Child, said: &mpsc::Sender<(usize, Said)>, stop: Stop) -> ExitStatus {
+async fn supervise(
+    index: usize,
+    child: &mut Child,
+    sender: &mpsc::Sender<(usize, ChildEvent)>,
+    stop: Stop,
+) -> ExitStatus {
     // Taken out, because `wait` closes it.
     let stdin = child.stdin.take();
     let mut lines = child.stdout.take().map(|stdout| BufReader::new(stdout).lines());
@@ -115,12 +116,12 @@ async fn tend(index: usize, child: &mut Child, said: &mpsc::Sender<(usize, Said)
     let status = loop {
         tokio::select! {
             line = next_line(&mut lines) => match line.as_deref().and_then(parse) {
-                Some(what) => drop(said.send((index, what)).await),
+                Some(what) => drop(sender.send((index, what)).await),
                 None if line.is_none() => lines = None,
                 None => {}
             },
             status = child.wait() => break status,
-            () = stop.gently.cancelled(), if deadline.is_none() => {
+            () = stop.graceful.cancelled(), if deadline.is_none() => {
                 terminate(child);
                 deadline = Some(Instant::now() + STOP_TIMEOUT);
             }
@@ -139,14 +140,14 @@ async fn next_line(lines: &mut Option<Lines<BufReader<ChildStdout>>>) -> Option<
     }
 }
 
-fn parse(line: &str) -> Option<Said> {
+fn parse(line: &str) -> Option<ChildEvent> {
     if let Some(address) = line.strip_prefix("udp ") {
-        return address.parse().ok().map(Said::Udp);
+        return address.parse().ok().map(ChildEvent::Udp);
     }
-    line.starts_with("ready ").then(|| Said::Ready(line.to_owned()))
+    line.starts_with("ready ").then(|| ChildEvent::Ready(line.to_owned()))
 }
 
-/// The id still belongs to this child: no other process can get it before the child was waited for.
+/// Sends SIGTERM. The PID cannot have been reused, because the child has not been reaped.
 fn terminate(child: &Child) {
     let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid {
@@ -159,14 +160,14 @@ async fn kill(child: &mut Child) -> std::io::Result<ExitStatus> {
     child.wait().await
 }
 
-async fn pass_on(stderr: impl AsyncRead + Unpin, prefix: String) {
+async fn forward_stderr(stderr: impl AsyncRead + Unpin, prefix: String) {
     let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        output::complain(&format!("{prefix}{line}"));
+        output::stderr_line(&format!("{prefix}{line}"));
     }
 }
 
-/// How a child ended, for people: `signal 9`, `exit status 1`.
+/// Describes an exit status, such as `signal 9` or `exit status 1`.
 pub(super) fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
@@ -181,8 +182,10 @@ mod tests {
 
     #[test]
     fn only_the_two_known_lines_are_recognized() {
-        assert!(matches!(parse("udp 127.0.0.1:5"), Some(Said::Udp(address)) if address.port() == 5));
-        assert!(matches!(parse("ready n http://x pid 1"), Some(Said::Ready(line)) if line == "ready n http://x pid 1"));
+        assert!(matches!(parse("udp 127.0.0.1:5"), Some(ChildEvent::Udp(address)) if address.port() == 5));
+        assert!(
+            matches!(parse("ready n http://x pid 1"), Some(ChildEvent::Ready(line)) if line == "ready n http://x pid 1")
+        );
         assert!(parse("udp nowhere").is_none() && parse("already").is_none());
     }
 

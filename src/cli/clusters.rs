@@ -1,9 +1,9 @@
-//! The clusters that an operator has given names, so that `--at NAME` finds one with its admin token.
+//! Named clusters: `--at NAME` looks up a node address and an admin token in this file.
 //!
 //! ```toml
 //! [berlin]
 //! at = "https://datad.berlin.example"
-//! admin_token_file = "berlin.token"      # beside this file, or a whole path
+//! admin_token_file = "berlin.token"      # absolute, or relative to this file
 //! ```
 
 use std::{
@@ -23,12 +23,12 @@ pub(super) struct Cluster {
     pub(super) admin_token_file: Option<PathBuf>,
 }
 
-/// The cluster with this name.
+/// Looks up a cluster by name.
 ///
 /// # Errors
-/// There is none, or the file with the names cannot be read.
+/// The name is unknown, or the file is unreadable.
 pub(super) fn named(name: &str) -> Result<Cluster, String> {
-    let file = file().ok_or("neither XDG_CONFIG_HOME nor HOME is set, so clusters have no names here")?;
+    let file = file().ok_or("cannot locate clusters.toml: neither XDG_CONFIG_HOME nor HOME is set")?;
     within(&file, name)
 }
 
@@ -42,7 +42,7 @@ fn within(file: &Path, name: &str) -> Result<Cluster, String> {
     let known = all.keys().cloned().collect::<Vec<_>>().join(", ");
     let Some(mut found) = all.remove(name) else {
         let known = if known.is_empty() { "no names".to_owned() } else { known };
-        return Err(format!("no cluster has this name; {shown} has {known}"));
+        return Err(format!("unknown cluster name; {shown} has {known}"));
     };
     let folder = file.parent().unwrap_or(Path::new(""));
     found.admin_token_file = found.admin_token_file.map(|token| folder.join(token));

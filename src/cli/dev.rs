@@ -1,8 +1,7 @@
-//! `dev`: a cluster on this machine, one process per node, to try things out.
+//! The `dev` command: a local test cluster with one process per node.
 //!
-//! Nodes start one after the other, as each needs the UDP addresses of those before it as seeds;
-//! they join at the same time. If one cannot start, all are stopped. Later deaths are only
-//! reported: the user wants to see how the cluster handles them.
+//! Nodes start in sequence, because each uses the earlier ones as seeds. If one fails to start, all are stopped. A node
+//! that dies later is not restarted, so that the user can watch the cluster recover.
 
 use std::{
     fs,
@@ -19,7 +18,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     admin,
-    child::{self, Said, Stop},
+    child::{self, ChildEvent, Stop},
     failure::Failure,
     hints,
     log::{LogFormat, LogOptions},
@@ -30,42 +29,41 @@ use super::{
     signals::Signals,
 };
 
-/// Buffered lines of all children.
-const SAID_MAX: usize = 64;
+/// Capacity of the event queue that all children share.
+const EVENT_QUEUE_MAX: usize = 64;
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DevOptions {
-    /// How many nodes, 1 to 64
+    /// Number of nodes, 1 to 64
     #[arg(long, env = "DATAD_NODES", value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
-    /// TCP address for clients of the first node; the others use the following ports. Port 0: any
-    /// free ports
-    #[arg(long, env = "DATAD_HTTP", value_name = "TCP", default_value = "127.0.0.1:8400")]
+    /// TCP address of the first node; the others use consecutive ports. Port 0 picks free ports
+    #[arg(long, env = "DATAD_HTTP", value_name = "IP:PORT", default_value = "127.0.0.1:8400")]
     http: SocketAddr,
-    /// Folder for the data of the nodes [default: a temporary folder that is removed at the end]
+    /// Data folder for all nodes [default: a temporary folder, removed on exit]
     #[arg(long, env = "DATAD_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
-    /// How many nodes keep each key, 1 to 8
-    #[arg(long, env = "DATAD_REPLICAS", value_name = "R", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
+    /// Number of replicas of each key, 1 to 8
+    #[arg(long, env = "DATAD_REPLICAS", value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
     replicas: u8,
     #[command(flatten)]
     provider: ProviderOptions,
 }
 
 const EXAMPLES: &str = "\
-Without --git, --files and --exec the current folder is served.
+Serves the current folder unless --git, --files or --exec is given.
 
 Examples:
   datad-gossip dev
   datad-gossip dev --files ~/pictures --key-depth 1
   datad-gossip dev --nodes 5 --replicas 3 --git 'https://{key}.git'
 
-Prints `ready NAME http://ADDR pid PID` for each node once it serves. Kill one and see that clients do not notice:
+Prints `ready NAME http://ADDR pid PID` for each node. Kill one to see the others take over:
   kill -9 PID; datad-gossip members --at http://127.0.0.1:8401
 Ctrl-C stops all of them.";
 
-/// Runs the cluster until it has to stop, or all nodes have ended.
+/// Runs the cluster until it is stopped or all nodes have exited.
 pub(crate) async fn run(mut options: DevOptions, log: &LogOptions) -> Result<(), Failure> {
     let given = [&options.provider.git, &options.provider.files, &options.provider.exec];
     if given.into_iter().all(Option::is_none) {
@@ -74,16 +72,19 @@ pub(crate) async fn run(mut options: DevOptions, log: &LogOptions) -> Result<(),
     let origin = options.provider.origin()?;
     let last = options.http.port().checked_add(options.nodes - 1);
     if options.http.port() != 0 && last.is_none() {
-        return Err(Failure::Usage(format!("{} nodes need as many ports from {} on", options.nodes, options.http)));
+        return Err(Failure::Usage(format!(
+            "not enough ports for {} nodes starting at {}",
+            options.nodes, options.http
+        )));
     }
     let mut signals = Signals::new().context("cannot listen for signals")?;
     let (folder, _temporary) = folder(options.data.as_deref())?;
-    // Before anything is written: another `dev` may be using the folder.
+    // Lock before writing anything: another `dev` may be using the folder.
     let _lock = setup::lock(&folder)?;
     let key_file = write_key(&folder)?;
     let token_file = admin::token_file(&folder, None)?;
     let token_file = token_file.canonicalize().context("the admin token does not exist")?;
-    let (said, heard) = mpsc::channel(SAID_MAX);
+    let (sender, receiver) = mpsc::channel(EVENT_QUEUE_MAX);
     let mut cluster = Cluster {
         options: &options,
         log,
@@ -92,12 +93,12 @@ pub(crate) async fn run(mut options: DevOptions, log: &LogOptions) -> Result<(),
         entry: Entry::new(),
         running: Running { nodes: Vec::new(), token_file },
         stop: Stop::default(),
-        said,
-        heard,
+        sender,
+        receiver,
         seeds: Vec::new(),
         children: Vec::new(),
         ready: Vec::new(),
-        living: 0,
+        alive: 0,
     };
     let ended = tokio::select! {
         ended = cluster.live(|first| hints::show(&origin, first)) => ended,
@@ -113,14 +114,14 @@ pub(crate) async fn run(mut options: DevOptions, log: &LogOptions) -> Result<(),
     ended.map_err(Failure::Failed)
 }
 
-/// The folder, and the guard that removes it if it is temporary.
+/// Returns the data folder and, if it is temporary, the guard that removes it.
 fn folder(wanted: Option<&Path>) -> anyhow::Result<(PathBuf, Option<tempfile::TempDir>)> {
     let Some(wanted) = wanted else {
         let made =
-            tempfile::Builder::new().prefix("datad-gossip-").tempdir().context("cannot make a temporary folder")?;
+            tempfile::Builder::new().prefix("datad-gossip-").tempdir().context("cannot create a temporary folder")?;
         return Ok((made.path().to_owned(), Some(made)));
     };
-    fs::create_dir_all(wanted).with_context(|| format!("cannot make the folder {}", wanted.display()))?;
+    fs::create_dir_all(wanted).with_context(|| format!("cannot create the folder {}", wanted.display()))?;
     Ok((wanted.to_owned(), None))
 }
 
@@ -141,16 +142,16 @@ struct Cluster<'a> {
     log: &'a LogOptions,
     folder: PathBuf,
     key_file: PathBuf,
-    /// The file in which commands of this user find the token.
+    /// Lets this user's commands find the cluster.
     entry: Entry,
     running: Running,
     stop: Stop,
-    said: mpsc::Sender<(usize, Said)>,
-    heard: mpsc::Receiver<(usize, Said)>,
+    sender: mpsc::Sender<(usize, ChildEvent)>,
+    receiver: mpsc::Receiver<(usize, ChildEvent)>,
     seeds: Vec<SocketAddr>,
     children: Vec<JoinHandle<()>>,
     ready: Vec<usize>,
-    living: usize,
+    alive: usize,
 }
 
 impl Cluster<'_> {
@@ -160,16 +161,16 @@ impl Cluster<'_> {
         let wanted = usize::from(self.options.nodes);
         let mut first = String::new();
         self.start_next()?;
-        while let Some((index, said)) = self.heard.recv().await {
-            match said {
-                Said::Udp(address) => {
+        while let Some((index, event)) = self.receiver.recv().await {
+            match event {
+                ChildEvent::Udp(address) => {
                     self.seeds.push(address);
                     if self.children.len() < wanted {
                         self.start_next()?;
                     }
                 }
-                Said::Ready(line) => {
-                    self.write_down(&line);
+                ChildEvent::Ready(line) => {
+                    self.register(&line);
                     output::line(&line)?;
                     if index == 0 {
                         line.split(' ').nth(2).unwrap_or_default().clone_into(&mut first);
@@ -179,15 +180,15 @@ impl Cluster<'_> {
                         welcome(&first);
                     }
                 }
-                Said::Ended(status) => {
-                    self.living -= 1;
+                ChildEvent::Ended(status) => {
+                    self.alive -= 1;
                     let (name, how) = (name(index), child::describe(status));
                     if !self.ready.contains(&index) {
-                        return Err(anyhow!("{name} did not start ({how}); see above. All nodes are stopped"));
+                        return Err(anyhow!("{name} did not start ({how}); see above. Stopped all nodes"));
                     }
-                    output::complain(&format!("{name} ended ({how})"));
-                    if self.living == 0 {
-                        return Err(anyhow!("all nodes have ended"));
+                    output::stderr_line(&format!("{name} exited ({how})"));
+                    if self.alive == 0 {
+                        return Err(anyhow!("all nodes have exited"));
                     }
                 }
             }
@@ -195,16 +196,15 @@ impl Cluster<'_> {
         unreachable!("this side keeps a sender")
     }
 
-    /// Records the node that announced itself with `line`, so that commands find it. If that fails,
-    /// users can still name its token.
-    fn write_down(&mut self, line: &str) {
+    /// Registers the node from this `ready` line, so that commands find it. A failure only causes a warning.
+    fn register(&mut self, line: &str) {
         let address =
             line.split(' ').nth(2).and_then(|url| url.strip_prefix("http://")).and_then(|text| text.parse().ok());
         self.running.nodes.extend::<Option<SocketAddr>>(address);
         if let Err(error) = self.entry.write(&self.running) {
             let token = self.running.token_file.display();
-            output::complain(&format!(
-                "commands need --admin-token-file {token}, because its location cannot be recorded: {error}"
+            output::stderr_line(&format!(
+                "cannot register this cluster ({error}); pass --admin-token-file {token} to commands"
             ));
         }
     }
@@ -217,9 +217,9 @@ impl Cluster<'_> {
         };
         let variables = self.options.provider.to_variables();
         let started =
-            child::start(index, &self.arguments(index)?, &variables, prefix, self.said.clone(), self.stop.clone())?;
+            child::start(index, &self.arguments(index)?, &variables, prefix, self.sender.clone(), self.stop.clone())?;
         self.children.push(started);
-        self.living += 1;
+        self.alive += 1;
         Ok(())
     }
 
@@ -250,8 +250,7 @@ impl Cluster<'_> {
                 arguments.push(format!("--{option}={value}"));
             }
         }
-        // The nodes share the user's disk: a node could not free space by leaving keys to the
-        // others.
+        // All nodes share one disk, so moving keys between them would free no space.
         if !["DATAD_DISK_HIGH", "DATAD_DISK_LOW"].into_iter().any(is_set) {
             arguments.extend(["--disk-high=1".to_owned(), "--disk-low=0.99".to_owned()]);
         }
@@ -259,11 +258,11 @@ impl Cluster<'_> {
         Ok(arguments)
     }
 
-    /// Stops the nodes that still run, and waits until they have ended.
+    /// Stops the remaining nodes and waits for them to exit.
     async fn end(&mut self) {
-        self.stop.gently.cancel();
+        self.stop.graceful.cancel();
         // The children may have buffered lines left.
-        self.heard.close();
+        self.receiver.close();
         while let Some(child) = self.children.last_mut() {
             let _ = child.await;
             self.children.pop();

@@ -1,4 +1,4 @@
-//! The commands and options that the documents name are those that this program has.
+//! Checks that the commands and options mentioned in the documentation exist.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn documents() -> Vec<(String, String)> {
     files.into_iter().map(|path| (path.display().to_string(), std::fs::read_to_string(path).unwrap())).collect()
 }
 
-/// The commands of this program in the shell blocks of `text`, without comments.
+/// Extracts this program's commands from the shell blocks in `text`.
 fn commands(text: &str) -> Vec<Vec<String>> {
     let mut commands = Vec::new();
     for block in text.split("```sh\n").skip(1) {
@@ -59,7 +59,7 @@ fn commands(text: &str) -> Vec<Vec<String>> {
     commands
 }
 
-/// The words of a command; single quotes keep one together. `...` stands for further options.
+/// Splits a command into words, respecting single quotes and dropping `...`.
 fn words(line: &str) -> Vec<String> {
     let quoted = line.split('\'').enumerate().flat_map(|(at, part)| {
         let whole = at % 2 == 1;
@@ -68,7 +68,7 @@ fn words(line: &str) -> Vec<String> {
     quoted.filter(|word| word != "...").collect()
 }
 
-/// What stands between backquotes in `text`.
+/// Extracts the inline code spans from `text`.
 fn spans(text: &str) -> impl Iterator<Item = String> {
     let prose: String = text.split("```").step_by(2).collect();
     let spans: Vec<String> = prose.split('`').skip(1).step_by(2).map(|span| span.replace('\n', " ")).collect();

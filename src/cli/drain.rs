@@ -1,4 +1,4 @@
-//! The command `drain`: taking a node out of service.
+//! The `drain` command: takes a node out of service.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{
     ask::{Ask, print, typed},
     endpoint::{Endpoint, Place},
     failure::Failure,
-    progress::showing,
+    progress::with_progress,
     status::draining_text,
 };
 
@@ -23,30 +23,29 @@ Examples:
   datad-gossip drain --at http://10.0.0.1:8400        the node at this URL
   datad-gossip drain node-2 --timeout 10m
 
-Afterwards the node has left the cluster; stop it, or restart it to let it join again.
-Exit status 1 if it is the last live holder of some keys, which are named; it then goes on draining.")]
+A drained node has left the cluster. Stop it, or restart it to rejoin.
+If it is still the last live holder of some keys, the command lists them and exits with 1; the node keeps draining.")]
 pub(crate) struct Drain {
-    /// The node [default: the node that gets the request]
+    /// The node to drain [default: the node at --at]
     #[arg(value_name = "NODE")]
     node: Option<NodeName>,
-    /// Let it leave even as the last holder of some keys, which are then unavailable until it
-    /// returns
+    /// Leave even if the node holds the last replica of some keys
     #[arg(long)]
     force: bool,
-    /// How long it hands over keys that only it holds [default: its own setting]
+    /// How long to spend handing off keys that only this node holds [default: the node's --drain-timeout]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
     ask: Ask,
 }
 
-/// What the node still has to hand over, if its gateway can be reached from here.
-async fn how_far(asked: &Endpoint, node: &NodeName) -> Option<String> {
+/// Describes the progress of the handoff, if the node's gateway is reachable.
+async fn progress(asked: &Endpoint, node: &NodeName) -> Option<String> {
     let mut status: Status = typed(asked.get("status", &[]).await.ok()?).ok()?;
     if status.node != *node {
         let members: Vec<Member> = typed(asked.get("members", &[]).await.ok()?).ok()?;
         let address = members.into_iter().find(|member| member.name == *node)?.http?;
-        // Without the token, which is for the node that the user named.
+        // Send no token: it is meant for the node that the user named.
         let other = Place::of_gateway(&address)?.with_token(None);
         status = typed(other.get("status", &[]).await.ok()?).ok()?;
     }
@@ -65,12 +64,12 @@ pub(super) async fn drain(drain: &Drain) -> Result<(), Failure> {
     }
     let path = format!("members/{node}/drain");
     let change = drain.ask.endpoint.change(Method::POST, &path, &query);
-    let document = showing(change, async || how_far(&drain.ask.endpoint, &node).await).await?;
+    let document = with_progress(change, async || progress(&drain.ask.endpoint, &node).await).await?;
     print(document, drain.ask.json, |drained: &Drained| match drained.remaining {
-        0 => format!("{} has left; nothing was on it alone", drained.node),
+        0 => format!("{} drained; every key has a replica on another node", drained.node),
         keys => {
             let some = drained.keys.iter().map(Key::as_str).collect::<Vec<_>>().join(" ");
-            format!("{} has left; {keys} keys are not to be had now: {some}", drained.node)
+            format!("{} drained; {keys} keys have no replica left: {some}", drained.node)
         }
     })
 }

@@ -1,4 +1,4 @@
-//! A client for the operations of a running node.
+//! A client for a node's admin API.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -27,7 +27,7 @@ pub(super) const AT: &str = "http://127.0.0.1:8400";
 pub(super) const IN_PATH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How to reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,42 +39,41 @@ enum At {
 
 /// A node, and its admin token if that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Chosen {
+struct Target {
     at: At,
     token_file: Option<PathBuf>,
 }
 
-/// Which node to ask.
+/// Selects the node to connect to.
 #[derive(Args)]
 pub(crate) struct Place {
-    /// URL of a node; `unix:PATH` with its socket, the file admin.sock in its data folder; or a name
-    /// from ~/.config/datad-gossip/clusters.toml, which has `at` and `admin_token_file` for `[NAME]`
-    /// [default: http://127.0.0.1:8400, or the running `dev` cluster if nothing answers there]
-    #[arg(long, env = "DATAD_AT", value_name = "URL", hide_env_values = true, value_parser = choose)]
-    at: Option<Chosen>,
+    /// The node to connect to: a URL, `unix:DATA/admin.sock`, or the name of a table with `at` and `admin_token_file`
+    /// in ~/.config/datad-gossip/clusters.toml [default: http://127.0.0.1:8400, or the running `dev` cluster if nothing
+    /// listens there]
+    #[arg(long, env = "DATAD_AT", value_name = "URL", hide_env_values = true, value_parser = parse_target)]
+    at: Option<Target>,
 }
 
 #[derive(Args)]
 pub(crate) struct Endpoint {
     #[command(flatten)]
     place: Place,
-    /// File with the node's admin token: admin.token in its data folder, unless its settings name
-    /// another. Or with your own token, if you have rights there. Not needed for a `dev` cluster of
-    /// this user, nor with --at unix:PATH
-    #[arg(long, env = "DATAD_ADMIN_TOKEN_FILE", value_name = "F")]
+    /// File containing the node's admin token (by default admin.token in its data folder), or your own access token.
+    /// Not needed for your own `dev` cluster, or with --at unix:PATH
+    #[arg(long, env = "DATAD_ADMIN_TOKEN_FILE", value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 }
 
-fn choose(text: &str) -> Result<Chosen, String> {
+fn parse_target(text: &str) -> Result<Target, String> {
     let is_name = !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "-_".contains(letter));
     if !is_name {
-        return Ok(Chosen { at: parse_at(text)?, token_file: None });
+        return Ok(Target { at: parse_at(text)?, token_file: None });
     }
     let found = clusters::named(text).map_err(|error| format!("expected something like {AT}; {error}"))?;
-    Ok(Chosen { at: parse_at(&found.at)?, token_file: found.admin_token_file })
+    Ok(Target { at: parse_at(&found.at)?, token_file: found.admin_token_file })
 }
 
-/// The URL of a gateway that a member announces, with or without a scheme.
+/// Converts a member's advertised HTTP address, which may lack a scheme, to a URL.
 pub(super) fn gateway_url(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
@@ -104,7 +103,7 @@ impl At {
         }
     }
 
-    /// The address in the URL, if it has one or names this machine.
+    /// Returns the socket address, if the host is an IP address or `localhost`.
     fn address(&self) -> Option<SocketAddr> {
         let Self::Url(url) = self else { return None };
         let ip = match url.host()? {
@@ -118,47 +117,50 @@ impl At {
 }
 
 impl Place {
-    /// Whether a certain node is to be asked.
+    /// Returns whether `--at` was given.
     pub(super) fn is_given(&self) -> bool {
         self.at.is_some()
     }
 
-    /// The node with this Unix socket.
+    /// Selects the node with this Unix socket.
     pub(super) fn of_socket(path: PathBuf) -> Self {
-        Self { at: Some(Chosen { at: At::Unix(path), token_file: None }) }
+        Self { at: Some(Target { at: At::Unix(path), token_file: None }) }
     }
 
-    /// The node whose gateway is at this address, as members announce it.
+    /// Selects the node with this advertised HTTP address.
     pub(super) fn of_gateway(address: &str) -> Option<Self> {
-        Some(Self { at: Some(Chosen { at: parse_at(&gateway_url(address)).ok()?, token_file: None }) })
+        Some(Self { at: Some(Target { at: parse_at(&gateway_url(address)).ok()?, token_file: None }) })
     }
 
-    /// This node, and the file of a token for it.
+    /// Adds a token file.
     pub(super) fn with_token(self, admin_token_file: Option<PathBuf>) -> Endpoint {
         Endpoint { place: self, admin_token_file }
     }
 }
 
 impl Endpoint {
-    /// The node whose gateway is at this address, as members announce it, with the same token.
+    /// Returns an endpoint for another member, with the same token.
     pub(super) fn of_member(&self, gateway: &str) -> Option<Self> {
-        Some(Place::of_gateway(gateway)?.with_token(self.admin_token_file.clone()))
+        Some(Place::of_gateway(gateway)?.with_token(self.token_file().cloned()))
     }
 
-    /// The node's answer to a GET of `/-/` and `path`.
+    fn token_file(&self) -> Option<&PathBuf> {
+        self.admin_token_file.as_ref().or_else(|| self.place.at.as_ref()?.token_file.as_ref())
+    }
+
+    /// Fetches `/-/{path}` as JSON.
     pub(super) async fn get(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Value> {
-        self.send(Method::GET, path, query, Some(ANSWER_TIMEOUT)).await?.document().await
+        self.send(Method::GET, path, query, Some(RESPONSE_TIMEOUT)).await?.json().await
     }
 
-    /// The node's answer to a GET of `/-/` and `path` that does not end.
+    /// Opens the event stream at `/-/{path}`.
     pub(super) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Response> {
         self.send(Method::GET, path, query, None).await?.successful().await
     }
 
-    /// The node's answer to a request that changes something at `/-/` and `path`. Waits without a
-    /// limit.
+    /// Sends a mutating request to `/-/{path}`, without a timeout.
     pub(super) async fn change(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Value> {
-        self.send(method, path, query, None).await?.document().await
+        self.send(method, path, query, None).await?.json().await
     }
 
     async fn send(
@@ -166,38 +168,37 @@ impl Endpoint {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        patience: Option<Duration>,
-    ) -> anyhow::Result<Answer> {
+        timeout: Option<Duration>,
+    ) -> anyhow::Result<Reply> {
         let running = running::all();
         let at = self.at(&running).await;
         let token = self.token(&at, &running);
-        // Most nodes let everybody read, also those who cannot open the file.
+        // Most nodes allow anonymous reads, so an unreadable token file is not yet an error for GET.
         if let Some(Err(_)) = &token
             && method != Method::GET
         {
             return Err(token.and_then(Result::err).expect("it is an error"));
         }
-        let said = token.as_ref().and_then(|token| token.as_deref().ok());
-        let response = ask(&at, method, path, query, said, patience).await?;
-        Ok(Answer { at, token, response })
+        let bearer = token.as_ref().and_then(|token| token.as_deref().ok());
+        let response = send_request(&at, method, path, query, bearer, timeout).await?;
+        Ok(Reply { at, token, response })
     }
 
-    /// The content of the file with the token, if there is one.
+    /// Reads the token, if a file is configured or discovered.
     fn token(&self, at: &At, running: &[Running]) -> Option<anyhow::Result<String>> {
         let At::Url(_) = at else { return None };
-        let known = self.place.at.as_ref().and_then(|chosen| chosen.token_file.as_ref());
-        let file = self.admin_token_file.as_ref().or(known).or_else(|| {
+        let file = self.token_file().or_else(|| {
             let address = at.address()?;
             running.iter().find(|dev| dev.listens_at(address)).map(|dev| &dev.token_file)
         });
         file.map(|file| secret::read(file))
     }
 
-    /// The given node, or the default one, or, if nothing listens there, the first of the only
-    /// running `dev` that listens: its user may have killed others.
+    /// Resolves the node: `--at`, or else the default address. If nothing listens there and exactly one `dev` cluster
+    /// is running, uses its first live node.
     async fn at(&self, running: &[Running]) -> At {
-        if let Some(chosen) = &self.place.at {
-            return chosen.at.clone();
+        if let Some(target) = &self.place.at {
+            return target.at.clone();
         }
         let usual = At::Url(AT.parse().expect("this is a URL"));
         let address = usual.address().expect("it names an address");
@@ -220,20 +221,20 @@ async fn first_that_listens(addresses: impl Iterator<Item = SocketAddr>) -> Opti
     None
 }
 
-/// A client for the node at this URL. It goes there directly: proxies of the environment are for external hosts. Only HTTPS reads
-/// the system's certificate authorities, which takes milliseconds, and fails where there are none.
+/// Returns a client for the node at `url`. It ignores proxy variables, which are meant for external hosts. System CAs
+/// are loaded only for HTTPS, because loading is slow and fails if there are none.
 pub(super) fn client_for(url: &str) -> reqwest::ClientBuilder {
     let client = reqwest::Client::builder().no_proxy();
     if url.starts_with("https:") { client } else { client.tls_certs_only([]) }
 }
 
-async fn ask(
+async fn send_request(
     at: &At,
     method: Method,
     path: &str,
     query: &[(&str, &str)],
     token: Option<&str>,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> anyhow::Result<Response> {
     let mut builder = client_for(&at.text()).connect_timeout(CONNECT_TIMEOUT);
     builder = builder.redirect(reqwest::redirect::Policy::none());
@@ -252,8 +253,8 @@ async fn ask(
         url.query_pairs_mut().extend_pairs(query);
     }
     let mut request = builder.build()?.request(method, url);
-    if let Some(patience) = patience {
-        request = request.timeout(patience);
+    if let Some(timeout) = timeout {
+        request = request.timeout(timeout);
     }
     if let Some(token) = token {
         request = request.bearer_auth(token.trim());
@@ -261,17 +262,21 @@ async fn ask(
     request.send().await.map_err(|error| unreachable(at, &error))
 }
 
-/// What a node has answered, and to which token.
-struct Answer {
+/// A node's response, and the token that was sent.
+struct Reply {
     at: At,
     token: Option<anyhow::Result<String>>,
     response: Response,
 }
 
-impl Answer {
-    async fn document(self) -> anyhow::Result<Value> {
+impl Reply {
+    async fn json(self) -> anyhow::Result<Value> {
         let at = self.at.text();
-        self.successful().await?.json().await.with_context(|| format!("{at} did not answer like a node"))
+        self.successful()
+            .await?
+            .json()
+            .await
+            .with_context(|| format!("{at} did not return JSON; is it a datad-gossip node?"))
     }
 
     async fn successful(self) -> anyhow::Result<Response> {
@@ -280,12 +285,12 @@ impl Answer {
         match (response.status(), token) {
             (status, _) if status.is_success() => Ok(response),
             (StatusCode::UNAUTHORIZED, None) => Err(anyhow!(
-                "{at} wants its admin token, or yours: give --admin-token-file F (the file admin.token in its data folder, \
-                 unless its settings name another), or use --at unix:DATA/admin.sock"
+                "{at} requires a token: pass --admin-token-file FILE (by default admin.token in the node's \
+                 data folder), or use --at unix:DATA/admin.sock"
             )),
             (StatusCode::UNAUTHORIZED, Some(Err(unreadable))) => Err(unreadable),
-            (StatusCode::UNAUTHORIZED, Some(Ok(_))) => Err(anyhow!("{at} does not know this token")),
-            _ => Err(refusal(response).await),
+            (StatusCode::UNAUTHORIZED, Some(Ok(_))) => Err(anyhow!("{at} rejected the token")),
+            _ => Err(error_from(response).await),
         }
     }
 }
@@ -295,25 +300,25 @@ fn unreachable(at: &At, error: &reqwest::Error) -> anyhow::Error {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    anyhow!("cannot ask {}: {cause}. Is a node running there? Name another with --at URL", at.text())
+    anyhow!("cannot reach {}: {cause}. Check that a node is running there, or choose another with --at URL", at.text())
 }
 
-/// The problem that the node reports.
-async fn refusal(response: Response) -> anyhow::Error {
+/// Converts an error response to an error.
+async fn error_from(response: Response) -> anyhow::Error {
     let status = response.status();
     let text = response.text().await.unwrap_or_default();
     if let Ok(problem) = serde_json::from_str::<Problem>(&text) {
         return anyhow!("{}: {}", problem.title, problem.detail);
     }
-    // The answer may be from a proxy, or another version: people can read it all the same.
-    let document: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    match (document["title"].as_str(), document["detail"].as_str()) {
+    // The response may come from a proxy or another version, so parse it leniently.
+    let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    match (json["title"].as_str(), json["detail"].as_str()) {
         (Some(title), Some(detail)) => anyhow!("{title}: {detail}"),
-        _ => anyhow!("the node answered {status}"),
+        _ => anyhow!("the node returned {status}"),
     }
 }
 
-/// A key as part of a path.
+/// Percent-encodes a key for use in a URL path.
 pub(super) fn in_path(key: &Key) -> String {
     utf8_percent_encode(key.as_str(), IN_PATH).to_string()
 }
@@ -332,6 +337,13 @@ mod tests {
             assert!(parse_at(wrong).unwrap_err().contains(AT), "{wrong}");
         }
         assert!(parse_at("unix:").is_err());
+    }
+
+    #[test]
+    fn the_token_of_a_named_cluster_is_used_for_all_its_members() {
+        let place = Place { at: Some(Target { at: parse_at(AT).unwrap(), token_file: Some("/token".into()) }) };
+        let member = place.with_token(None).of_member("127.0.0.1:8401").unwrap();
+        assert_eq!(member.admin_token_file, Some("/token".into()));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Which etcd coordinates the cluster, if one does: the `--etcd` options.
+//! The `--etcd` options.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -12,36 +12,35 @@ use super::{failure::Failure, secret};
 #[serde(default)]
 #[command(next_help_heading = "Coordination through etcd instead of gossip")]
 pub(crate) struct EtcdOptions {
-    /// URLs of the etcd members, `http://` or `https://`, several with commas; the same etcd for
-    /// all nodes
+    /// Comma-separated `http://` or `https://` URLs of the etcd members. All nodes must use the same etcd
     #[arg(long, env = "DATAD_ETCD", value_name = "URL", value_delimiter = ',')]
     pub(crate) etcd: Option<Vec<String>>,
     /// Prefix of the cluster's keys in etcd [default: /datad/]
     #[arg(long, env = "DATAD_ETCD_PREFIX", value_name = "PREFIX")]
     pub(crate) etcd_prefix: Option<String>,
-    /// How long after its last sign of life a node counts as dead, 2s to 10m [default: 10s]
+    /// Lease TTL, after which an unresponsive node is considered dead, 2s to 10m [default: 10s]
     #[arg(long, env = "DATAD_ETCD_TTL", value_name = "TIME", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     pub(crate) etcd_ttl: Option<Duration>,
     /// Name of the etcd user
     #[arg(long, env = "DATAD_ETCD_USER", value_name = "NAME")]
     pub(crate) etcd_user: Option<String>,
-    /// File with that user's password
-    #[arg(long, env = "DATAD_ETCD_PASSWORD_FILE", value_name = "F")]
+    /// File containing the etcd user's password
+    #[arg(long, env = "DATAD_ETCD_PASSWORD_FILE", value_name = "FILE")]
     pub(crate) etcd_password_file: Option<PathBuf>,
-    /// The authorities for etcd's certificate, PEM [default: the system's]
-    #[arg(long, env = "DATAD_ETCD_CA", value_name = "A")]
+    /// CA certificates (PEM) for verifying etcd [default: the system's]
+    #[arg(long, env = "DATAD_ETCD_CA", value_name = "FILE")]
     pub(crate) etcd_ca: Option<PathBuf>,
-    /// The client certificate for etcd, PEM
-    #[arg(long, env = "DATAD_ETCD_CERT", value_name = "C")]
+    /// Client certificate (PEM) for etcd
+    #[arg(long, env = "DATAD_ETCD_CERT", value_name = "FILE")]
     pub(crate) etcd_cert: Option<PathBuf>,
-    /// Its private key, PEM
-    #[arg(long, env = "DATAD_ETCD_KEY", value_name = "K")]
+    /// Private key (PEM) for --etcd-cert
+    #[arg(long, env = "DATAD_ETCD_KEY", value_name = "FILE")]
     pub(crate) etcd_key: Option<PathBuf>,
 }
 
 impl EtcdOptions {
-    /// The etcd to use; `None` for gossip.
+    /// Returns the etcd configuration, or `None` for gossip.
     pub(crate) fn config(&self) -> Result<Option<EtcdConfig>, Failure> {
         let wrong = |what: &str| Err(Failure::Usage(what.to_owned()));
         let others = [&self.etcd_user, &self.etcd_prefix].into_iter().any(Option::is_some)
@@ -49,7 +48,7 @@ impl EtcdOptions {
             || self.secrets().next().is_some()
             || [&self.etcd_ca, &self.etcd_cert].into_iter().any(Option::is_some);
         let Some(endpoints) = &self.etcd else {
-            return if others { wrong("the other --etcd options need --etcd with a URL") } else { Ok(None) };
+            return if others { wrong("the --etcd-* options require --etcd URL") } else { Ok(None) };
         };
         let mut config = EtcdConfig::new(endpoints);
         if let Some(prefix) = &self.etcd_prefix {
@@ -59,7 +58,7 @@ impl EtcdOptions {
         config.user = match (&self.etcd_user, &self.etcd_password_file) {
             (Some(user), Some(file)) => Some((user.clone(), secret::read(file)?)),
             (None, None) => None,
-            _ => return wrong("--etcd-user and --etcd-password-file belong together"),
+            _ => return wrong("--etcd-user and --etcd-password-file must be set together"),
         };
         config.tls.authority.clone_from(&self.etcd_ca);
         config.tls.identity = match (&self.etcd_cert, &self.etcd_key) {
@@ -68,13 +67,13 @@ impl EtcdOptions {
                 Some((certificate.clone(), key.clone()))
             }
             (None, None) => None,
-            _ => return wrong("--etcd-cert and --etcd-key belong together"),
+            _ => return wrong("--etcd-cert and --etcd-key must be set together"),
         };
         config.check().map_err(|error| Failure::Usage(error.to_string()))?;
         Ok(Some(config))
     }
 
-    /// Files that must never be served, in case they are inside the data.
+    /// Lists the files that must never be served, even if they lie inside a directory origin.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.etcd_password_file, &self.etcd_key].into_iter().flatten()
     }

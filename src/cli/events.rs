@@ -1,4 +1,4 @@
-//! The commands `watch` and `history`: what happened, as it happens or to one key.
+//! The `watch` and `history` commands.
 
 use std::{
     collections::BTreeMap,
@@ -20,19 +20,19 @@ use super::{
     stream::{Message, Messages},
 };
 
-/// Pause before a broken stream is opened again.
-pub(super) const RETRY: Duration = Duration::from_secs(2);
+/// Delay before reconnecting a broken stream.
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  datad-gossip watch --since 1h                   what happened within the last hour, and what happens now
-  datad-gossip watch github.com/octocat/ --json   events about these keys, one JSON document a line")]
+  datad-gossip watch --since 1h                   events of the last hour, then live events
+  datad-gossip watch github.com/octocat/ --json   events for these keys, as JSON lines")]
 pub(crate) struct Watch {
-    /// Show only events about keys that begin with this
+    /// Show only events for keys with this prefix
     #[arg(value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Begin with the events of this time before now; those of other nodes go back an hour
+    /// Start this far in the past. Events from other nodes go back one hour at most
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
     since: Duration,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct OfKey {
     ask: Ask,
 }
 
-/// An event as a line.
+/// Formats an event as one line.
 pub(super) fn line(event: &Event) -> String {
     let at = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(event.at_ms));
     let because = event.because.as_ref().map(|cause| {
@@ -61,18 +61,18 @@ pub(super) fn line(event: &Event) -> String {
 
 pub(super) async fn watch(watch: &Watch) -> Result<(), Failure> {
     let json = watch.ask.json;
-    follow(&watch.ask.endpoint, &watch.prefix, watch.since, |said| match said {
+    follow(&watch.ask.endpoint, &watch.prefix, watch.since, |item| match item {
         Ok((data, event)) => Ok(output::line(if json { data.to_owned() } else { line(&event) }.as_str())?),
-        Err(trouble) => {
-            output::complain(trouble);
+        Err(warning) => {
+            output::stderr_line(warning);
             Ok(())
         }
     })
     .await
 }
 
-/// Calls `each` for each event about a key with this prefix, with its JSON, and for what goes wrong. Opens a broken
-/// stream again. Ends with an error if the node has never answered, and with those of `each`.
+/// Calls `each` with every event for keys with this prefix (raw and parsed), and with warnings. Reconnects if the
+/// stream breaks. Fails if the first connection fails or `each` does.
 pub(super) async fn follow(
     endpoint: &Endpoint,
     prefix: &str,
@@ -80,35 +80,35 @@ pub(super) async fn follow(
     mut each: impl FnMut(Result<(&str, Event), &str>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let since = humantime::format_duration(since).to_string();
-    let (mut last, mut has_answered, mut read_of) = (None::<String>, false, BTreeMap::new());
+    let (mut last, mut has_connected, mut last_ids) = (None::<String>, false, BTreeMap::new());
     loop {
         let begin = last.as_ref().map_or(("since", since.as_str()), |last| ("after", last.as_str()));
         let mut messages = match endpoint.stream("events", &[("prefix", prefix), begin]).await {
             Ok(response) => Messages::of(response),
-            // Only a node that has answered before may come back.
-            Err(error) if !has_answered => return Err(error.into()),
+            // Retry only after a successful connection.
+            Err(error) if !has_connected => return Err(error.into()),
             Err(error) => {
                 each(Err(&format!("{error:#}")))?;
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             }
         };
-        has_answered = true;
+        has_connected = true;
         while let Some(Message { id, data }) = messages.next().await {
             last = id.or(last);
             match serde_json::from_str::<Event>(&data) {
-                Ok(event) if is_new(&event, &mut read_of) => each(Ok((&data, event)))?,
+                Ok(event) if is_new(&event, &mut last_ids) => each(Ok((&data, event)))?,
                 Ok(_) => {}
                 Err(_) => each(Err(&data))?,
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
-/// Whether the event did not come before the connection broke. `read_of` has the last one of each node.
-fn is_new(event: &Event, read_of: &mut BTreeMap<NodeName, u64>) -> bool {
-    let last = read_of.entry(event.node.clone()).or_default();
+/// Filters out events that are replayed after a reconnect, using the last id seen from each node.
+fn is_new(event: &Event, last_ids: &mut BTreeMap<NodeName, u64>) -> bool {
+    let last = last_ids.entry(event.node.clone()).or_default();
     let is_new = event.id > *last;
     *last = event.id.max(*last);
     is_new
@@ -119,9 +119,9 @@ pub(super) async fn history(of: &OfKey) -> Result<(), Failure> {
     print(document, of.ask.json, |history: &History| {
         let mut lines: Vec<String> = history.events.iter().map(line).collect();
         if lines.is_empty() {
-            lines.push("the nodes remember nothing about this key".into());
+            lines.push("no events recorded for this key".into());
         }
-        lines.extend(history.unanswered.iter().map(|node| format!("{node} did not answer")));
+        lines.extend(history.unanswered.iter().map(|node| format!("{node} did not respond")));
         lines.join("\n")
     })
 }

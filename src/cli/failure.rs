@@ -3,7 +3,7 @@
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Wrong usage.
+    /// Invalid arguments or settings.
     Usage(String),
     /// The command could not be carried out.
     Failed(anyhow::Error),

@@ -1,5 +1,4 @@
-//! What to try with a cluster that has just started, with real names where they are known. Goes to
-//! standard error, because standard output is for programs.
+//! Suggests commands to try on a new `dev` cluster. Writes to standard error, because scripts parse standard output.
 
 use std::path::Path;
 
@@ -11,18 +10,17 @@ use super::{
     provider::Origin,
 };
 
-/// The most entries that are read to find an example, so that a huge folder does not delay the
-/// command.
+/// Limits the search for an example file, so that a huge folder does not delay startup.
 const ENTRIES_MAX: usize = 1_000;
 const DEPTH_MAX: usize = 4;
 
 /// Shows what to try at the node at `url`.
 pub(super) fn show(origin: &Origin, url: &str) {
     let program = std::env::args_os().next().and_then(|name| name.into_string().ok());
-    output::complain(&text(origin, url, program.as_deref().unwrap_or("datad-gossip")));
+    output::stderr_line(&text(origin, url, program.as_deref().unwrap_or("datad-gossip")));
 }
 
-/// `program`: how the user has called this one, which may not be on the path.
+/// Renders the hints. `program` is the name as invoked, because the binary may not be on `PATH`.
 fn text(origin: &Origin, url: &str, program: &str) -> String {
     let (request, path) = match origin {
         Origin::Git { template, .. } => {
@@ -39,12 +37,12 @@ fn text(origin: &Origin, url: &str, program: &str) -> String {
         Origin::Exec { .. } => (format!("curl -i {url}/KEY"), "KEY".to_owned()),
     };
     let at = if url == AT { String::new() } else { format!(" --at {url}") };
-    let (program, key) = (for_a_shell(program), for_a_shell(&path));
+    let (program, key) = (shell_quote(program), shell_quote(&path));
     format!("\nTry:\n  {request}\n  {program} members{at}\n  {program} locate {key}{at}\nCtrl-C stops the cluster.")
 }
 
-/// One word of a command.
-fn for_a_shell(word: &str) -> String {
+/// Quotes a word for the shell, if necessary.
+fn shell_quote(word: &str) -> String {
     if word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._".contains(&b)) {
         word.to_owned()
     } else {
@@ -52,7 +50,7 @@ fn for_a_shell(word: &str) -> String {
     }
 }
 
-/// A repository that fits the template.
+/// Returns an example repository that fits the template.
 fn repository(template: &str) -> &'static str {
     if template.contains("://{key}") {
         "github.com/octocat/Hello-World"
@@ -63,7 +61,7 @@ fn repository(template: &str) -> &'static str {
     }
 }
 
-/// The first plain file of a folder, searched level by level, as a path below it.
+/// Finds a regular file by breadth-first search, and returns its relative path.
 fn example(folder: &Path) -> Option<String> {
     let mut level = vec![folder.to_owned()];
     let mut left = ENTRIES_MAX;

@@ -1,5 +1,4 @@
-//! The commands that set what the cluster keeps: `pin`, `unpin`, `forget`; `pins`, which lists the pins; and
-//! `export` and `import`, which take them from one cluster to another.
+//! The `pin`, `unpin`, `forget`, `pins`, `export` and `import` commands.
 
 use std::{
     io::Read,
@@ -27,20 +26,19 @@ use super::{
     table::Table,
 };
 
-/// How often a long import says how far it is.
+/// How often a long import reports progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   datad-gossip pin github.com/octocat/Hello-World --replicas 3
-  datad-gossip pin 'github.com/my-org/*'           every repository of it that was ever requested")]
+  datad-gossip pin 'github.com/my-org/*'           every matching repository, once it has been requested")]
 pub(crate) struct PinKey {
-    /// The key, or a pattern: `*` matches any run of characters, slashes included, `?` any single
-    /// one
+    /// A key or pattern: `*` matches any characters, including slashes, and `?` matches one character
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
-    /// How many nodes keep it, 1 to 8 [default: the nodes' setting]
+    /// Number of replicas, 1 to 8 [default: the cluster's setting]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     replicas: Option<u8>,
     #[command(flatten)]
@@ -77,14 +75,14 @@ pub(crate) struct Export {
 #[derive(Args)]
 #[command(after_help = "Example:\n  datad-gossip import pins.json --at http://10.0.0.9:8400")]
 pub(crate) struct Import {
-    /// The file, `-` for standard input. It can be imported again if something fails
-    #[arg(value_name = "F")]
+    /// The file, or `-` for standard input. Importing it again is safe
+    #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
     endpoint: Endpoint,
 }
 
-/// The file of `export` and `import`.
+/// The file format of `export` and `import`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Intents {
@@ -97,20 +95,20 @@ pub(super) async fn export(export: &Export) -> Result<(), Failure> {
 }
 
 pub(super) async fn import(import: &Import) -> Result<(), Failure> {
-    // All of it is read before anything changes.
+    // Validate the whole file before changing anything.
     let Intents { pins } = read(&import.file).map_err(|error| Failure::Usage(format!("{error:#}")))?;
     let present: Vec<Pin> = typed(import.endpoint.get("pins", &[]).await?)?;
     let missing: Vec<&Pin> = pins.iter().filter(|pin| !present.contains(pin)).collect();
-    let mut said = Instant::now();
+    let mut last_report = Instant::now();
     for (done, pin) in missing.iter().enumerate() {
-        if said.elapsed() >= PROGRESS_INTERVAL {
-            output::complain(&format!("{done} of {} pins set", missing.len()));
-            said = Instant::now();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            output::stderr_line(&format!("{done} of {} pins set", missing.len()));
+            last_report = Instant::now();
         }
         put(&import.endpoint, &pin.key, Some(pin.replicas)).await?;
     }
     let (set, unchanged) = (missing.len(), pins.len() - missing.len());
-    Ok(output::line(&format!("{set} pins set, {unchanged} were there already"))?)
+    Ok(output::line(&format!("{set} pins set, {unchanged} unchanged"))?)
 }
 
 fn read(file: &Path) -> anyhow::Result<Intents> {
@@ -121,9 +119,9 @@ fn read(file: &Path) -> anyhow::Result<Intents> {
         text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
     let intents: Intents =
-        serde_json::from_str(&text).with_context(|| format!("{} is not from `export`", file.display()))?;
+        serde_json::from_str(&text).with_context(|| format!("{} is not a valid `export` file", file.display()))?;
     match intents.pins.iter().find(|pin| !(1..=REPLICAS_MAX).contains(&pin.replicas)) {
-        Some(pin) => anyhow::bail!("{} has {} replicas; 1 to {REPLICAS_MAX} are possible", pin.key, pin.replicas),
+        Some(pin) => anyhow::bail!("{} has {} replicas; expected 1 to {REPLICAS_MAX}", pin.key, pin.replicas),
         None => Ok(intents),
     }
 }
@@ -149,15 +147,15 @@ pub(super) async fn forget(forget: &ForgetKey) -> Result<(), Failure> {
     recorded(&forget.ask, forget.ask.endpoint.change(Method::DELETE, &path, &[]).await?)
 }
 
-/// Shows which members have recorded it. A member that has not is no failure: the intent is
-/// durable, and arrives there later.
+/// Prints which members have recorded the intent. Pending members are not an error: it is durable and reaches them
+/// later.
 fn recorded(ask: &Ask, document: Value) -> Result<(), Failure> {
     print(document, ask.json, |recorded: &IntentAck| {
         let mut lines = vec![format!(
             "recorded by {}",
             recorded.confirmed.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")
         )];
-        lines.extend(recorded.lacking.iter().map(|lacking| format!("not yet by {}: {}", lacking.node, lacking.reason)));
+        lines.extend(recorded.lacking.iter().map(|lacking| format!("pending on {}: {}", lacking.node, lacking.reason)));
         lines.join("\n")
     })
 }

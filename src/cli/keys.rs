@@ -1,4 +1,4 @@
-//! The command `keys`: which keys there are, and which lack replicas.
+//! The `keys` command.
 
 use clap::Args;
 use datad_gossip::{
@@ -16,7 +16,7 @@ use super::{
     table::{Table, bytes_text},
 };
 
-/// Keys in one request.
+/// Page size for listing keys.
 const PAGE: usize = 10_000;
 
 #[derive(Args)]
@@ -26,38 +26,38 @@ pub(crate) struct Keys {
     /// Only keys with this prefix
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Only keys that lack replicas, since when, and why; 10,000 at most
+    /// Only under-replicated keys, with age and reason; at most 10,000
     #[arg(long)]
     under_replicated: bool,
     #[command(flatten)]
     state: State,
-    /// Also show how large these keys are
+    /// Also show the size of each key
     #[arg(long, requires = "State")]
     sizes: bool,
     #[command(flatten)]
     ask: Ask,
 }
 
-/// In which state keys are to be listed, with what the nodes say about the first ones.
+/// Filters keys by state.
 #[derive(Args)]
 #[group(multiple = false, conflicts_with = "under_replicated")]
 struct State {
-    /// Only keys that a node could not fetch or keep, since when, and why
+    /// Only keys that a node failed to fetch or store, with the reason
     #[arg(long)]
     failed: bool,
     /// Only keys that a node is fetching or copying
     #[arg(long)]
     fetching: bool,
-    /// Only keys of which a node has an old version
+    /// Only keys with an outdated replica
     #[arg(long)]
     stale: bool,
-    /// Only keys that more nodes than usual keep, because they have many requests
+    /// Only hot keys, which have extra replicas because of their request rate
     #[arg(long)]
     hot: bool,
 }
 
 impl State {
-    /// As the node calls it.
+    /// Returns the state's name in the API.
     fn name(&self) -> Option<&'static str> {
         let states = [("failed", self.failed), ("fetching", self.fetching), ("stale", self.stale), ("hot", self.hot)];
         states.into_iter().find(|(_, wanted)| *wanted).map(|(name, _)| name)
@@ -92,7 +92,7 @@ async fn shortages(keys: &Keys) -> Result<(), Failure> {
     let query = [("under_replicated", "true"), ("prefix", &keys.prefix), ("limit", &limit)];
     let document = keys.ask.endpoint.get("keys", &query).await?;
     print(document, keys.ask.json, |shortages: &Vec<Shortage>| {
-        let mut table = Table::new(&["key", "nodes", "should be", "for", "why"]);
+        let mut table = Table::new(&["key", "replicas", "wanted", "age", "reason"]);
         for shortage in shortages {
             let (ready, replicas) = (shortage.ready.to_string(), shortage.replicas.to_string());
             table.row([shortage.key.to_string(), ready, replicas, age(shortage), why(shortage)]);
@@ -106,7 +106,7 @@ async fn listed(keys: &Keys, state: &str) -> Result<(), Failure> {
     let query = [("state", state), ("prefix", &keys.prefix), ("limit", &limit), ("sizes", &sizes)];
     let document = keys.ask.endpoint.get("keys", &query).await?;
     print(document, keys.ask.json, |listed: &Vec<Listed>| {
-        let mut table = Table::new(&["key", "size", "nodes", "what they say"]);
+        let mut table = Table::new(&["key", "size", "nodes", "reason"]);
         for Listed { key, holders, reason, bytes, .. } in listed {
             let nodes: Vec<String> = holders.iter().map(|one| format!("{} {}", one.node, one.state)).collect();
             let size = bytes.map(bytes_text).unwrap_or_default();

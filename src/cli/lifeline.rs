@@ -1,17 +1,15 @@
-//! `datad-gossip child LIFELINE -- PROGRAM ARGUMENTS`: runs a program for a node, and ends it with
-//! everything that it started when the node has ended, even by SIGKILL. Hidden: only nodes call it,
-//! in a process group of its own.
+//! The internal command `datad-gossip child LIFELINE -- PROGRAM ARGUMENTS`. It runs a subprocess for a node, in a
+//! separate process group, and kills that group when the node exits, even by SIGKILL.
 //!
 //! ```text
-//!   node --holds the writing end of a pipe-->  LIFELINE, the number of the reading end
-//!     \_ datad-gossip child ...                waits for the program, and for the end of the pipe
+//!   node --holds the write end of a pipe-->    LIFELINE, the descriptor of the read end
+//!     \_ datad-gossip child ...                waits for the program to exit or the pipe to close
 //!         \_ git fetch                         all in one process group
 //!             \_ git-remote-https, index-pack
 //! ```
 //!
-//! A signal at the parent's death is not enough: it is tied to the thread that started the process,
-//! and does not reach grandchildren. Resource limits belong here too: the program inherits the
-//! limits that this process sets on itself before the start.
+//! `PR_SET_PDEATHSIG` is not enough: it is tied to the spawning thread and does not reach grandchildren. This process
+//! also sets the resource limits that the program inherits.
 
 use std::{
     ffi::OsString,
@@ -29,7 +27,7 @@ use super::output;
 /// The subcommand's name.
 pub(crate) const NAME: &str = "child";
 
-/// The status of a shell that cannot start a program.
+/// The exit status that shells use when a program cannot be started.
 const CANNOT_START: u8 = 127;
 
 /// Runs the program in `arguments`, and exits with its status.
@@ -37,23 +35,22 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let (lifeline, dashes, program) = (arguments.next(), arguments.next(), arguments.next());
     let (Some(lifeline), Some(program)) = (lifeline, program.filter(|_| dashes.is_some_and(|dashes| dashes == "--")))
     else {
-        output::complain("error: this command is for nodes only");
+        output::stderr_line("error: this command is for internal use");
         return ExitCode::from(2);
     };
-    // Otherwise the process list would show the name of the link that it was started through.
+    // Otherwise `ps` would show `exe`, from `/proc/self/exe`.
     let _ = fs::write("/proc/self/comm", "datad-gossip");
     match run(&lifeline, Command::new(&program).args(arguments)) {
-        Ok(status) => end_as(status),
+        Ok(status) => exit_like(status),
         Err(error) => {
-            output::complain(&format!("cannot run {}: {error}", program.display()));
+            output::stderr_line(&format!("cannot run {}: {error}", program.display()));
             ExitCode::from(CANNOT_START)
         }
     }
 }
 
 fn run(lifeline: &OsString, program: &mut Command) -> io::Result<ExitStatus> {
-    // Opened anew, because only a number was passed on. If the node has already ended, the first
-    // read shows it.
+    // Reopen the descriptor by number. If the node has already exited, the first read returns EOF.
     let mut lifeline = File::open(std::path::Path::new("/dev/fd").join(lifeline))?;
     limit_supervisor();
     let mut program = program.spawn()?;
@@ -65,8 +62,8 @@ fn run(lifeline: &OsString, program: &mut Command) -> io::Result<ExitStatus> {
     program.wait()
 }
 
-/// Exits in a way that distinguishes a program that a signal ended from one that failed.
-fn end_as(status: ExitStatus) -> ExitCode {
+/// Exits like the program did: with the same status, or by the same signal.
+fn exit_like(status: ExitStatus) -> ExitCode {
     if let Some(signal) = status.signal().and_then(Signal::from_named_raw) {
         let _ = kill_process(getpid(), signal);
     }

@@ -1,4 +1,4 @@
-//! Where a key is, and why.
+//! The `locate` command.
 
 use std::{
     collections::BTreeSet,
@@ -27,15 +27,14 @@ pub(crate) struct Locate {
     /// The key: for git the repository's path without .git, for files the file's path
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
-    /// Ask the nodes involved, and show why they own it, what they have, and what they are about to
-    /// do
+    /// Query the nodes involved, and show why they own the key, which version they hold, and their next action
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
     ask: Ask,
 }
 
-/// The report of a node as a row.
+/// Formats a node's report as a table row.
 fn row(report: &NodeReport) -> [String; 7] {
     let none = Data::default();
     let data = report.data.as_ref().unwrap_or(&none);
@@ -48,7 +47,7 @@ fn row(report: &NodeReport) -> [String; 7] {
     let intends = match (&report.intention.waits_for, &*report.intention.action) {
         (_, "nothing") => "nothing".to_owned(),
         (None, action) => action.to_owned(),
-        (Some(why), action) => format!("{action}, but waits: {why}"),
+        (Some(why), action) => format!("{action} (waiting: {why})"),
     };
     [
         report.node.to_string(),
@@ -68,20 +67,20 @@ async fn explain(locate: &Locate) -> Result<(), Failure> {
         let hot = if found.extra > 0 { format!(", {} of them because it is hot", found.extra) } else { String::new() };
         let wanted = format!("{} ({}{hot})", found.replicas, found.replicas_from);
         let mut parts = vec![Table::of_pairs([("key", found.key.to_string()), ("replicas", wanted)]).text()];
-        let mut ring = Table::new(&["ring", "owner", "why"]);
+        let mut ring = Table::new(&["ring", "owner", "reason"]);
         for place in &found.places {
             ring.row([place.node.to_string(), yes_no(place.owner), place.why.clone()]);
         }
         parts.push(ring.text());
-        let mut nodes = Table::new(&["node", "state", "version", "size", "updated", "refresh", "intends to"]);
+        let mut nodes = Table::new(&["node", "state", "version", "size", "updated", "refresh", "next action"]);
         for node in &found.nodes {
             nodes.row(row(node));
         }
         parts.push(nodes.text());
-        parts.extend(found.silent.iter().map(|silent| format!("{} did not answer: {}", silent.node, silent.reason)));
+        parts.extend(found.silent.iter().map(|silent| format!("{} did not respond: {}", silent.node, silent.reason)));
         let rings: BTreeSet<u64> = found.nodes.iter().map(|node| node.ring).collect();
         if rings.len() > 1 {
-            parts.push("These nodes do not know the same members at the moment; try again shortly.".into());
+            parts.push("These nodes currently disagree about the membership; try again shortly.".into());
         }
         parts.join("\n\n")
     })
@@ -100,7 +99,7 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
         ];
         let head = Table::of_pairs(pairs).text();
         if location.holders.is_empty() {
-            return format!("{head}\n\nNo node has it; the first request for it fetches it.");
+            return format!("{head}\n\nNo node holds this key; the first request will fetch it.");
         }
         let mut table = Table::new(&["node", "state"]);
         for holding in &location.holders {

@@ -1,4 +1,4 @@
-//! Logs: to standard error, filtered, as text or one JSON document per line.
+//! Logging to standard error, as text or JSON lines, with a filter that can change at runtime.
 
 use std::{
     io::{self, IsTerminal},
@@ -20,12 +20,12 @@ use super::traces::Traces;
 
 #[derive(Args, Clone)]
 pub(crate) struct LogOptions {
-    /// What to log: a level (`error`, `warn`, `info`, `debug`, `trace`), also per module
-    /// (`info,datad_gossip::actors::registry=debug`). `info,datad_gossip::access=debug` logs each
-    /// HTTP request [default: info for serve, otherwise warn]
+    /// Log filter: a level (`error`, `warn`, `info`, `debug`, `trace`), optionally per module
+    /// (`info,datad_gossip::actors::registry=debug`). `info,datad_gossip::access=debug` logs every HTTP request
+    /// [default: info for serve, otherwise warn]
     #[arg(long, env = "DATAD_LOG", value_name = "FILTER", global = true, help_heading = "Logs")]
     pub(crate) log: Option<String>,
-    /// Format of the log
+    /// Log format
     #[arg(long, env = "DATAD_LOG_FORMAT", value_name = "FORMAT", global = true, help_heading = "Logs")]
     #[arg(value_enum, default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
@@ -33,9 +33,9 @@ pub(crate) struct LogOptions {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// Lines for people
+    /// Human-readable text
     Text,
-    /// One JSON document per line
+    /// One JSON object per line
     Json,
 }
 
@@ -49,13 +49,13 @@ impl LogFormat {
 }
 
 impl LogOptions {
-    /// Sets up the process's logs, and its traces if there are any. `usual` is the filter if none was given.
+    /// Installs logging and, if enabled, tracing. `base` is the default filter.
     pub(crate) fn install(
         &self,
-        usual: &str,
+        base: &str,
         #[cfg(feature = "otlp")] traces: Option<&Traces>,
     ) -> Result<LogFilter, Failure> {
-        let wanted = self.log.as_deref().filter(|filter| !filter.is_empty()).unwrap_or(usual);
+        let wanted = self.log.as_deref().filter(|filter| !filter.is_empty()).unwrap_or(base);
         let filter = parse(wanted).map_err(Failure::Usage)?;
         let (filter, handle) = reload::Layer::new(filter);
         let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
@@ -68,98 +68,97 @@ impl LogOptions {
         let logs = logs.with(traces.map(Traces::layer));
         logs.init();
         let replace: Replace = Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
-        let present = Present {
+        let state = FilterState {
             replace,
             given: self.log.is_some().then(|| wanted.to_owned()),
-            default: usual.to_owned(),
-            usual: Mutex::new(wanted.to_owned()),
+            default: base.to_owned(),
+            base: Mutex::new(wanted.to_owned()),
             changes: AtomicU64::new(0),
         };
-        Ok(LogFilter(Arc::new(present)))
+        Ok(LogFilter(Arc::new(state)))
     }
 }
 
 type Replace = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
-/// The filter of the process's logs, which can be replaced.
+/// A handle for changing the log filter.
 #[derive(Clone)]
-pub(crate) struct LogFilter(Arc<Present>);
+pub(crate) struct LogFilter(Arc<FilterState>);
 
-struct Present {
+struct FilterState {
     replace: Replace,
-    /// The filter of a flag or variable.
+    /// The filter from `--log`.
     given: Option<String>,
-    /// That of the command.
+    /// The command's default filter.
     default: String,
-    /// The filter that applies when no other one does for a time.
-    usual: Mutex<String>,
+    /// The filter to restore when a temporary one expires.
+    base: Mutex<String>,
     changes: AtomicU64,
 }
 
 impl LogFilter {
-    /// Uses the filter of the settings file, unless a flag or variable has one.
+    /// Applies the config file's filter, unless `--log` overrides it.
     ///
     /// # Errors
-    /// It is not valid.
+    /// The filter is invalid.
     pub(crate) fn follow(&self, file: Option<&str>) -> Result<(), String> {
         self.replace(self.0.given.as_deref().or(file).unwrap_or(&self.0.default), None)
     }
 
-    /// Uses `wanted` from now on, or for the time `lasts`.
-    pub(crate) fn replace(&self, wanted: &str, lasts: Option<Duration>) -> Result<(), String> {
+    /// Applies `wanted`, permanently or for `duration`.
+    pub(crate) fn replace(&self, wanted: &str, duration: Option<Duration>) -> Result<(), String> {
         (self.0.replace)(parse(wanted)?)?;
         let change = self.0.changes.fetch_add(1, Ordering::AcqRel) + 1;
-        let Some(lasts) = lasts else {
-            wanted.clone_into(&mut self.0.usual());
+        let Some(duration) = duration else {
+            wanted.clone_into(&mut self.0.base());
             return Ok(());
         };
-        let present = self.0.clone();
+        let state = self.0.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(lasts).await;
-            // Unless there was another change meanwhile.
-            if present.changes.load(Ordering::Acquire) == change {
-                let usual = present.usual().clone();
-                let _ = parse(&usual).and_then(|filter| (present.replace)(filter));
+            tokio::time::sleep(duration).await;
+            // Do not undo a later change.
+            if state.changes.load(Ordering::Acquire) == change {
+                let base = state.base().clone();
+                let _ = parse(&base).and_then(|filter| (state.replace)(filter));
             }
         });
         Ok(())
     }
 }
 
-impl Present {
-    fn usual(&self) -> MutexGuard<'_, String> {
-        self.usual.lock().expect("no panic under this lock")
+impl FilterState {
+    fn base(&self) -> MutexGuard<'_, String> {
+        self.base.lock().expect("no panic under this lock")
     }
 }
 
-/// The filter that `wanted` describes.
+/// Parses a filter.
 ///
 /// # Errors
-/// It is not valid, and why.
+/// The filter is invalid.
 pub(super) fn parse(wanted: &str) -> Result<EnvFilter, String> {
     let wrong = |error: String| format!("the log filter `{wanted}` is not valid: {error}");
     check(wanted).map_err(wrong)?;
-    // The actor library's lines would have the names of actors, which are mere numbers.
+    // Silence ractor by default: it identifies actors only by number.
     let filter = if wanted.contains("ractor") { wanted.to_owned() } else { format!("{wanted},ractor=error") };
     EnvFilter::builder().parse(filter).map_err(|error| wrong(error.to_string()))
 }
 
-/// The libraries that this program is made of, as they were built.
+/// The source of valid crate names in filters.
 const LOCK: &str = include_str!("../../Cargo.lock");
 
-/// The root of the library, for the names of its parts.
+/// The source of valid module names in filters.
 const LIBRARY: &str = include_str!("../lib.rs");
-/// Log targets with this program's name that are not parts of the library.
+/// Log targets that are not modules of the library.
 const OTHER_PARTS: [&str; 2] = ["access", "cli"];
 
-/// The parts of this program that log under its own name.
+/// Lists the log targets directly below `datad_gossip`.
 fn parts() -> impl Iterator<Item = &'static str> {
     let declared = |line: &'static str| line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';');
     LIBRARY.lines().filter_map(declared).chain(OTHER_PARTS)
 }
 
-/// Whether some part of this program may log under the name `target`. A filter applies to all
-/// targets that begin with its name.
+/// Returns whether `target` is a prefix of a known log target.
 fn exists(target: &str) -> bool {
     if let Some(part) = target.strip_prefix("datad_gossip::") {
         return match part.split_once("::") {
@@ -173,24 +172,24 @@ fn exists(target: &str) -> bool {
     names.any(|name| if inner { name == library } else { name.starts_with(library) })
 }
 
-/// Checks that each part of a filter is a level or names an existing module. Otherwise a misspelt
-/// level counts as the name of a module, and turns everything else off, or nothing on.
+/// Checks that each directive is a level or names a known module. `EnvFilter` would treat a misspelt level as a module
+/// name, and silently log nothing.
 fn check(filter: &str) -> Result<(), String> {
-    // The fields of a span may have commas of their own.
+    // Span directives may contain commas.
     if filter.contains('[') {
         return Ok(());
     }
     let targets = filter.split(',').filter_map(|part| part.split_once('=')).map(|(target, _)| target.trim());
     if let Some(target) = targets.filter(|target| !target.is_empty()).find(|target| !exists(target)) {
         return Err(format!(
-            "no part of this program is called `{target}`; a level stands alone, as in info, and a module is written as \
+            "unknown module `{target}`; expected a level such as info, or a directive such as \
              datad_gossip::actors::registry=debug"
         ));
     }
     let bare = |part: &&str| !part.is_empty() && !part.contains('=');
     match filter.split(',').map(str::trim).filter(bare).find(|part| part.parse::<LevelFilter>().is_err()) {
         Some(part) => Err(format!(
-            "`{part}` is not a level; these are off, error, warn, info, debug and trace, and for one module \
+            "`{part}` is not a level; expected off, error, warn, info, debug, trace, or a directive such as \
              datad_gossip::actors::registry=debug"
         )),
         None => Ok(()),
@@ -209,8 +208,8 @@ mod tests {
             assert_eq!(check(good), Ok(()), "{good}");
         }
         for wrong in ["inof", "info,datad_gossip", "verbose", "info,debg"] {
-            let complaint = check(wrong).unwrap_err();
-            assert!(complaint.contains("trace"), "{wrong}: {complaint}");
+            let message = check(wrong).unwrap_err();
+            assert!(message.contains("trace"), "{wrong}: {message}");
         }
     }
 
@@ -227,8 +226,8 @@ mod tests {
             assert_eq!(check(own), Ok(()), "{own}");
         }
         for wrong in ["inof=debug", "info,datad_gosip::net=debug", "datad::net=debug", "datad_gossip::registry=debug"] {
-            let complaint = check(wrong).unwrap_err();
-            assert!(complaint.contains("no part of this program"), "{wrong}: {complaint}");
+            let message = check(wrong).unwrap_err();
+            assert!(message.contains("unknown module"), "{wrong}: {message}");
         }
     }
 }

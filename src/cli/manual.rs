@@ -1,4 +1,4 @@
-//! Completions for shells, and manual pages: made from the same source as `--help`.
+//! Shell completions and man pages, generated from the same source as `--help`.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ pub(super) fn completions(completions: &Completions, mut program: Command) -> Re
 #[derive(Args)]
 #[command(after_help = "Example:\n  datad-gossip man /usr/local/share/man/man1")]
 pub(crate) struct Manual {
-    /// An existing folder, in which files of the same names are replaced
+    /// An existing folder; files with the same names are overwritten
     folder: PathBuf,
 }
 

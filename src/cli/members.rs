@@ -1,4 +1,4 @@
-//! The command `members`: lists the members, and removes one that is gone for good.
+//! The `members` command.
 
 use clap::Args;
 use datad_gossip::{
@@ -19,22 +19,21 @@ Examples:
   datad-gossip members --at http://10.0.0.1:8400
   datad-gossip members --remove node-3            a machine that will not come back; for a live one, see drain
 
-A dead member leaves the list by itself after --dead-kept (a week), if the others have all of its keys.")]
+A dead member is removed automatically after --dead-member-ttl, unless it holds the last replica of a key.")]
 pub(crate) struct Members {
-    /// Remove this member, which is gone for good, from the list. Keys that only it had are lost to
-    /// the cluster, unless the origin has them; the output has their number. If it starts again, it
-    /// joins like any other node
+    /// Remove this dead member. Keys that only it held must be fetched from their origins again. If it restarts, it
+    /// joins as a new node
     #[arg(long, value_name = "NODE")]
     remove: Option<NodeName>,
     #[command(flatten)]
     ask: Ask,
 }
 
-/// Why a member that has been dead for long is still listed.
+/// Explains why an expired member is still listed.
 fn kept(member: &Member) -> Option<String> {
     let Member { name, only_there, .. } = member;
     let keys = (*only_there)?;
-    Some(format!("{name} stays listed: only it has {keys} keys; give them up with `members --remove {name}`"))
+    Some(format!("{name} is still listed as the last holder of {keys} keys; drop them with `members --remove {name}`"))
 }
 
 pub(super) async fn members(members: &Members) -> Result<(), Failure> {
@@ -64,9 +63,9 @@ async fn remove(members: &Members, name: &NodeName) -> Result<(), Failure> {
     let path = format!("members/{name}");
     let document = members.ask.endpoint.change(Method::DELETE, &path, &[]).await?;
     print(document, members.ask.json, |removed: &RemovedMember| match removed.only_there {
-        0 => format!("{} is off the list; nothing was on it alone", removed.node),
+        0 => format!("removed {}; every key has a replica on another node", removed.node),
         keys => format!(
-            "{} is off the list; {keys} keys were on it alone: requests for them go to the origin",
+            "removed {}; it was the last holder of {keys} keys, which will be fetched again on request",
             removed.node
         ),
     })

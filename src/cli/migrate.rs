@@ -1,9 +1,7 @@
-//! `migrate`: lets a gossip cluster take over the keys and pins in an etcd, after its nodes have
-//! been moved one by one.
+//! The `migrate` command: imports keys and pins from etcd, after the nodes have switched to gossip.
 //!
-//! Each node registers the keys on its disk by itself, and keeps its catalog. What remains are pins
-//! of a cluster whose nodes did not keep their disks, which this command sets first, and keys that
-//! no moved node has on disk, which it fetches, a few at a time, through one node of the cluster.
+//! Nodes that kept their disks bring their keys and pins along. This command adds the missing pins, then fetches the
+//! keys that no node holds.
 
 use std::{
     collections::BTreeSet,
@@ -29,11 +27,11 @@ use super::{
     failure::Failure,
     keys::each_page,
     output,
-    progress::showing,
+    progress::with_progress,
 };
 
-/// Keys that are fetched at once.
-const AT_ONCE: usize = 8;
+/// Maximum concurrent fetches.
+const CONCURRENCY: usize = 8;
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -47,33 +45,31 @@ pub(crate) struct Migrate {
     /// Name of the etcd user
     #[arg(long, env = "DATAD_ETCD_USER", value_name = "NAME")]
     etcd_user: Option<String>,
-    /// File with that user's password
-    #[arg(long, env = "DATAD_ETCD_PASSWORD_FILE", value_name = "F")]
+    /// File containing the etcd user's password
+    #[arg(long, env = "DATAD_ETCD_PASSWORD_FILE", value_name = "FILE")]
     etcd_password_file: Option<PathBuf>,
-    /// The authorities for etcd's certificate, PEM [default: the system's]
-    #[arg(long, env = "DATAD_ETCD_CA", value_name = "A")]
+    /// CA certificates (PEM) for verifying etcd [default: the system's]
+    #[arg(long, env = "DATAD_ETCD_CA", value_name = "FILE")]
     etcd_ca: Option<PathBuf>,
-    /// The client certificate for etcd, PEM
-    #[arg(long, env = "DATAD_ETCD_CERT", value_name = "C")]
+    /// Client certificate (PEM) for etcd
+    #[arg(long, env = "DATAD_ETCD_CERT", value_name = "FILE")]
     etcd_cert: Option<PathBuf>,
-    /// Its private key, PEM
-    #[arg(long, env = "DATAD_ETCD_KEY", value_name = "K")]
+    /// Private key (PEM) for --etcd-cert
+    #[arg(long, env = "DATAD_ETCD_KEY", value_name = "FILE")]
     etcd_key: Option<PathBuf>,
     #[command(flatten)]
     endpoint: Endpoint,
-    /// Print one JSON document
+    /// Print JSON
     #[arg(long, env = "DATAD_JSON")]
     json: bool,
 }
 
 const EXAMPLES: &str = "\
-From a cluster with etcd to one without, one node after the other; requests go to the nodes that are up:
-  1. stop the node (SIGTERM), and start it again with the same --data, without --etcd, and with --seed for the
-     nodes that were moved before; it is ready once it knows their keys
-  2. once all are moved, set the pins that are only in etcd, and fetch the keys that no disk had; run it
-     again until none is left:
+To move a cluster from etcd to gossip without downtime:
+  1. Restart each node in turn with the same --data, without --etcd, and with the nodes already moved as --seed.
+  2. Import the remaining pins and keys. Repeat until none fails:
      datad-gossip migrate --from-etcd http://10.0.0.1:2379 --at http://any-node:8400
-A pin that the cluster has stays as it is. Registries of earlier programs are read too. Nothing in etcd is changed.";
+Existing pins are kept. Older registry layouts are also read. etcd is not modified.";
 
 impl Migrate {
     fn etcd(&self) -> EtcdOptions {
@@ -90,12 +86,11 @@ impl Migrate {
     }
 }
 
-/// Reads etcd, and has the cluster pin and fetch what it lacks. Fails if a key could not be fetched
-/// or a pin not be set.
+/// Adds the pins and fetches the keys that only etcd knows. Fails if any of them fails.
 pub(super) async fn run(migrate: &Migrate) -> Result<(), Failure> {
     let etcd = migrate.etcd().config()?.expect("it has a URL");
     let pins = recorded_pins(&etcd).await.map_err(anyhow::Error::from)?;
-    let pinned = set_lacking(migrate, &pins).await?;
+    let pinned = add_missing_pins(migrate, &pins).await?;
     let mut registered = registered_keys(&etcd).await.map_err(anyhow::Error::from)?;
     let total = registered.len();
     let mut known: BTreeSet<Key> = BTreeSet::new();
@@ -106,16 +101,16 @@ pub(super) async fn run(migrate: &Migrate) -> Result<(), Failure> {
     .await?;
     registered.retain(|key| !known.contains(key));
     let missing = registered.len();
-    let asked = &AtomicUsize::new(0);
+    let completed = &AtomicUsize::new(0);
     let fetched = futures::stream::iter(&registered).map(|key| async move {
         let failed = fetch(migrate, key).await.err().map(|error| format!("{key}: {error:#}"));
-        asked.fetch_add(1, Ordering::Relaxed);
+        completed.fetch_add(1, Ordering::Relaxed);
         failed
     });
-    let failed = fetched.buffer_unordered(AT_ONCE).filter_map(std::future::ready).collect::<Vec<String>>();
-    let so_far = async || Some(format!("{} of {missing} keys", asked.load(Ordering::Relaxed)));
-    let failed = showing(failed, so_far).await;
-    failed.iter().for_each(|failed| output::complain(failed));
+    let failed = fetched.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect::<Vec<String>>();
+    let so_far = async || Some(format!("{} of {missing} keys", completed.load(Ordering::Relaxed)));
+    let failed = with_progress(failed, so_far).await;
+    failed.iter().for_each(|failed| output::stderr_line(failed));
     let failed = failed.len();
     if migrate.json {
         let document = json!({
@@ -124,17 +119,17 @@ pub(super) async fn run(migrate: &Migrate) -> Result<(), Failure> {
         });
         output::line(&document.to_string())?;
     } else {
-        output::line(&format!("{} pins in etcd; {pinned} set now", pins.len()))?;
-        output::line(&format!("{total} keys in etcd; {} fetched now, {failed} could not be", missing - failed))?;
+        output::line(&format!("{} pins in etcd; {pinned} added", pins.len()))?;
+        output::line(&format!("{total} keys in etcd; {} fetched, {failed} failed", missing - failed))?;
     }
     match failed {
         0 => Ok(()),
-        _ => Err(anyhow!("{failed} keys could not be fetched; run it again once their origin answers").into()),
+        _ => Err(anyhow!("{failed} keys could not be fetched; retry when their origin is available").into()),
     }
 }
 
-/// Sets those of `pins` that the cluster lacks. Returns their number.
-async fn set_lacking(migrate: &Migrate, pins: &[Pin]) -> anyhow::Result<usize> {
+/// Adds the pins that the cluster lacks, and returns their number.
+async fn add_missing_pins(migrate: &Migrate, pins: &[Pin]) -> anyhow::Result<usize> {
     let known: Vec<api::Pin> = typed(migrate.endpoint.get("pins", &[]).await?)?;
     let known: BTreeSet<&Key> = known.iter().map(|pin| &pin.key).collect();
     let mut set = 0;

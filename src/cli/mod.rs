@@ -1,24 +1,21 @@
-//! The command line: its commands, and the exit status (0 done, 1 failed, 2 wrong usage).
+//! The command line. The exit status is 0 for success, 1 for a failure and 2 for a usage error.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `settings`, `provider` | options of a node, from flags, variables and a file |
-//! | `etcd` | which etcd a node uses, if any |
-//! | `setup` | what a node is to be, from its settings |
-//! | `reload` | settings that change while a node runs |
-//! | `serve`, `service` | one node in this process, also as a service of systemd; or only a check of its settings |
-//! | `admin`, `secret` | the right to change something at a node; files with a secret |
-//! | `auth` | what clients have to prove, and what they may do |
-//! | `dev`, `child`, `hints`, `running` | a local cluster, one process per node, and how commands find it |
-//! | `lifeline` | a program of a node, which ends with the node |
-//! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | queries to a running node, and showing the answers |
-//! | `status`, `top`, `events`, `wait`, `members`, `keys`, `locate`, `update`, `intents`, `plan`, `drain` | the commands that do that |
-//! | `record` | what the cluster does, for the simulator |
-//! | `doctor` | what is wrong, and what to do |
-//! | `manual` | completions for shells, and manual pages |
-//! | `init` | the first process of a container |
-//! | `migrate` | from etcd to gossip |
-//! | `failure`, `log`, `signals`, `output`, `limits`, `watchdog` | the process's surroundings |
+//! | `settings`, `provider`, `auth`, `etcd` | node settings, from flags, environment variables and a file |
+//! | `setup`, `reload` | validates the settings, and applies changes to a running node |
+//! | `serve`, `service` | runs one node in this process; systemd notifications |
+//! | `admin`, `secret` | the admin token and socket; secret files |
+//! | `dev`, `child`, `hints`, `running` | a local cluster with one process per node, and its discovery by other commands |
+//! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
+//! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | the admin API client, and output formatting |
+//! | `status`, `top`, `events`, `wait`, `members`, `keys`, `locate`, `update`, `intents`, `plan`, `drain` | admin commands |
+//! | `record` | records a workload for the simulator |
+//! | `doctor` | diagnostics |
+//! | `manual` | shell completions and man pages |
+//! | `init` | PID 1 in a container |
+//! | `migrate` | migration from etcd to gossip |
+//! | `failure`, `log`, `traces`, `signals`, `output`, `limits`, `watchdog` | process-wide concerns |
 
 mod admin;
 mod ask;
@@ -82,11 +79,11 @@ use rustix::fs::Mode;
 
 use self::{failure::Failure, watchdog::Watchdog};
 
-/// How long background work may delay the end of the process.
-const LAST_WORK: Duration = Duration::from_secs(1);
+/// How long background tasks may delay the exit.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Spreads git repositories or files over a cluster, and routes every request to a node that has
-/// the data.
+/// A cluster cache for git repositories and files. Each is fetched from its origin once, replicated, and served by any
+/// node.
 #[derive(Parser)]
 #[command(version, propagate_version = true, max_term_width = 110, after_help = EXAMPLES)]
 pub(crate) struct Cli {
@@ -98,80 +95,79 @@ pub(crate) struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  datad-gossip dev                              this folder, served by three nodes on this machine
-  datad-gossip dev --git 'https://{key}.git'    the same with git repositories; then try
+  datad-gossip dev                              serve this folder from three local nodes
+  datad-gossip dev --git 'https://{key}.git'    cache git repositories instead; then try
   git clone http://127.0.0.1:8400/github.com/octocat/Hello-World
-  datad-gossip status                           the state of the cluster
+  datad-gossip status                           show the state of the cluster
 
-Every option is also an environment variable, DATAD_ and its name, such as DATAD_HTTP=0.0.0.0:8400.
-Exit status: 0 done, 1 failed, 2 wrong usage.";
+Every option of serve and dev has an environment variable, such as DATAD_HTTP=0.0.0.0:8400 for --http.
+Exit status: 0 success, 1 failure, 2 usage error.";
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs a cluster on this machine, one process per node, to try things out
+    /// Runs a local test cluster, one process per node
     Dev(Box<dev::DevOptions>),
     /// Runs one node of a cluster
     Serve(Box<serve::ServeOptions>),
-    /// Shows the effective settings of a node, or what is wrong with them; starts nothing
+    /// Validates and prints a node's settings without starting it
     Check(Box<serve::CheckOptions>),
-    /// Makes a new cluster key: the secret that makes a machine a member
+    /// Generates a cluster key, the shared secret that lets a node join
     #[command(after_help = "Example:\n  datad-gossip keygen --out cluster.key")]
     Keygen {
-        /// File for the key, readable by its owner alone; it is an error if it exists [default:
-        /// standard output]
-        #[arg(long, value_name = "F")]
+        /// Write the key to this new file, with mode 0600 [default: standard output]
+        #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Makes a token for someone who is to have rights at the nodes
+    /// Generates an access token for a client
     Token(auth::Token),
-    /// Shows the cluster in numbers
+    /// Shows a summary of the cluster's state
     Status(ask::Ask),
-    /// Shows the cluster as it changes, until you press q
+    /// Shows a live view of the cluster
     Top(top::Top),
-    /// Lists the members; removes one that is gone for good
+    /// Lists the members, or removes a dead one
     Members(members::Members),
     /// Lists the known keys
     Keys(keys::Keys),
-    /// Shows where a key is and where it should be
+    /// Shows which nodes hold a key and which ones should
     Locate(locate::Locate),
-    /// Shows what happens in the cluster, and why
+    /// Streams cluster events and their causes
     Watch(events::Watch),
-    /// Shows what happened to a key, and why
+    /// Shows the past events of a key
     History(events::OfKey),
-    /// Records what the cluster does, for the simulator to replay and to ask what if
+    /// Records the cluster's workload for replay in the simulator
     Record(record::Record),
     /// Brings every replica of a key up to date; fetches the key if no node has it
     Update(update::Update),
-    /// Keeps a key even if no client requests it; or all keys that match a pattern
+    /// Keeps a key, or all keys that match a pattern, replicated and safe from eviction
     Pin(intents::PinKey),
-    /// Keeps a key like any other again
+    /// Removes a pin
     Unpin(intents::UnpinKey),
-    /// Drops every copy of a key
+    /// Deletes every replica of a key
     Forget(intents::ForgetKey),
     /// Lists the pins
     Pins(ask::Ask),
-    /// Prints the pins as a file for `import`: a backup, or for another cluster
+    /// Prints the pins in the format that `import` reads
     Export(intents::Export),
-    /// Sets the pins of a file that `export` wrote; others stay
+    /// Adds the pins from a file written by `export`
     Import(intents::Import),
-    /// Shows what would move if members left or joined; moves nothing
+    /// Estimates how much data would move if members left or joined
     Plan(plan::Plan),
-    /// Takes a node out of service: it hands over keys that only it holds, and leaves
+    /// Takes a node out of service, after copying the keys that only it holds to other nodes
     Drain(drain::Drain),
-    /// Finds what is wrong with a machine, a node or a cluster, and says what to do
+    /// Diagnoses a machine, node or cluster, and suggests fixes
     Doctor(Box<doctor::Doctor>),
-    /// Waits until every key has its copies, for instance before the next node is restarted
+    /// Waits until every key is fully replicated, for example during a rolling restart
     Wait(wait::Wait),
-    /// Prints completions for a shell
+    /// Prints a shell completion script
     Completions(manual::Completions),
-    /// Writes manual pages into a folder
+    /// Writes man pages to a folder
     Man(manual::Manual),
-    /// Has the cluster fetch the keys in an etcd, after its nodes were moved from there
+    /// Imports the pins and keys recorded in etcd, after the nodes have switched to gossip
     #[cfg(feature = "etcd")]
     Migrate(migrate::Migrate),
 }
 
-/// Runs the command of this process.
+/// Parses the command line and runs the command.
 pub(crate) fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1).peekable();
     if arguments.next_if(|first| first == lifeline::NAME).is_some() {
@@ -180,72 +176,63 @@ pub(crate) fn main() -> ExitCode {
     if init::is_needed() {
         return init::main();
     }
-    // The first crypto provider wins; code that makes a TLS client later finds this one.
+    // TLS clients that are created later use this process-wide default.
     let _ = rustls::crypto::ring::default_provider().install_default();
     limits::raise();
     let Cli { log, command } = parse();
     match run(log, command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Usage(what)) => {
-            output::complain(&format!("error: {what}\n\nFor more information, try '--help'."));
+            output::stderr_line(&format!("error: {what}\n\nFor more information, try '--help'."));
             ExitCode::from(2)
         }
         Err(Failure::Failed(error)) => {
-            output::complain(&format!("error: {error:#}"));
+            output::stderr_line(&format!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Reads the command line, and the variables that are not empty.
+/// Parses the command line and the environment.
 fn parse() -> Cli {
-    let matches = without_empty_variables(Cli::command()).get_matches();
-    if let Some(complaint) = matches.subcommand().and_then(|(_, matches)| exposed(matches)) {
-        Cli::command().error(clap::error::ErrorKind::ValueValidation, complaint).exit();
+    let matches = settings::aliases::bind_variables(Cli::command()).get_matches();
+    if let Some(message) = matches.subcommand().and_then(|(_, matches)| exposed_secret(matches)) {
+        Cli::command().error(clap::error::ErrorKind::ValueValidation, message).exit();
     }
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
-/// What to do instead of passing a secret on the command line, where every user of the machine can
-/// read it.
-fn exposed(matches: &ArgMatches) -> Option<String> {
+/// Returns an error message if a secret was passed on the command line, where other users can read it.
+fn exposed_secret(matches: &ArgMatches) -> Option<String> {
     let typed = |name: &&str| matches.value_source(name) == Some(ValueSource::CommandLine);
-    let said =
+    let values =
         |name: &str| matches.try_get_raw(name).ok().flatten().into_iter().flatten().filter_map(|text| text.to_str());
     for name in matches.ids().map(clap::Id::as_str).filter(typed) {
         let instead = match name {
-            "cluster_key" => "give --cluster-key-file F, or set the variable DATAD_CLUSTER_KEY",
-            "origin_credentials" if said(name).any(provider::are_credentials) => {
-                "name a file with them (chmod 600), or set the variable DATAD_ORIGIN_CREDENTIALS"
+            "cluster_key" => "use --cluster-key-file FILE, or set DATAD_CLUSTER_KEY",
+            "origin_credentials" if values(name).any(provider::are_credentials) => {
+                "name a file that contains them (chmod 600), or set DATAD_ORIGIN_CREDENTIALS"
             }
-            "at" if said(name).any(provider::has_user) => "leave it out, and give --admin-token-file F",
-            "etcd" | "from_etcd" if said(name).any(provider::has_user) => {
-                "leave it out, and give --etcd-user and --etcd-password-file"
+            "at" if values(name).any(provider::has_user) => "remove it from the URL and use --admin-token-file FILE",
+            "etcd" | "from_etcd" if values(name).any(provider::has_user) => {
+                "remove it from the URL and use --etcd-user and --etcd-password-file"
             }
-            _ if said(name).any(provider::has_user) => {
-                "leave it out, and give --origin-credentials F, a file (chmod 600) with the line HOST USER PASSWORD, or \
-                 set the variable DATAD_ORIGIN_CREDENTIALS to that line"
+            _ if values(name).any(provider::has_user) => {
+                "remove it from the URL and use --origin-credentials FILE (chmod 600) with the line HOST USER \
+                 PASSWORD, or set DATAD_ORIGIN_CREDENTIALS to that line"
             }
             _ => continue,
         };
         let option = name.replace('_', "-");
-        return Some(format!("--{option} has a secret on the command line, where every user can read it: {instead}"));
+        return Some(format!("--{option} exposes a secret to other users of this machine: {instead}"));
     }
     None
 }
 
-/// An empty variable counts as not set: scripts and service files cannot always omit it.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let is_empty =
-        |argument: &clap::Arg| argument.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    let command = command.mut_args(|argument| if is_empty(&argument) { argument.env(None::<&str>) } else { argument });
-    command.mut_subcommands(without_empty_variables)
-}
-
 fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
-    let usual = match command {
+    let default_filter = match command {
         Command::Serve(_) => "info",
-        Command::Doctor(_) => "off", // It says everything itself.
+        Command::Doctor(_) => "off", // Its report covers everything.
         _ => "warn",
     };
     #[cfg(feature = "otlp")]
@@ -256,7 +243,7 @@ fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
         _ => None,
     };
     let filter = log.install(
-        usual,
+        default_filter,
         #[cfg(feature = "otlp")]
         traces.as_ref(),
     )?;
@@ -265,8 +252,7 @@ fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
         Command::Token(token) => return auth::token(token),
         Command::Completions(completions) => return manual::completions(completions, Cli::command()),
         Command::Man(folder) => return manual::manual(folder, Cli::command()),
-        // The files of a node are for its user alone, whatever the data is and whichever program
-        // writes it.
+        // Keep all files private, including those that subprocesses write.
         Command::Serve(_) | Command::Dev(_) => drop(rustix::process::umask(Mode::RWXG | Mode::RWXO)),
         _ => {}
     }
@@ -307,7 +293,7 @@ fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
             Command::Migrate(migrate) => migrate::run(&migrate).await,
         }
     });
-    runtime.shutdown_timeout(LAST_WORK);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     #[cfg(feature = "otlp")]
     drop(traces);
     done

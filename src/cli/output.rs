@@ -1,11 +1,10 @@
-//! Standard output and standard error, which may both be closed: a reader that has seen enough ends
-//! the program quietly, and a message without a reader is not a reason to panic.
+//! Output that tolerates closed pipes, where `println!` would panic.
 
 use std::io::{self, Write};
 
 use anyhow::Context;
 
-/// Writes `text` and a line end to standard output, at once.
+/// Writes a line to standard output and flushes it. Exits quietly if the pipe is closed.
 pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
@@ -14,7 +13,7 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Writes `text` and a line end to standard error.
-pub(crate) fn complain(text: &str) {
+/// Writes a line to standard error, ignoring failures.
+pub(crate) fn stderr_line(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -1,4 +1,4 @@
-//! What a command that lasts shows meanwhile: one line on standard error, if that is a terminal.
+//! A progress line on standard error, shown only on a terminal.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -7,36 +7,36 @@ use std::{
 };
 
 /// How often the line changes.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The width of a terminal that does not tell its own.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Fallback terminal width.
 const WIDTH: u16 = 80;
 
-/// Runs `work` to its end. Meanwhile shows what `look` returns.
-pub(super) async fn showing<T>(work: impl Future<Output = T>, look: impl AsyncFn() -> Option<String>) -> T {
+/// Runs `work`, periodically displaying the text that `poll` returns.
+pub(super) async fn with_progress<T>(work: impl Future<Output = T>, poll: impl AsyncFn() -> Option<String>) -> T {
     if !io::stderr().is_terminal() {
         return work.await;
     }
     let mut work = pin!(work);
     loop {
-        let seen = async {
-            tokio::time::sleep(PAUSE).await;
-            look().await
+        let line = async {
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            poll().await
         };
         tokio::select! {
             done = &mut work => {
                 replace_line("");
                 return done;
             }
-            seen = seen => replace_line(&seen.unwrap_or_default()),
+            line = line => replace_line(&line.unwrap_or_default()),
         }
     }
 }
 
 fn replace_line(text: &str) {
     let width = crossterm::terminal::size().map(|(width, _)| width).ok().filter(|width| *width > 0).unwrap_or(WIDTH);
-    // A longer line would take two, of which only one can be replaced.
+    // A wrapped line could not be overwritten.
     let text: String = text.chars().take(usize::from(width) - 1).collect();
     let mut terminal = io::stderr().lock();
-    // Nothing depends on it.
+    // Progress output is best effort.
     let _ = write!(terminal, "\r\x1b[K{text}").and_then(|()| terminal.flush());
 }

@@ -1,6 +1,7 @@
-//! The command `record`: what a cluster does, in a file that the simulator replays.
+//! The `record` command: writes a cluster's workload to a file that the simulator can replay.
 //!
-//! Each node tells of its own requests, and the chosen one of the events of all nodes. The file has numbers for the keys.
+//! Every node streams its own requests, and the selected node streams the events of all. Keys are anonymized as
+//! numbers.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -25,70 +26,70 @@ use tokio::{
 
 use super::{
     endpoint::Endpoint,
-    events::{RETRY, follow},
+    events::{RECONNECT_DELAY, follow},
     failure::Failure,
     output,
     signals::Signals,
     stream::Messages,
 };
 
-/// How often the file is written, and new members are looked for.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// The largest page of keys that a node gives.
+/// How often to flush the file and look for new members.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The API's maximum page size.
 const PAGE: usize = 10_000;
-/// Reports of requests that wait for the disk. Beyond that nodes are not read, and report what is missed.
-const WAITING_MAX: usize = 4_096;
+/// Maximum queued request records. When the queue is full, reading pauses and the nodes report what was dropped.
+const QUEUE_MAX: usize = 4_096;
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  datad-gossip record day.jsonl --for 1day                            what the cluster does within a day
-  datad-sim run --seed 1 --scenario day.jsonl                         the same in the simulator
+  datad-gossip record day.jsonl --for 1day                            record one day
+  datad-sim run --seed 1 --scenario day.jsonl                         replay it in the simulator
   datad-sim run --seed 1 --scenario day.jsonl --without node-3        what if that node had not been there?")]
 pub(crate) struct Record {
-    /// File for the recording. It has names of nodes, but none of keys or clients
-    #[arg(value_name = "F.jsonl")]
+    /// Output file (JSON lines, named *.jsonl). It contains node names, but no key or client names
+    #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// End after this time [default: with Ctrl-C]
+    /// Stop after this time [default: run until Ctrl-C]
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
-    lasts: Option<Duration>,
+    duration: Option<Duration>,
     #[command(flatten)]
     endpoint: Endpoint,
 }
 
-/// What nodes tell.
-enum Heard {
+/// An item from one of the streams.
+enum Observation {
     Reached(NodeName),
     Answered(NodeName, Answered),
     Lost(NodeName),
     Event(Box<Event>),
-    Trouble(String),
+    Warning(String),
 }
 
 pub(super) async fn record(record: &Record) -> Result<(), Failure> {
-    let Record { file, lasts, endpoint } = record;
+    let Record { file, duration, endpoint } = record;
     let mut signals = Signals::new().map_err(anyhow::Error::from)?;
     let mut recording = Recording::begin(endpoint, file).await?;
-    output::complain(&format!("recording into {}; Ctrl-C ends it", file.display()));
-    // Events are read in the task that writes, so none arrive while it waits for the disk.
-    let (tell, heard) = unbounded_channel();
-    let events = follow(endpoint, "", Duration::ZERO, |said| {
-        let heard = match said {
-            Ok((_, event)) => Heard::Event(event.into()),
-            Err(trouble) => Heard::Trouble(trouble.to_owned()),
+    output::stderr_line(&format!("recording to {}; press Ctrl-C to stop", file.display()));
+    // This queue stays short, because the same task reads the events and writes the file.
+    let (sender, observation) = unbounded_channel();
+    let events = follow(endpoint, "", Duration::ZERO, |item| {
+        let observation = match item {
+            Ok((_, event)) => Observation::Event(event.into()),
+            Err(warning) => Observation::Warning(warning.to_owned()),
         };
-        let _ = tell.send(heard);
+        let _ = sender.send(observation);
         Ok(())
     });
     tokio::select! {
         done = events => done,
-        done = recording.go_on(endpoint, heard) => done,
-        () = sleep(lasts.unwrap_or(Duration::MAX)) => Ok(()),
+        done = recording.run(endpoint, observation) => done,
+        () = sleep(duration.unwrap_or(Duration::MAX)) => Ok(()),
         () = signals.next() => Ok(()),
     }?;
     let count = recording.answered;
     recording.end().with_context(|| format!("cannot write {}", file.display()))?;
-    output::complain(&format!("{count} requests; replay: datad-sim run --seed 1 --scenario {}", file.display()));
+    output::stderr_line(&format!("{count} requests; replay: datad-sim run --seed 1 --scenario {}", file.display()));
     Ok(())
 }
 
@@ -104,11 +105,12 @@ impl Recording {
     /// Writes the first line.
     async fn begin(endpoint: &Endpoint, path: &PathBuf) -> anyhow::Result<Self> {
         let mut messages = Messages::of(endpoint.stream("requests", &[]).await?);
-        let settings = messages.next().await.context("the node does not tell its settings")?;
-        let settings = serde_json::from_str(&settings.data).context("the node has settings that are unknown here")?;
+        let settings = messages.next().await.context("the node did not send its settings")?;
+        let settings = serde_json::from_str(&settings.data)
+            .context("cannot parse the node's settings; it may run a newer version")?;
         let keepers = members(endpoint).await?.into_iter().filter(|member| is_alive(member) && !member.observer);
         let numbers = known_keys(endpoint).await?;
-        // An earlier recording may have taken a week.
+        // Never overwrite an earlier recording.
         let file = File::create_new(path).with_context(|| format!("cannot write {}", path.display()))?;
         let (file, began, began_unix_ms) = (BufWriter::new(file), Instant::now(), unix_ms());
         let keys = numbers.len();
@@ -117,19 +119,19 @@ impl Recording {
         Ok(recording)
     }
 
-    /// Writes what nodes tell, and listens to each new member.
-    async fn go_on(&mut self, endpoint: &Endpoint, mut events: UnboundedReceiver<Heard>) -> Result<(), Failure> {
+    /// Records observations, and subscribes to each new member.
+    async fn run(&mut self, endpoint: &Endpoint, mut events: UnboundedReceiver<Observation>) -> Result<(), Failure> {
         let (mut listening, mut listeners) = (BTreeSet::new(), JoinSet::new());
-        let (tell, mut requests) = channel(WAITING_MAX);
-        let mut looks = interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (sender, mut requests) = channel(QUEUE_MAX);
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some(heard) = events.recv() => self.note(heard)?,
-                Some(heard) = requests.recv() => self.note(heard)?,
-                _ = looks.tick() => {
+                Some(observation) = events.recv() => self.note(observation)?,
+                Some(observation) = requests.recv() => self.note(observation)?,
+                _ = ticks.tick() => {
                     self.file.flush().map_err(anyhow::Error::from)?;
-                    // The node may be away for a while.
+                    // The node may be down temporarily.
                     for member in members(endpoint).await.unwrap_or_default() {
                         if let Some(gateway) = &member.http
                             && is_alive(&member)
@@ -137,7 +139,7 @@ impl Recording {
                             && let Some(there) = endpoint.of_member(gateway)
                         {
                             listening.insert((member.name.clone(), gateway.clone()));
-                            listeners.spawn(listen(there, member.name, !member.observer, tell.clone()));
+                            listeners.spawn(listen(there, member.name, !member.observer, sender.clone()));
                         }
                     }
                 }
@@ -145,21 +147,21 @@ impl Recording {
         }
     }
 
-    fn note(&mut self, heard: Heard) -> anyhow::Result<()> {
+    fn note(&mut self, observation: Observation) -> anyhow::Result<()> {
         let at_ms = u64::try_from(self.began.elapsed().as_millis())?;
-        let line = match heard {
-            Heard::Trouble(trouble) => {
-                output::complain(&trouble);
+        let line = match observation {
+            Observation::Warning(warning) => {
+                output::stderr_line(&warning);
                 return Ok(());
             }
-            Heard::Reached(node) => Recorded::Reached { at_ms, node },
-            Heard::Lost(node) => Recorded::Lost { at_ms, node },
-            Heard::Answered(node, Answered { key, status, took_ms, bytes, .. }) => {
+            Observation::Reached(node) => Recorded::Reached { at_ms, node },
+            Observation::Lost(node) => Recorded::Lost { at_ms, node },
+            Observation::Answered(node, Answered { key, status, took_ms, bytes, .. }) => {
                 self.answered += 1;
                 let at_ms = at_ms.saturating_sub(took_ms);
                 Recorded::Answered { at_ms, node, key: self.number(key), status, took_ms, bytes }
             }
-            Heard::Event(event) => {
+            Observation::Event(event) => {
                 let Event { node, at_ms, event, key, member, .. } = *event;
                 let at_ms = at_ms.saturating_sub(self.began_unix_ms);
                 Recorded::Event { at_ms, node, event, key: key.map(|key| self.number(key)), member }
@@ -193,7 +195,7 @@ async fn members(endpoint: &Endpoint) -> anyhow::Result<Vec<Member>> {
     Ok(serde_json::from_value(endpoint.get("members", &[]).await?)?)
 }
 
-/// The keys that the nodes have, numbered.
+/// Fetches all known keys and numbers them.
 async fn known_keys(endpoint: &Endpoint) -> anyhow::Result<HashMap<Key, usize>> {
     let (mut numbers, mut last, limit) = (HashMap::new(), None::<Key>, PAGE.to_string());
     loop {
@@ -209,36 +211,37 @@ async fn known_keys(endpoint: &Endpoint) -> anyhow::Result<HashMap<Key, usize>> 
     }
 }
 
-/// Tells of the requests at a node, whenever it can be reached, and, if it keeps keys, of its absences.
-async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, tell: Sender<Heard>) {
-    let mut has_complained = false;
+/// Streams a node's requests, reconnecting as needed. If the node stores keys, also reports its outages.
+async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, sender: Sender<Observation>) {
+    let mut is_quiet = false;
     loop {
         match endpoint.stream("requests", &[]).await {
             Ok(response) => {
-                // From now on it may only be away for a while.
-                has_complained = true;
+                // Later failures are outages, which need no warning.
+                is_quiet = true;
                 if keeps {
-                    let _ = tell.send(Heard::Reached(node.clone())).await;
+                    let _ = sender.send(Observation::Reached(node.clone())).await;
                 }
                 let mut messages = Messages::of(response);
                 let _settings = messages.next().await;
                 while let Some(message) = messages.next().await {
-                    let heard = match serde_json::from_str(&message.data) {
-                        Ok(answered) => Heard::Answered(node.clone(), answered),
-                        Err(_) => Heard::Trouble(format!("{node}: {}", message.data)),
+                    let observation = match serde_json::from_str(&message.data) {
+                        Ok(answered) => Observation::Answered(node.clone(), answered),
+                        Err(_) => Observation::Warning(format!("{node}: {}", message.data)),
                     };
-                    let _ = tell.send(heard).await;
+                    let _ = sender.send(observation).await;
                 }
                 if keeps {
-                    let _ = tell.send(Heard::Lost(node.clone())).await;
+                    let _ = sender.send(Observation::Lost(node.clone())).await;
                 }
             }
-            Err(error) if !std::mem::replace(&mut has_complained, true) => {
-                let _ = tell.send(Heard::Trouble(format!("{node} does not tell of its requests: {error:#}"))).await;
+            Err(error) if !std::mem::replace(&mut is_quiet, true) => {
+                let _ =
+                    sender.send(Observation::Warning(format!("cannot record the requests of {node}: {error:#}"))).await;
             }
             Err(_) => {}
         }
-        sleep(RETRY).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 

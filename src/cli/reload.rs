@@ -1,6 +1,7 @@
-//! Settings that change while a node runs: at SIGHUP, or when the operator asks for it over HTTP. The settings are read
-//! as at a start, from the same places; flags and variables are what they were. All are checked before one applies, and
-//! only the first row of [`APPLIED`] can fail, so after an error everything is as it was.
+//! Reloads the settings on SIGHUP or `POST /-/reload`.
+//!
+//! Files are read again; flags and variables keep their values. All settings are validated before any is applied, and
+//! only the first row of [`RELOADABLE`] can fail, so a failed reload changes nothing.
 
 use std::{
     collections::BTreeSet,
@@ -30,9 +31,9 @@ use super::{
     setup::{Plan, Secrets},
 };
 
-/// Which settings apply while a node runs, and how. All others need a restart.
-const APPLIED: [(&[&str], Apply); 7] = [
-    (&["cluster_key_file", "tls_ca", "tls_cert", "tls_key"], |running, plan, _| {
+/// The reloadable settings, and how to apply them. All others need a restart.
+const RELOADABLE: [(&[&str], Apply); 7] = [
+    (&["cluster_key", "cluster_key_file", "tls_ca", "tls_cert", "tls_key"], |running, plan, _| {
         Ok(running.node.change_credentials(&plan.credentials)?)
     }),
     (&["drop_deleted", "refresh", "repair_bytes_per_second", "upstreams"], |running, plan, _| {
@@ -52,14 +53,19 @@ const APPLIED: [(&[&str], Apply); 7] = [
         Ok(())
     }),
     (&["admin_token_file", "host_names", "webhook_secret_file"], |running, plan, secrets| {
-        running.give_access(plan, secrets);
+        running.configure_access(plan, secrets);
         Ok(())
     }),
 ];
 
 type Apply = fn(&Running, &Plan, &Secrets) -> anyhow::Result<()>;
 
-/// Settings that name a file, whose content counts.
+/// Returns whether a change to this setting applies without a restart.
+pub(super) fn is_reloadable(name: &str) -> bool {
+    RELOADABLE.iter().any(|(names, _)| names.contains(&name))
+}
+
+/// Settings that name a file. They count as changed when its content changes.
 const FILES: [&str; 7] = [
     "admin_token_file",
     "cluster_key_file",
@@ -77,7 +83,7 @@ pub(super) struct Running {
     pub(super) allow: AllowList,
     pub(super) upstream: Upstream,
     pub(super) log: LogFilter,
-    /// Host names that follow from the node's addresses.
+    /// Host names implied by the node's addresses.
     pub(super) names: Vec<String>,
 }
 
@@ -89,40 +95,40 @@ impl Running {
     }
 
     /// Gives the gateway its secrets and names.
-    fn give_access(&self, plan: &Plan, secrets: &Secrets) {
+    fn configure_access(&self, plan: &Plan, secrets: &Secrets) {
         let names = self.names.iter().chain(&plan.host_names).cloned();
         self.gateway.replace_access(&secrets.admin_token, secrets.webhook.as_deref(), names);
     }
 }
 
-pub(super) struct Reloading {
+pub(super) struct Reloader {
     sources: Sources,
     log: LogFilter,
     running: OnceLock<Running>,
-    present: Mutex<Present>,
+    snapshots: Mutex<Snapshots>,
 }
 
-/// The settings with which the node was started, and those that it has now.
-struct Present {
+/// The settings at startup and after the last reload.
+struct Snapshots {
     started: toml::Table,
     applied: toml::Table,
 }
 
-impl Reloading {
+impl Reloader {
     pub(super) fn new(sources: Sources, started: toml::Table, log: LogFilter) -> Arc<Self> {
-        let present = Mutex::new(Present { applied: started.clone(), started });
-        Arc::new(Self { sources, log, running: OnceLock::new(), present })
+        let snapshots = Mutex::new(Snapshots { applied: started.clone(), started });
+        Arc::new(Self { sources, log, running: OnceLock::new(), snapshots })
     }
 
-    /// Gives the gateway its secrets and names, and applies later changes to this node.
+    /// Applies the initial secrets and limits, and enables reloading.
     pub(super) fn begin(&self, running: Running, plan: &Plan, secrets: &Secrets) {
-        running.give_access(plan, secrets);
+        running.configure_access(plan, secrets);
         running.limit_requests(plan);
         let _ = self.running.set(running);
     }
 
-    /// Reads the settings again at each signal.
-    pub(super) async fn at_each(self: Arc<Self>, signals: Arc<Notify>) {
+    /// Reloads on every signal.
+    pub(super) async fn reload_on(self: Arc<Self>, signals: Arc<Notify>) {
         loop {
             signals.notified().await;
             let _ = self.reload().await;
@@ -130,19 +136,19 @@ impl Reloading {
     }
 
     fn apply(&self) -> Result<Reloaded, Failure> {
-        let mut present = self.present.lock().expect("no panic under this lock");
+        let mut snapshots = self.snapshots.lock().expect("no panic under this lock");
         let settings = self.sources.read()?;
         let table = table(&settings)?;
         let plan = Plan::of(settings)?;
         let secrets = plan.secrets()?;
         let differing_from = |before: &toml::Table| -> BTreeSet<String> { differing(before, &table).collect() };
-        let (mut applied, mut need_restart) = (Vec::new(), differing_from(&present.started));
-        let changed = differing_from(&present.applied);
-        for (names, apply) in APPLIED {
-            names.iter().for_each(|name| _ = need_restart.remove(*name));
-            let news = names.iter().filter(|name| changed.contains(**name)).map(|name| (*name).to_owned());
+        let (mut applied, mut need_restart) = (Vec::new(), differing_from(&snapshots.started));
+        need_restart.retain(|name| !is_reloadable(name));
+        let changed = differing_from(&snapshots.applied);
+        for (names, apply) in RELOADABLE {
+            let modified = names.iter().filter(|name| changed.contains(**name)).map(|name| (*name).to_owned());
             let before = applied.len();
-            applied.extend(news);
+            applied.extend(modified);
             if applied.len() > before
                 && let Some(running) = self.running.get()
             {
@@ -150,35 +156,36 @@ impl Reloading {
             }
         }
         applied.sort_unstable();
-        present.applied = table;
+        snapshots.applied = table;
         Ok(Reloaded { applied, need_restart: need_restart.into_iter().collect() })
     }
 }
 
 #[async_trait]
-impl Control for Reloading {
+impl Control for Reloader {
     async fn reload(&self) -> Result<Reloaded, String> {
         match self.apply() {
             Ok(reloaded) => {
-                info!(applied = ?reloaded.applied, need_restart = ?reloaded.need_restart, "the settings were read again");
+                info!(applied = ?reloaded.applied, need_restart = ?reloaded.need_restart, "reloaded the settings");
                 Ok(reloaded)
             }
             Err(Failure::Usage(wrong)) => Err(wrong),
             Err(Failure::Failed(error)) => Err(format!("{error:#}")),
         }
-        .inspect_err(|wrong| error!(wrong, "the settings cannot be read again; nothing was changed"))
+        .inspect_err(|wrong| error!(wrong, "cannot reload the settings; nothing was changed"))
     }
 
     fn log(&self, filter: &str, lasts: Option<Duration>) -> Result<(), String> {
         self.log.replace(filter, lasts)?;
-        info!(filter, ?lasts, "the log filter was changed");
+        info!(filter, ?lasts, "changed the log filter");
         Ok(())
     }
 }
 
-/// All settings without secrets, and with the digests of the files that they name.
+/// Returns a snapshot for detecting changes: all settings, with digests of the files they name. It contains secrets.
 pub(super) fn table(settings: &Settings) -> Result<toml::Table, Failure> {
-    let mut table: toml::Table = settings.to_text()?.parse().map_err(anyhow::Error::from)?;
+    let mut table = toml::Table::try_from(&settings.node).map_err(anyhow::Error::from)?;
+    table.extend(toml::Table::try_from(&settings.own).map_err(anyhow::Error::from)?);
     if let Some(data) = &settings.own.data {
         let own = admin::token_file(data, settings.own.admin_token_file.as_deref())?;
         table.insert(FILES[0].to_owned(), own.display().to_string().into());
@@ -193,7 +200,7 @@ pub(super) fn table(settings: &Settings) -> Result<toml::Table, Failure> {
     Ok(table)
 }
 
-/// The names of settings that differ.
+/// Lists the settings that differ.
 fn differing<'a>(one: &'a toml::Table, other: &'a toml::Table) -> impl Iterator<Item = String> + 'a {
     let names: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
     names.into_iter().filter(|name| one.get(*name) != other.get(*name)).cloned()

@@ -1,15 +1,13 @@
-//! The `dev` clusters that run for this user, and their admin tokens, so that commands find them by
-//! themselves.
+//! A registry of this user's running `dev` clusters, so that commands find their addresses and admin tokens.
 //!
-//! Each `dev` has a file of its own in a folder that only its user can enter, and holds a lock on
-//! it. The lock ends with the process, however that ends, so a file without a lock is stale:
-//! readers skip and delete it.
+//! Each `dev` writes one file to a private folder and keeps it locked. The lock ends with the process, so an unlocked
+//! file is stale: readers skip and delete it.
 //!
 //! ```text
 //!   $XDG_RUNTIME_DIR/datad-gossip/PID.json, else /run/user/UID/datad-gossip/PID.json, else /tmp/datad-gossip-UID/PID.json
 //! ```
 //!
-//! A `dev` writes to the first of these folders that is possible, and commands read all of them.
+//! `dev` writes to the first available folder; commands read all of them.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -22,27 +20,27 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-/// How often to create a folder again that another `dev` has just removed.
-const TRIES: usize = 5;
+/// Another `dev` may remove the folder concurrently, so its creation is retried.
+const CREATE_ATTEMPTS: usize = 5;
 
 /// One `dev`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Running {
     /// The HTTP addresses of its nodes, the first node first.
     pub(crate) nodes: Vec<SocketAddr>,
-    /// The file of their admin token.
+    /// The admin token file.
     pub(crate) token_file: PathBuf,
 }
 
 impl Running {
-    /// Whether one of its nodes listens at `address`.
+    /// Returns whether one of the nodes listens at `address`.
     pub(crate) fn listens_at(&self, address: SocketAddr) -> bool {
         let reaches =
             |node: &SocketAddr| node.ip() == address.ip() || (node.ip().is_unspecified() && address.ip().is_loopback());
         self.nodes.iter().any(|node| node.port() == address.port() && reaches(node))
     }
 
-    /// The addresses under which this machine reaches its nodes.
+    /// Lists the addresses at which this machine reaches the nodes.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.nodes.iter().map(|node| {
             let ip = if node.ip().is_unspecified() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { node.ip() };
@@ -58,7 +56,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// An entry for this process, in the user's folder.
+    /// Creates the entry for this process.
     pub(crate) fn new() -> Self {
         Self::within(&folders()[0])
     }
@@ -70,11 +68,11 @@ impl Entry {
     /// Writes `running`, and replaces the former content.
     ///
     /// # Errors
-    /// The folder is not this user's alone, or cannot be written to.
+    /// The folder is not private or not writable.
     pub(crate) fn write(&mut self, running: &Running) -> io::Result<()> {
         let folder = self.path.parent().expect("it was made within a folder");
         let mut file = create_within(folder)?;
-        // Locked before it gets its name, so that no reader takes it for stale.
+        // Lock before renaming, so that no reader sees the file as stale.
         flock(file.as_file(), FlockOperation::NonBlockingLockExclusive)?;
         file.write_all(&serde_json::to_vec(running)?)?;
         self.locked = Some(file.persist(&self.path).map_err(|error| error.error)?);
@@ -92,7 +90,7 @@ impl Drop for Entry {
     }
 }
 
-/// The running clusters, in no particular order.
+/// Lists the running clusters, in no particular order.
 pub(crate) fn all() -> Vec<Running> {
     folders().iter().flat_map(|folder| within(folder)).collect()
 }
@@ -116,9 +114,9 @@ fn read(path: &Path) -> Option<Running> {
 
 fn folders() -> Vec<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
-    let said = std::env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()).map(PathBuf::from);
+    let configured = std::env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let usual = Path::new("/run/user").join(user.to_string());
-    let mut runtime: Vec<_> = said.into_iter().chain([usual]).filter(|folder| folder.is_dir()).collect();
+    let mut runtime: Vec<_> = configured.into_iter().chain([usual]).filter(|folder| folder.is_dir()).collect();
     runtime.dedup();
     let own = runtime.into_iter().map(|folder| folder.join("datad-gossip"));
     // Not TMPDIR, which may differ between a `dev` and a command.
@@ -127,7 +125,7 @@ fn folders() -> Vec<PathBuf> {
 
 fn create_within(folder: &Path) -> io::Result<tempfile::NamedTempFile> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
-    for _ in 0..TRIES {
+    for _ in 0..CREATE_ATTEMPTS {
         match DirBuilder::new().mode(0o700).create(folder) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
@@ -141,13 +139,13 @@ fn create_within(folder: &Path) -> io::Result<tempfile::NamedTempFile> {
     Err(last)
 }
 
-/// In a folder where every user may write, another user could have created it first.
+/// Checks that the folder is private. In `/tmp`, another user could have created it first.
 fn check(folder: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(folder)?;
     if found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0 {
         return Ok(());
     }
-    Err(io::Error::other(format!("{} is not a folder that only this user can enter", folder.display())))
+    Err(io::Error::other(format!("{} is not a private folder of this user", folder.display())))
 }
 
 #[cfg(test)]

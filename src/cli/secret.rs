@@ -1,35 +1,35 @@
-//! Files with a secret: only for their owner, both when they are written and when they are read.
+//! Secret files. They are created with mode 0600, and rejected if other users can access them.
 
 use std::{
     fs,
     io::{Read, Write},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
 };
 
 use anyhow::{Context, anyhow};
 
-/// The mode with which systemd and Kubernetes hand a secret to a service: its group may read it, and no user can change it.
-const HANDED_OVER: u32 = 0o440;
+/// The mode of secrets mounted by systemd and Kubernetes: read-only for owner and group.
+const MOUNTED_MODE: u32 = 0o440;
 
-/// Reads a secret from its file, without the line end.
+/// Reads a secret, without its trailing newline.
 ///
 /// # Errors
-/// There is no file, or other users can read or change it.
+/// The file is unreadable, empty, or accessible to other users.
 pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
     let mut text = String::new();
     open(path)?.read_to_string(&mut text).map_err(|error| anyhow!("cannot read {}: {error}", path.display()))?;
     let secret = text.trim_end_matches(['\r', '\n']);
-    anyhow::ensure!(!secret.trim().is_empty(), "{} is empty, but has to hold a secret", path.display());
+    anyhow::ensure!(!secret.trim().is_empty(), "the secret file {} is empty", path.display());
     Ok(secret.to_owned())
 }
 
-/// Checks that a file with a secret can be read and is for its owner alone, without reading it.
+/// Checks that a secret file is readable and private, without reading it.
 pub(crate) fn check(path: &Path) -> anyhow::Result<()> {
     open(path).map(drop)
 }
 
-/// Opens the file. A pipe or a terminal needs no check.
+/// Opens the file and checks its mode. Pipes and terminals are exempt.
 fn open(path: &Path) -> anyhow::Result<fs::File> {
     let shown = path.display();
     let open = || {
@@ -40,20 +40,32 @@ fn open(path: &Path) -> anyhow::Result<fs::File> {
     let (file, found) = open().map_err(|error| anyhow!("cannot read {shown}: {error}"))?;
     let mode = found.mode() & 0o777;
     anyhow::ensure!(
-        !found.is_file() || mode & 0o077 == 0 || mode == HANDED_OVER,
-        "{shown} holds a secret, but other users may open it (its mode is {mode:04o}): chmod 600 {shown}"
+        !found.is_file() || mode & 0o077 == 0 || mode == MOUNTED_MODE,
+        "the secret file {shown} is accessible to other users (mode {mode:04o}); run chmod 600 {shown}"
     );
     Ok(file)
 }
 
-/// Writes a secret to a new file that only its owner can read, durably.
+/// Removes group access from a secret file inside the data folder. Kubernetes grants it to every file of a volume when
+/// mounting it with `fsGroup`. Best effort: [`read`] rejects a file that is still exposed.
+pub(crate) fn restore_mode(path: &Path, data: &Path) {
+    if let (Ok(path), Ok(data)) = (path.canonicalize(), data.canonicalize())
+        && path.starts_with(data)
+        && fs::metadata(&path).is_ok_and(|file| file.is_file() && file.mode() & 0o077 == 0o060)
+        && fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).is_ok()
+    {
+        tracing::info!(file = %path.display(), "removed group access from a secret file");
+    }
+}
+
+/// Durably writes a secret to a new file with mode 0600.
 ///
 /// # Errors
-/// The file exists, and stays as it is, or it cannot be written.
+/// The file already exists or cannot be written.
 pub(crate) fn create(path: &Path, secret: &str) -> anyhow::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || {
-        // Written beside the path, for its owner alone, and then moved there as a whole.
+        // Write a private temporary file, then rename it atomically.
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
         writeln!(file, "{secret}")?;
         file.as_file().sync_all()?;
@@ -63,7 +75,7 @@ pub(crate) fn create(path: &Path, secret: &str) -> anyhow::Result<()> {
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// 256 random bits in hexadecimal.
+/// Generates 256 random bits, in hexadecimal.
 #[expect(clippy::disallowed_methods, reason = "a secret comes from the operating system and nowhere else")]
 pub(crate) fn fresh() -> String {
     hex::encode(rand::random::<[u8; 32]>())
@@ -71,8 +83,6 @@ pub(crate) fn fresh() -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     #[test]
@@ -93,8 +103,8 @@ mod tests {
         create(&path, "one").unwrap();
         for mode in [0o640, 0o604, 0o644, 0o620] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let complaint = read(&path).unwrap_err().to_string();
-            assert!(complaint.contains(&format!("chmod 600 {}", path.display())), "{complaint}");
+            let message = read(&path).unwrap_err().to_string();
+            assert!(message.contains(&format!("chmod 600 {}", path.display())), "{message}");
             assert!(check(&path).is_err(), "{mode:o}");
         }
         for mode in [0o400, 0o440] {

@@ -1,13 +1,13 @@
-//! `serve`: one node in this process, from its settings to its orderly end.
+//! The `serve` command: runs one node in this process.
 //!
 //! ```text
-//!   lock the data folder -> bind HTTP -> open the provider -> launch the node -> answer HTTP -> ready
-//!   SIGTERM -> not ready any more -> hand over keys only on this node -> accept no more -> finish requests -> 0
+//!   lock the data folder -> bind HTTP -> open the provider -> launch the node -> serve HTTP -> ready
+//!   SIGTERM -> report not ready -> hand off last replicas -> stop accepting -> finish requests -> exit 0
 //! ```
 
 use std::{
     fs, io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     pin::pin,
@@ -22,6 +22,7 @@ use datad_gossip::{
     gateway::{Gateway, GatewayBuilder, Rights},
 };
 use futures::future::OptionFuture;
+use rustix::io::Errno;
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
@@ -33,8 +34,8 @@ use super::{
     limits,
     log::LogFilter,
     output, provider,
-    reload::{self, Reloading, Running},
-    service,
+    reload::{self, Reloader, Running},
+    secret, service,
     settings::{Settings, Sources},
     setup::{Plan, lock},
     signals::{Signals, stdin_ended},
@@ -46,11 +47,10 @@ use super::{
 pub(crate) struct ServeOptions {
     #[command(flatten)]
     sources: Sources,
-    /// Stop when standard input ends; also announce the UDP address. For a parent that must not
-    /// leave nodes behind
+    /// Print the UDP address, and stop when standard input closes, so that the node cannot outlive its parent
     #[arg(long, hide = true)]
     exit_with_stdin: bool,
-    /// A folder that is never served, in case it is inside the data
+    /// Never serve this folder, even if it lies inside a directory origin
     #[arg(long, hide = true, value_name = "DIR")]
     except: Vec<PathBuf>,
 }
@@ -62,11 +62,11 @@ Examples:
   DATAD_REPLICAS=3 datad-gossip check --config /etc/datad.toml | grep replicas
   datad-gossip check --rules /etc/datad/rules --as alice github.com/our-org/tools
 
-Accepts the options of serve, from the same places. Exit status 0 if a node can run with them, otherwise 2 and the reason.")]
+Accepts the same flags, variables and config file as serve. Exits with 0 if they are valid, otherwise with 2.")]
 pub(crate) struct CheckOptions {
     #[command(flatten)]
     sources: Sources,
-    /// Prints the JSON schema of the file instead, with which editors complete and check it
+    /// Print the config file's JSON schema instead, for completion and validation in editors
     #[arg(long, env = "DATAD_SCHEMA")]
     schema: bool,
     #[command(flatten)]
@@ -76,21 +76,27 @@ pub(crate) struct CheckOptions {
 const EXAMPLES: &str = "\
 Examples:
   datad-gossip serve --name n1 --data /var/lib/datad --cluster-key-file cluster.key \\
-      --http 0.0.0.0:8400 --advertise 10.0.0.1:8400 --git 'https://{key}.git' --allow 'github.com/my-org/*'
+      --http 0.0.0.0:8400 --advertise 10.0.0.1:8400 --seed 10.0.0.2:8400 \\
+      --git 'https://{key}.git' --allow 'github.com/my-org/*'
   datad-gossip serve --name n2 --data /var/lib/datad --cluster-key-file cluster.key \\
-      --http 0.0.0.0:8400 --advertise 10.0.0.2:8400 --seed 10.0.0.1:8400 --git 'https://{key}.git'
+      --http 0.0.0.0:8400 --advertise 10.0.0.2:8400 --seed 10.0.0.1:8400 \\
+      --git 'https://{key}.git' --allow 'github.com/my-org/*'
   datad-gossip serve --config /etc/datad.toml
 
-Prints `ready NAME http://ADDR pid PID` once it serves and has met another node, if it has seeds, and as many as
---expect-members demands; until then /-/readyz is 503 with what it waits for, as in `status`.
-SIGTERM stops it in order; a second one at once. As the first process of a container, the program runs the node in a child: PID is the
-child's, the one to watch or to kill; SIGTERM to either has the same effect.";
+By default, clients use TCP port 8400 and nodes use UDP port 8400. The Debian package and the Kubernetes
+manifest set --listen to UDP port 8300.
+
+Prints `ready NAME http://ADDR pid PID` once the node is serving, has reached another node (if it has seeds)
+and sees --expect-members members. Until then, /-/readyz returns 503 with the reason.
+
+SIGHUP reloads the settings. SIGTERM shuts down gracefully; a second SIGTERM exits immediately. As PID 1 in a
+container, the program runs the node as a child, prints the child's PID, and forwards signals to it.";
 
 impl ServeOptions {
-    /// Where traces go, and the name of the node that sends them.
+    /// Returns the trace collector's URL and the node name, if tracing is enabled.
     ///
     /// # Errors
-    /// The settings are wrong.
+    /// The settings are invalid.
     #[cfg(feature = "otlp")]
     pub(crate) fn traces(&self) -> Result<Option<(url::Url, NodeName)>, Failure> {
         let own = self.sources.read()?.own;
@@ -99,7 +105,7 @@ impl ServeOptions {
 
     fn plan(&self, settings: Settings) -> Result<Plan, Failure> {
         let mut plan = Plan::of(settings)?;
-        // It may hold a password.
+        // The config file may contain a password.
         plan.except.extend(self.sources.config.clone());
         plan.except.extend(self.except.iter().cloned());
         plan.is_child = self.exit_with_stdin;
@@ -107,8 +113,7 @@ impl ServeOptions {
     }
 }
 
-/// Shows the effective settings, if a node can run with them. Reads only files with settings and
-/// secrets.
+/// Validates and prints the effective settings. Reads only config and secret files.
 pub(crate) fn check(options: &CheckOptions) -> Result<(), Failure> {
     if options.schema {
         return Ok(output::line(&format!("{:#}", Sources::schema()))?);
@@ -125,13 +130,17 @@ pub(crate) fn check(options: &CheckOptions) -> Result<(), Failure> {
     Ok(output::line(text.trim_end())?)
 }
 
-/// Runs the node until it has to stop.
+/// Runs the node until it is stopped or fails.
 pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<&Watchdog>) -> Result<(), Failure> {
     let settings = options.sources.read()?;
+    if let Some(data) = &settings.own.data {
+        settings.own.secrets().for_each(|file| secret::restore_mode(file, data));
+    }
     let plan = options.plan(settings.clone())?;
+    log.follow(plan.log.as_deref()).map_err(Failure::Usage)?;
     let mut signals = Signals::new().context("cannot listen for signals")?;
     let _lock = lock(&plan.data)?;
-    close(&plan.data)?;
+    make_private(&plan.data)?;
     let secrets = plan.secrets()?;
     let started = reload::table(&settings)?;
     let socket = admin::listen(&plan.data)?;
@@ -141,10 +150,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         launched = launch(&plan, http) => launched?,
         () = signals.next() => return Ok(()),
     };
-    log.follow(plan.log.as_deref()).map_err(Failure::Usage)?;
-    let reloading = Reloading::new(options.sources, started, log.clone());
-    let (stop, gateway) =
-        (CancellationToken::new(), gateway(&plan, &node, watchdog).control(reloading.clone()).build());
+    let reloader = Reloader::new(options.sources, started, log.clone());
+    let (stop, gateway) = (CancellationToken::new(), gateway(&plan, &node, watchdog).control(reloader.clone()).build());
     let running = Running {
         gateway: gateway.clone(),
         node: node.client(),
@@ -153,25 +160,25 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         names: fixed_names(&plan, &node, http),
         log,
     };
-    reloading.begin(running, &plan, &secrets);
+    reloader.begin(running, &plan, &secrets);
     let (rights, hangups) = (plan.rights.clone(), signals.hangups.clone());
     let reloads = AbortOnDropHandle::new(tokio::spawn(async move {
-        tokio::join!(reloading.at_each(hangups), OptionFuture::from(rights.as_ref().map(Rights::follow)));
+        tokio::join!(reloader.reload_on(hangups), OptionFuture::from(rights.as_ref().map(Rights::follow)));
     }));
-    let changing = tokio::spawn(gateway.clone().serve_unix(socket, stop.clone().cancelled_owned()));
+    let admin_server = tokio::spawn(gateway.clone().serve_unix(socket, stop.clone().cancelled_owned()));
     let stopped = stop.clone().cancelled_owned();
     let mut serving = match plan.certificate.clone() {
         None => tokio::spawn(gateway.serve(listener, stopped)),
         Some(certificate) => tokio::spawn(async move {
             tokio::select! {
                 served = gateway.serve_tls(listener, certificate.clone(), stopped) => served,
-                () = certificate.follow() => unreachable!("it does not end"),
+                () = certificate.follow() => unreachable!("the certificate watcher never returns"),
             }
         }),
     };
     let ended = tokio::select! {
-        ended = until_told(&plan, &node, http, &mut signals) => ended,
-        gone = &mut serving => return Err(anyhow!("the gateway ended by itself: {gone:?}").into()),
+        ended = until_stopped(&plan, &node, http, &mut signals) => ended,
+        gone = &mut serving => return Err(anyhow!("the gateway stopped unexpectedly: {gone:?}").into()),
     };
     service::stopping();
     drop(reloads);
@@ -181,25 +188,25 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         }
         info!(node = %plan.name, "finishing requests");
         stop.cancel();
-        let _ = tokio::join!(serving, changing);
-        node.shutdown().await;
+        let _ = tokio::join!(serving, admin_server);
+        node.shutdown_within(plan.shutdown_timeout).await;
     };
     tokio::select! {
         () = finish => {}
         () = signals.next() => {
-            warn!("second request to stop: ending at once");
+            warn!("received a second stop signal; exiting immediately");
             std::process::exit(1);
         }
     }
     ended
 }
 
-/// Closes the node's own folders to other users, in case an earlier version has left them open.
-fn close(data: &Path) -> anyhow::Result<()> {
+/// Makes the node's folders private. An earlier release or a volume mount may have opened them up.
+fn make_private(data: &Path) -> anyhow::Result<()> {
     for folder in ["node", "git", "files", "exec"].map(|name| data.join(name)) {
         match fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("cannot close {} to other users", folder.display()));
+                return Err(error).with_context(|| format!("cannot restrict the permissions of {}", folder.display()));
             }
             _ => {}
         }
@@ -209,7 +216,14 @@ fn close(data: &Path) -> anyhow::Result<()> {
 
 async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     let what = || format!("cannot listen on {http}/tcp; choose another address with --http");
-    TcpListener::bind(http).await.with_context(what)
+    let bound = match TcpListener::bind(http).await {
+        // `[::]` means all interfaces, even on a kernel without IPv6.
+        Err(error) if http.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, http.port())).await
+        }
+        bound => bound,
+    };
+    bound.with_context(what)
 }
 
 async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
@@ -240,18 +254,18 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
     match of_all.filter(|policy| !policy.interval.is_zero()).or(plan.config.refresh.values().next()) {
         Some(policy) => info!(
             every = ?policy.interval, min = ?policy.min, max = ?policy.max, all_keys = of_all.is_some(),
-            "held keys are refreshed from their origins at intervals; see --refresh"
+            "background refresh is on; see --refresh"
         ),
-        None => info!("held keys are refreshed on request only; see --refresh"),
+        None => info!("background refresh is off; see --refresh"),
     }
     if plan.is_open && !http.ip().to_canonical().is_loopback() {
-        warn!(%http, "everybody who can connect to this address reads all data of this cluster; --auth changes that");
+        warn!(%http, "anyone who can connect to this address can read all data; use --auth to restrict access");
     }
     info!(node = %plan.name, %http, udp = %node.address(), "joining");
     Ok(node)
 }
 
-/// The URL of the gateway, if the other nodes reach this node at `udp`.
+/// Returns the gateway URL to advertise, given that other nodes reach this one at `udp`.
 fn url_of(plan: &Plan, bound: SocketAddr, udp: Option<SocketAddr>) -> String {
     match (&plan.advertise_http, udp) {
         (Some(url), _) => url.clone(),
@@ -262,7 +276,7 @@ fn url_of(plan: &Plan, bound: SocketAddr, udp: Option<SocketAddr>) -> String {
     }
 }
 
-/// The host names of the gateway that follow from its addresses.
+/// Returns the host names implied by the gateway's addresses.
 fn fixed_names(plan: &Plan, node: &Node, http: SocketAddr) -> Vec<String> {
     let advertised = url_of(plan, http, Some(node.address())).parse::<reqwest::Url>().ok();
     let advertised = advertised.as_ref().and_then(|url| url.host_str()).map(str::to_owned);
@@ -270,7 +284,8 @@ fn fixed_names(plan: &Plan, node: &Node, http: SocketAddr) -> Vec<String> {
 }
 
 fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>) -> GatewayBuilder {
-    let mut gateway = Gateway::builder(node.client()).connections_max(limits::shares().connections);
+    let mut gateway =
+        Gateway::builder(node.client()).connections_max(limits::shares().connections).drain(plan.shutdown_timeout);
     if let Some(watchdog) = watchdog {
         gateway = gateway.stuck_threads(watchdog.stuck());
     }
@@ -283,8 +298,8 @@ fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>) -> GatewayBuil
     gateway
 }
 
-/// Announces when the node is ready, and returns when it has to stop or has stopped.
-async fn until_told(plan: &Plan, node: &Node, http: SocketAddr, signals: &mut Signals) -> Result<(), Failure> {
+/// Announces readiness, then waits for a stop signal or a node failure.
+async fn until_stopped(plan: &Plan, node: &Node, http: SocketAddr, signals: &mut Signals) -> Result<(), Failure> {
     let mut orphaned = pin!(stdin_ended(plan.is_child));
     let ready = async {
         node.serving().await?;

@@ -1,29 +1,29 @@
-//! What systemd learns of a node that it has started (sd_notify(3)). Nothing happens if another program has.
+//! systemd notifications (sd_notify(3)). They do nothing outside systemd.
 
 use sd_notify::NotifyState;
 
-/// The node is part of its cluster and serves: `systemctl start` returns.
+/// Reports readiness, which lets `systemctl start` return.
 pub(super) fn ready() {
-    tell(NotifyState::Ready);
+    notify(NotifyState::Ready);
 }
 
-/// The node has begun to stop.
+/// Reports that shutdown has begun.
 pub(super) fn stopping() {
-    tell(NotifyState::Stopping);
+    notify(NotifyState::Stopping);
 }
 
-/// Whether systemd ends a node that does not call [`alive`] for a while.
+/// Returns whether systemd's watchdog expects calls to [`alive`].
 pub(super) fn is_watched() -> bool {
     sd_notify::watchdog_enabled().is_some()
 }
 
-/// The threads of the node go on.
+/// Resets systemd's watchdog timer.
 pub(super) fn alive() {
-    tell(NotifyState::Watchdog);
+    notify(NotifyState::Watchdog);
 }
 
-fn tell(state: NotifyState<'_>) {
+fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::debug!(%error, "systemd cannot be told");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }

@@ -1,14 +1,15 @@
-//! What a node is to be, from its settings, checked before it does anything.
+//! Validates the settings before the node starts, and locks its data folder.
 
 use std::{
     fs::{self, File},
     net::SocketAddr,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, anyhow};
 use datad_gossip::{
-    Credentials,
+    Credentials, Node,
     config::NodeConfig,
     gateway::{Certificate, OriginRights, Rights},
     key::NodeName,
@@ -26,7 +27,7 @@ use super::{
     settings::{PORT, Settings},
 };
 
-/// All settings, checked before the node does anything.
+/// The validated settings.
 pub(super) struct Plan {
     pub(super) name: NodeName,
     pub(super) config: NodeConfig,
@@ -39,13 +40,13 @@ pub(super) struct Plan {
     pub(super) except: Vec<PathBuf>,
     pub(super) data: PathBuf,
     pub(super) http: SocketAddr,
-    /// That of clients; without it they are served over plain HTTP.
+    /// The HTTPS certificate. `None` means plain HTTP.
     pub(super) certificate: Option<Certificate>,
-    /// What clients may do; without it they read everything.
+    /// Access rules. `None` lets every client read everything.
     pub(super) rights: Option<Rights>,
-    /// Set if the origins decide who reads.
+    /// Set if origins authorize reads.
     pub(super) origin_rights: Option<OriginRights>,
-    /// Whether clients have to prove nothing.
+    /// Whether clients need no authentication.
     pub(super) is_open: bool,
     pub(super) advertise_http: Option<String>,
     admin_token_file: Option<PathBuf>,
@@ -57,6 +58,7 @@ pub(super) struct Plan {
     pub(super) client_bytes_per_second: Option<u64>,
     /// The log filter of the settings file.
     pub(super) log: Option<String>,
+    pub(super) shutdown_timeout: Duration,
     pub(super) is_child: bool,
 }
 
@@ -67,12 +69,12 @@ pub(super) struct Secrets {
 }
 
 impl Plan {
-    /// What the URLs for clients begin with.
+    /// Returns the URL scheme for clients.
     pub(super) fn scheme(&self) -> &'static str {
         if self.certificate.is_some() { "https" } else { "http" }
     }
 
-    /// Reads the gateway's secrets. Makes an admin token if there is none yet.
+    /// Reads the gateway's secrets, generating an admin token if there is none.
     pub(super) fn secrets(&self) -> anyhow::Result<Secrets> {
         Ok(Secrets {
             admin_token: secret::read(&admin::token_file(&self.data, self.admin_token_file.as_deref())?)?,
@@ -81,8 +83,8 @@ impl Plan {
     }
 
     pub(super) fn of(Settings { node, own }: Settings) -> Result<Self, Failure> {
-        let data = own.data.clone().ok_or_else(|| Failure::Usage("choose a folder for the node with --data".into()))?;
-        // Read again when the node starts; an error is reported before the node does anything.
+        let data = own.data.clone().ok_or_else(|| Failure::Usage("no data folder: set --data".into()))?;
+        // Fail early. These are read again when the node starts.
         own.admin_token_file.as_deref().map(secret::read).transpose()?;
         own.webhook_secret_file.as_deref().map(secret::read).transpose()?;
         own.log.as_deref().map(log::parse).transpose().map_err(Failure::Usage)?;
@@ -111,24 +113,25 @@ impl Plan {
             client_new_keys: own.client_new_keys,
             client_bytes_per_second: own.client_bytes_per_second,
             log: own.log,
+            shutdown_timeout: own.shutdown_timeout.unwrap_or(Node::SHUTDOWN_TIMEOUT),
             is_child: false,
             data,
         };
         if listens_everywhere && plan.config.seeds.is_empty() {
             let listen = plan.config.listen;
             return Err(Failure::Usage(format!(
-                "other nodes cannot reach this one at {listen}, which is every interface; give its address with --advertise, \
-                 or choose one with --listen"
+                "cannot advertise the wildcard address {listen} to other nodes; set --advertise, --listen or \
+                 --seed"
             )));
         }
         Ok(plan)
     }
 }
 
-/// One process at a time works in a data folder. The lock ends with the process, however that ends.
+/// Locks the data folder for this process. The kernel releases the lock on exit.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<File> {
     let folder = data.display();
-    fs::create_dir_all(data).with_context(|| format!("cannot make the data folder {folder}"))?;
+    fs::create_dir_all(data).with_context(|| format!("cannot create the data folder {folder}"))?;
     let file = File::create(data.join("lock")).with_context(|| format!("cannot use the data folder {folder}"))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),

@@ -1,5 +1,5 @@
-//! What stops a process: SIGTERM, SIGINT, and, for a child, the end of its parent. SIGHUP makes a node read its
-//! settings again. Signals that make other programs show something would end a process silently; here they are logged.
+//! Signal handling. SIGTERM and SIGINT stop the node, and SIGHUP reloads it. SIGUSR1 and SIGUSR2, which would kill it
+//! by default, are logged and ignored.
 
 use std::{
     io::{self, Read},
@@ -12,8 +12,7 @@ use tokio::{
 };
 use tracing::info;
 
-/// Waits for SIGTERM and SIGINT, from the moment it is made. From then on SIGHUP, SIGUSR1 and
-/// SIGUSR2 end nothing.
+/// The signal handlers, installed on creation.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -36,7 +35,7 @@ impl Signals {
         })
     }
 
-    /// The next signal to stop. Cancel safe.
+    /// Waits for the next stop signal. Cancel safe.
     pub(crate) async fn next(&mut self) {
         loop {
             let ignored = tokio::select! {
@@ -49,15 +48,15 @@ impl Signals {
                 _ = self.user1.recv() => "SIGUSR1",
                 _ = self.user2.recv() => "SIGUSR2",
             };
-            info!(signal = ignored, "nothing to do; SIGHUP reads the settings again, and SIGTERM stops");
+            info!(signal = ignored, "ignoring the signal; SIGHUP reloads the settings and SIGTERM stops the node");
         }
     }
 }
 
-/// Waits until standard input ends if `asked`, otherwise for ever. Uses a thread of its own,
-/// because a read of standard input cannot be cancelled and must not delay the runtime's end.
-pub(crate) async fn stdin_ended(asked: bool) {
-    if !asked {
+/// Waits for standard input to close, or forever unless `enabled`. Uses a separate thread, because the read cannot be
+/// cancelled and must not delay the runtime's shutdown.
+pub(crate) async fn stdin_ended(enabled: bool) {
+    if !enabled {
         return std::future::pending().await;
     }
     let (ended, waiting) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! The command `status`: the cluster in numbers, and how shortages are shown.
+//! The `status` command.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use super::{
     table::{Table, bytes_text, yes_no},
 };
 
-/// Updates that `status` lists.
+/// Maximum number of running updates to show.
 const UPDATES_SHOWN: usize = 5;
 
-/// How long a key has lacked replicas.
+/// Formats how long a key has been under-replicated.
 pub(super) fn age(shortage: &Shortage) -> String {
     humantime::format_duration(Duration::from_secs(shortage.seconds)).to_string()
 }
 
-/// Why a key lacks replicas.
+/// Returns the reason why a key is under-replicated.
 pub(super) fn why(shortage: &Shortage) -> String {
-    shortage.reason.clone().unwrap_or_else(|| format!("not known here: locate {} --explain", shortage.key))
+    shortage.reason.clone().unwrap_or_else(|| format!("reason unknown; run locate {} --explain", shortage.key))
 }
 
 fn shortage_text(shortage: &Shortage) -> String {
@@ -31,18 +31,18 @@ fn shortage_text(shortage: &Shortage) -> String {
 fn clock_text(clock: &Clock) -> String {
     let far = humantime::format_duration(Duration::from_secs(clock.ahead_seconds.unsigned_abs()));
     let way = if clock.ahead_seconds < 0 { "behind" } else { "ahead of" };
-    format!("that of {} is {far} {way} this node's", clock.node)
+    format!("{} is {far} {way} this node", clock.node)
 }
 
 fn setting_text(setting: &Setting) -> String {
     let Setting { node, setting, here, there, .. } = setting;
-    format!("{setting} is {here} here and {there} at {node}; all nodes should have the same")
+    format!("{setting} is {here} here and {there} at {node}; it must match on all nodes")
 }
 
 fn avoided_text(peer: &Avoided) -> String {
     let Avoided { node, failures, .. } = peer;
     let requests = if *failures == 1 { "request" } else { "requests in a row" };
-    format!("{node}: {failures} {requests} of this node failed there; other holders are tried first")
+    format!("{node}: {failures} {requests} failed; other holders are tried first")
 }
 
 fn disk_text(disk: &Disk) -> String {
@@ -50,7 +50,7 @@ fn disk_text(disk: &Disk) -> String {
     format!("{} of {} used ({percent:.0} %)", bytes_text(disk.used), bytes_text(disk.total))
 }
 
-/// What came so far, of how much if that is known, and how fast.
+/// Formats a transfer: bytes so far, the total if known, and the rate.
 fn amount(bytes: u64, expected: Option<u64>, seconds: u64) -> String {
     let of = match expected.filter(|expected| *expected >= bytes && *expected > 0) {
         Some(all) => format!(" of {} ({} %)", bytes_text(all), 100 * bytes / all),
@@ -64,7 +64,7 @@ fn update_text(update: &RunningUpdate) -> String {
     format!("{}: {}", update.key, amount(update.bytes, update.expected, update.seconds))
 }
 
-/// What a node that drains still has to hand over.
+/// Formats the progress of a drain.
 pub(super) fn draining_text(draining: &Draining) -> String {
     let Draining { seconds, keys, remaining, bytes, .. } = draining;
     let done = 100 * (keys - remaining.min(keys)) / (*keys).max(1);
@@ -72,10 +72,10 @@ pub(super) fn draining_text(draining: &Draining) -> String {
     format!("{remaining} of {keys} keys are only here ({done} % done); other nodes copied {copied}")
 }
 
-/// The number of seeds that answer, and a line for each that does not.
+/// Returns a summary row for the seeds, and a row for each unreachable one.
 fn seed_lines(seeds: &[Seed]) -> Vec<(&'static str, String)> {
     let answering = seeds.iter().filter(|seed| seed.answers).count();
-    let count = (!seeds.is_empty()).then(|| ("seeds", format!("{answering} of {} answer", seeds.len())));
+    let count = (!seeds.is_empty()).then(|| ("seeds", format!("{answering} of {} reachable", seeds.len())));
     let silent = seeds.iter().filter(|seed| !seed.answers);
     let silent = silent.map(|seed| ("seed", format!("{}: {}", seed.address, seed.reason.as_deref().unwrap_or("?"))));
     count.into_iter().chain(silent).collect()
@@ -95,24 +95,23 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
             ("converged", yes_no(status.converged)),
         ];
         pairs.extend(status.updates.iter().take(UPDATES_SHOWN).map(|update| ("fetches", update_text(update))));
-        pairs.extend(status.draining.as_ref().map(|draining| ("drains", draining_text(draining))));
+        pairs.extend(status.draining.as_ref().map(|draining| ("draining", draining_text(draining))));
         pairs.extend(status.lacking.iter().map(|shortage| ("lacks replicas", shortage_text(shortage))));
-        pairs.extend((status.stale > 0).then(|| ("old copies", format!("of {} keys", status.stale))));
+        pairs.extend((status.stale > 0).then(|| ("stale", format!("{} keys", status.stale))));
         pairs.extend(
-            (status.damaged > 0).then(|| ("damaged", format!("{} copies here; they are made anew", status.damaged))),
+            (status.damaged > 0).then(|| ("damaged", format!("{} local replicas, being restored", status.damaged))),
         );
         pairs.extend(
-            (status.damage_found > 0)
-                .then(|| ("damage found", format!("{} times since the start", status.damage_found))),
+            (status.damage_found > 0).then(|| ("damage found", format!("{} times since startup", status.damage_found))),
         );
         pairs.extend(
             (status.checked_keys > 0).then(|| ("checked", format!("{} keys in this pass", status.checked_keys))),
         );
-        pairs.extend(status.scanning.map(|found| ("reading its disk", format!("{found} keys so far"))));
+        pairs.extend(status.scanning.map(|found| ("scanning disk", format!("{found} keys so far"))));
         pairs.extend((status.observers > 0).then(|| ("observers", status.observers.to_string())));
         pairs.extend(status.repairs_paused.clone().map(|why| ("repairs paused", why)));
         pairs.extend(status.disk.as_ref().map(|disk| ("disk", disk_text(disk))));
-        pairs.extend(status.full.then(|| ("full", "yes: no new keys are taken here".into())));
+        pairs.extend(status.full.then(|| ("full", "yes: not accepting new keys".into())));
         pairs.extend(seed_lines(&status.seeds));
         pairs.extend(status.clocks_apart.iter().map(|clock| ("clock", clock_text(clock))));
         pairs.extend(status.settings_differ.iter().map(|setting| ("setting", setting_text(setting))));

@@ -1,11 +1,11 @@
-//! The server-sent events of a node.
+//! A reader for server-sent events.
 
 use std::time::Duration;
 
 use reqwest::Response;
 
-/// A node sends a comment more often than this if it has nothing else to say.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Nodes send keep-alive comments more often than this.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One event.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(super) struct Message {
     pub(super) data: String,
 }
 
-/// The events of a response, as they come.
+/// The event stream of a response.
 pub(super) struct Messages {
     response: Response,
     text: Vec<u8>,
@@ -25,7 +25,7 @@ impl Messages {
         Self { response, text: Vec::new() }
     }
 
-    /// The next event; `None` if the stream has ended or broken.
+    /// Returns the next event, or `None` if the stream has ended or failed.
     pub(super) async fn next(&mut self) -> Option<Message> {
         let mut message = Message::default();
         loop {
@@ -35,13 +35,13 @@ impl Messages {
                     return Some(message);
                 }
             }
-            let part = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
+            let part = tokio::time::timeout(IDLE_TIMEOUT, self.response.chunk()).await;
             self.text.extend_from_slice(&part.ok()?.ok()??);
         }
     }
 }
 
-/// Adds a line to the event. Returns whether it ends it.
+/// Adds a line to the event, and returns whether the event is complete.
 fn add(message: &mut Message, line: &str) -> bool {
     match line.split_once(':').map(|(field, value)| (field, value.strip_prefix(' ').unwrap_or(value))) {
         Some(("id", id)) => message.id = Some(id.to_owned()),

@@ -1,4 +1,4 @@
-//! Tables for people: columns as wide as their widest cell, without trailing spaces.
+//! Aligned text tables.
 
 use std::io::Write;
 
@@ -11,12 +11,12 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A table with these columns.
+    /// Creates a table with these columns.
     pub(crate) fn new(columns: &[&str]) -> Self {
         Self { rows: vec![columns.iter().map(|column| column.to_uppercase()).collect()] }
     }
 
-    /// A table of names and values, without a header.
+    /// Creates a table of names and values, without a header.
     pub(crate) fn of_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> Self {
         let row = |(name, value): (&str, String)| vec![name.to_owned(), visible(&value)];
         Self { rows: pairs.into_iter().map(row).collect() }
@@ -27,7 +27,7 @@ impl Table {
         self.rows.push(cells.iter().map(|cell| visible(cell)).collect());
     }
 
-    /// The text, without a final line end.
+    /// Renders the table, without a trailing newline.
     pub(crate) fn text(&self) -> String {
         let mut aligned = TabWriter::new(Vec::new()).minwidth(0).padding(2);
         // A tab ends each cell, the last one too, so that every cell counts for the width of its
@@ -40,17 +40,17 @@ impl Table {
     }
 }
 
-/// Foreign text must not control the terminal.
+/// Replaces control characters, so that untrusted text cannot control the terminal.
 pub(super) fn visible(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// `bytes` in the largest unit that fits, such as `1.5 KiB`.
+/// Formats a size, such as `1.5 KiB`.
 pub(crate) fn bytes_text(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// `yes` or `no`.
+/// Formats a boolean as `yes` or `no`.
 pub(crate) fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }

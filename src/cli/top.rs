@@ -1,6 +1,4 @@
-//! The command `top`: a node's view of the cluster in the terminal, as it changes.
-//!
-//! Nothing here decides anything: [`draw`] shows what was last heard.
+//! The `top` command: a live terminal view of the cluster, as one node sees it.
 
 use std::{
     cell::RefCell,
@@ -34,13 +32,13 @@ use super::{
     table::{bytes_text, visible, yes_no},
 };
 
-/// Pause between two requests for the state of the cluster.
-const PACE: Duration = Duration::from_secs(1);
-/// Time between two pictures.
-const FRAME: Duration = Duration::from_millis(250);
+/// How often to fetch the cluster's state.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to redraw.
+const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// How far back the events go.
-const BEFORE: Duration = Duration::from_secs(3_600);
-/// Events that are kept for a larger window.
+const EVENT_HISTORY: Duration = Duration::from_secs(3_600);
+/// Enough events to fill a tall window.
 const EVENTS_KEPT: usize = 200;
 
 #[derive(Args)]
@@ -50,26 +48,26 @@ pub(crate) struct Top {
     endpoint: Endpoint,
 }
 
-/// What was last heard.
+/// The latest known state.
 #[derive(Default)]
-struct Seen {
+struct Snapshot {
     status: Option<Status>,
     members: Vec<Member>,
-    /// The last one first.
+    /// Newest first.
     events: VecDeque<Event>,
     trouble: Option<String>,
 }
 
-impl Seen {
-    /// Each node sends its events in their order, but not in that of the others.
-    fn note(&mut self, event: Event) {
+impl Snapshot {
+    /// Inserts an event by time. Events arrive in order only per node.
+    fn add_event(&mut self, event: Event) {
         let before = self.events.iter().take_while(|known| known.at_ms > event.at_ms).count();
         self.events.insert(before, event);
         self.events.truncate(EVENTS_KEPT);
     }
 
-    fn note_answer(&mut self, answer: anyhow::Result<(Status, Vec<Member>)>) {
-        match answer {
+    fn update(&mut self, result: anyhow::Result<(Status, Vec<Member>)>) {
+        match result {
             Ok((status, members)) => (self.status, self.members, self.trouble) = (Some(status), members, None),
             Err(error) => self.trouble = Some(format!("{error:#}")),
         }
@@ -83,36 +81,34 @@ async fn ask(endpoint: &Endpoint) -> anyhow::Result<(Status, Vec<Member>)> {
 
 pub(super) async fn top(top: &Top) -> Result<(), Failure> {
     if !stdout().is_terminal() {
-        return Err(Failure::Usage(
-            "`top` needs a terminal; `status --json` and `watch --json` are for programs".into(),
-        ));
+        return Err(Failure::Usage("`top` needs a terminal; in scripts, use `status --json` or `watch --json`".into()));
     }
     let (status, members) = ask(&top.endpoint).await?;
-    let seen = RefCell::new(Seen { status: Some(status), members, ..Seen::default() });
-    let mut following = pin!(follow(&top.endpoint, "", BEFORE, |said| {
-        // What goes wrong shows in the next answer.
-        said.into_iter().for_each(|(_, event)| seen.borrow_mut().note(event));
+    let snapshot = RefCell::new(Snapshot { status: Some(status), members, ..Snapshot::default() });
+    let mut following = pin!(follow(&top.endpoint, "", EVENT_HISTORY, |item| {
+        // The next status request reports connection errors.
+        item.into_iter().for_each(|(_, event)| snapshot.borrow_mut().add_event(event));
         Ok(())
     }));
-    // A node that does not answer must not delay the keyboard.
+    // Poll concurrently, so that an unresponsive node does not block the keyboard.
     let mut asking = pin!(async {
         loop {
-            sleep(PACE).await;
-            let answer = ask(&top.endpoint).await;
-            seen.borrow_mut().note_answer(answer);
+            sleep(POLL_INTERVAL).await;
+            let result = ask(&top.endpoint).await;
+            snapshot.borrow_mut().update(result);
         }
     });
-    let (mut keys, mut frames) = (EventStream::new(), interval(FRAME));
+    let (mut keys, mut frames) = (EventStream::new(), interval(FRAME_INTERVAL));
     let mut terminal = ratatui::init();
     let ended = loop {
         tokio::select! {
             _ = frames.tick() => {
-                if let Err(error) = terminal.draw(|frame| draw(frame, &seen.borrow())) {
+                if let Err(error) = terminal.draw(|frame| draw(frame, &snapshot.borrow())) {
                     break Err(anyhow::Error::from(error).into());
                 }
             }
             input = keys.next() => match input {
-                Some(Ok(Input::Key(key))) if ends(&key) => break Ok(()),
+                Some(Ok(Input::Key(key))) if is_quit(&key) => break Ok(()),
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => break Ok(()),
             },
@@ -124,19 +120,19 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
     ended
 }
 
-fn ends(key: &KeyEvent) -> bool {
+fn is_quit(key: &KeyEvent) -> bool {
     let interrupts = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
     interrupts || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
 }
 
-fn draw(frame: &mut Frame<'_>, seen: &Seen) {
-    let summary = summary(seen);
-    let (lines, rows) = (summary.len() as u16, seen.members.len() as u16);
+fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot) {
+    let summary = summary(snapshot);
+    let (lines, rows) = (summary.len() as u16, snapshot.members.len() as u16);
     let parts = [Constraint::Length(lines), Constraint::Max(rows + 3), Constraint::Min(3), Constraint::Length(1)];
     let [top, members, events, bottom] = Layout::vertical(parts).areas(frame.area());
     frame.render_widget(Paragraph::new(summary), top);
 
-    let header = Row::new(["NAME", "STATE", "KEYS", "TAKES KEYS", "VERSION", "ADDRESS"]);
+    let header = Row::new(["NAME", "STATE", "KEYS", "ACCEPTING", "VERSION", "ADDRESS"]);
     let row = |member: &Member| {
         let row = Row::new([
             member.name.to_string(),
@@ -151,33 +147,33 @@ fn draw(frame: &mut Frame<'_>, seen: &Seen) {
     let widths = [Constraint::Fill(2), Constraint::Max(10), Constraint::Max(10), Constraint::Max(10)]
         .into_iter()
         .chain([Constraint::Max(10), Constraint::Fill(2)]);
-    let table = Table::new(seen.members.iter().map(row), widths).header(header.style(Modifier::DIM));
+    let table = Table::new(snapshot.members.iter().map(row), widths).header(header.style(Modifier::DIM));
     frame.render_widget(table.block(Block::bordered().title("Members")), members);
 
-    let lines: Vec<Line<'_>> = seen.events.iter().map(|event| Line::from(visible(&line(event)))).collect();
-    frame.render_widget(Paragraph::new(lines).block(Block::bordered().title("What happens, and why")), events);
-    frame.render_widget(Line::from("q ends").style(Modifier::DIM), bottom);
+    let lines: Vec<Line<'_>> = snapshot.events.iter().map(|event| Line::from(visible(&line(event)))).collect();
+    frame.render_widget(Paragraph::new(lines).block(Block::bordered().title("Events")), events);
+    frame.render_widget(Line::from("q: quit").style(Modifier::DIM), bottom);
 }
 
-/// The cluster in a few lines, and what is wrong.
-fn summary(seen: &Seen) -> Vec<Line<'static>> {
+/// Renders the summary and any warnings.
+fn summary(snapshot: &Snapshot) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    if let Some(status) = &seen.status {
-        let state = if status.converged { "nothing left to do" } else { "changes are on their way" };
+    if let Some(status) = &snapshot.status {
+        let state = if status.converged { "converged" } else { "converging" };
         lines.push(Line::from(format!(
-            "{}: members {}, keys {}, without all copies {}, being fetched {}; {state}",
+            "{}: members {}, keys {}, under-replicated {}, fetching {}; {state}",
             status.node, status.members, status.keys, status.under_replicated, status.fetching
         )));
         let disk = status.disk.as_ref();
         lines.extend(disk.map(|disk| {
             Line::from(format!("disk of {}: {} of {} used", status.node, bytes_text(disk.used), bytes_text(disk.total)))
         }));
-        let wrong = status.waiting_for.iter().map(|what| format!("waits for {what}"));
-        let wrong = wrong.chain(status.repairs_paused.clone()).chain(status.trouble.clone());
-        lines.extend(wrong.map(|wrong| Line::styled(visible(&wrong), Color::Yellow)));
+        let warning = status.waiting_for.iter().map(|what| format!("waiting for {what}"));
+        let warning = warning.chain(status.repairs_paused.clone()).chain(status.trouble.clone());
+        lines.extend(warning.map(|warning| Line::styled(visible(&warning), Color::Yellow)));
     }
     let alarm = Style::new().fg(Color::Red).add_modifier(Modifier::BOLD);
-    lines.extend(seen.trouble.iter().map(|trouble| Line::styled(visible(trouble), alarm)));
+    lines.extend(snapshot.trouble.iter().map(|trouble| Line::styled(visible(trouble), alarm)));
     lines
 }
 
@@ -188,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    fn seen() -> Seen {
+    fn snapshot() -> Snapshot {
         let status = json!({
             "node": "n1", "members": 3, "keys": 1204, "under_replicated": 2, "fetching": 1, "converged": false,
             "disk": { "used": 3_u64 << 30, "total": 20_u64 << 30 },
@@ -199,44 +195,44 @@ mod tests {
                 "accepting": true, "keys": 803, "version": "0.1.0",
             })
         };
-        let mut seen = Seen {
+        let mut snapshot = Snapshot {
             status: Some(serde_json::from_value(status).unwrap()),
             members: vec![typed(member("n1", "serving")).unwrap(), typed(member("n2", "dead")).unwrap()],
-            ..Seen::default()
+            ..Snapshot::default()
         };
         for (id, text) in [(2, "a/b was\u{1b}[31m copied"), (1, "n2 is dead")] {
             let event =
                 json!({ "id": id, "node": "n1", "at_ms": id * 1_000, "event": "copied", "key": null, "text": text });
-            seen.note(serde_json::from_value(event).unwrap());
+            snapshot.add_event(serde_json::from_value(event).unwrap());
         }
-        seen
+        snapshot
     }
 
-    fn drawn(seen: &Seen, width: u16, height: u16) -> String {
+    fn drawn(snapshot: &Snapshot, width: u16, height: u16) -> String {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        terminal.draw(|frame| draw(frame, seen)).unwrap();
+        terminal.draw(|frame| draw(frame, snapshot)).unwrap();
         terminal.backend().to_string()
     }
 
     #[test]
     fn the_screen_shows_the_cluster_its_members_and_the_last_events_first() {
-        let screen = drawn(&seen(), 100, 16);
+        let screen = drawn(&snapshot(), 100, 16);
         let lines: Vec<&str> = screen.lines().map(|line| line.trim_matches('"').trim_end()).collect();
         let at = |text: &str| lines.iter().position(|line| line.contains(text)).unwrap_or_else(|| panic!("{screen}"));
-        assert!(lines[0].starts_with("n1: members 3, keys 1204, without all copies 2, being fetched 1;"), "{screen}");
+        assert!(lines[0].starts_with("n1: members 3, keys 1204, under-replicated 2, fetching 1;"), "{screen}");
         assert!(lines[1].contains("3.0 GiB of 20.0 GiB"), "{screen}");
         let order =
-            [at("NAME"), at("serving"), at("dead  "), at("was\u{fffd}[31m copied"), at("n2 is dead"), at("q ends")];
+            [at("NAME"), at("serving"), at("dead  "), at("was\u{fffd}[31m copied"), at("n2 is dead"), at("q: quit")];
         assert!(order.is_sorted(), "{screen}");
     }
 
     #[test]
     fn trouble_shows_in_a_window_of_any_size() {
-        let mut seen = seen();
-        seen.trouble = Some("cannot reach the node".into());
-        assert!(drawn(&seen, 60, 12).contains("cannot reach the node"));
+        let mut snapshot = snapshot();
+        snapshot.trouble = Some("cannot reach the node".into());
+        assert!(drawn(&snapshot, 60, 12).contains("cannot reach the node"));
         for (width, height) in [(1, 1), (5, 40), (200, 2)] {
-            drawn(&seen, width, height);
+            drawn(&snapshot, width, height);
         }
     }
 }

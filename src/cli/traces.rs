@@ -1,7 +1,7 @@
-//! Traces of requests, sent to a collector by OTLP over HTTP.
+//! Exports request traces by OTLP over HTTP.
 //!
-//! The library batches spans and sends them from a thread of its own. If the collector does not keep up, spans are
-//! dropped; requests never wait for it.
+//! Spans are batched and sent from a separate thread. If the collector falls behind, spans are dropped; requests never
+//! wait for it.
 
 use datad_gossip::{TRACES, key::NodeName};
 use opentelemetry::{KeyValue, trace::TracerProvider};
@@ -11,17 +11,17 @@ use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 use url::Url;
 
-/// The name of this program among those that a collector knows.
+/// The OpenTelemetry service name.
 const SERVICE: &str = "datad-gossip";
 
-/// The way of spans to the collector. Dropping it sends what is left.
+/// The span exporter. Dropping it flushes the remaining spans.
 pub(super) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Begins to send the spans of `node` to `collector`. Must not be called in a runtime.
+    /// Starts exporting the spans of `node` to `collector`. Must be called outside a tokio runtime.
     ///
     /// # Errors
-    /// The URL is not one of HTTP.
+    /// The URL is not an HTTP URL.
     pub(super) fn begin(collector: &Url, node: &NodeName) -> anyhow::Result<Self> {
         let endpoint = format!("{}/v1/traces", collector.as_str().trim_end_matches('/'));
         let mut exporter = SpanExporter::builder().with_http().with_endpoint(endpoint);
@@ -36,7 +36,7 @@ impl Traces {
         Ok(Self(SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build()))
     }
 
-    /// Takes the spans that make up traces, and nothing else.
+    /// Returns a layer that exports only request spans.
     pub(super) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(&self) -> impl Layer<S> + use<S> {
         let spans = Targets::new().with_target(TRACES, LevelFilter::TRACE);
         tracing_opentelemetry::layer().with_tracer(self.0.tracer(SERVICE)).with_filter(spans)

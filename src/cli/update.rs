@@ -1,4 +1,4 @@
-//! The command `update`: brings every replica of a key up to date.
+//! The `update` command.
 
 use anyhow::anyhow;
 use clap::Args;
@@ -14,7 +14,7 @@ use super::{
     ask::{Ask, parse_key, print, typed},
     endpoint::in_path,
     failure::Failure,
-    progress::showing,
+    progress::with_progress,
     table::Table,
 };
 
@@ -24,10 +24,10 @@ pub(crate) struct Update {
     /// The key
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
-    /// Wait until it is done, and show the result of each node
+    /// Wait for completion, and show each node's result
     #[arg(long)]
     wait: bool,
-    /// Ask the origin only if the copies lack this commit, or have an older version than this; waits
+    /// Contact the origin only if the replicas lack this commit or version. Implies --wait
     #[arg(long, value_name = "COMMIT", value_parser = str::parse::<AtLeast>)]
     at_least: Option<AtLeast>,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(super) async fn update(update: &Update) -> Result<(), Failure> {
     let mut query: Vec<(&str, &str)> = waits.then_some(("wait", "true")).into_iter().collect();
     query.extend(at_least.as_deref().map(|wanted| ("at-least", wanted)));
     let change = update.ask.endpoint.change(Method::POST, &path, &query);
-    let document = if waits { showing(change, async || under_way(update).await).await? } else { change.await? };
+    let document = if waits { with_progress(change, async || progress(update).await).await? } else { change.await? };
     if !waits {
         return print(document, update.ask.json, |_: &Value| {
             format!("started; see `datad-gossip locate {}`", update.key)
@@ -61,11 +61,11 @@ pub(super) async fn update(update: &Update) -> Result<(), Failure> {
     }
 }
 
-/// What the nodes are doing with the key.
-async fn under_way(update: &Update) -> Option<String> {
+/// Describes what each node is waiting for.
+async fn progress(update: &Update) -> Option<String> {
     let path = format!("locate/{}", in_path(&update.key));
     let explained = update.ask.endpoint.get(&path, &[("explain", "true")]).await.ok()?;
     let nodes = typed::<Explanation>(explained).ok()?.nodes.into_iter();
-    let said = nodes.filter_map(|report| Some(format!("{}: {}", report.node, report.intention.waits_for?)));
-    Some(said.collect::<Vec<_>>().join("; "))
+    let lines = nodes.filter_map(|report| Some(format!("{}: {}", report.node, report.intention.waits_for?)));
+    Some(lines.collect::<Vec<_>>().join("; "))
 }

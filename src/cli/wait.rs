@@ -1,4 +1,4 @@
-//! The command `wait`: returns when the cluster has nothing left to do, so that scripts can change it step by step.
+//! The `wait` command: blocks until the cluster has converged, so that scripts can change it step by step.
 
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use super::{
     ask::{Ask, print, typed},
     failure::Failure,
     output,
+    status::why,
 };
 
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
-Example, on one machine after the other:
+Example, on one machine at a time:
   systemctl restart datad-gossip && datad-gossip wait --members 5
 
-Exit status 1 if there is still something to do after the timeout; the message says what.")]
+Exits with 1 and the reason if the cluster has not converged within the timeout.")]
 pub(crate) struct Wait {
     /// How long to wait
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
@@ -35,30 +36,33 @@ fn count(count: usize, one: &str, many: &str) -> String {
     if count == 1 { one.to_owned() } else { format!("{count} {many}") }
 }
 
-/// What the node that sent `status` still waits for or works on.
+/// Returns the reason to keep waiting, if any.
 fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     if let Some(trouble) = &status.trouble {
         return Some(trouble.clone());
     }
     if let Some(members) = members.filter(|members| status.members < *members) {
-        return Some(format!("{} of {members} members are there", status.members));
+        return Some(format!("{} of {members} members are up", status.members));
     }
     if let Some(found) = status.scanning {
-        return Some(format!("the node reads its disk: {} so far", count(found, "one key", "keys")));
+        return Some(format!("the node is scanning its disk: {} so far", count(found, "1 key", "keys")));
     }
     if !status.waiting_for.is_empty() {
-        return Some(format!("the node waits for {}", status.waiting_for.join("; and for ")));
+        return Some(format!("the node is waiting for {}", status.waiting_for.join("; and for ")));
     }
     if status.under_replicated > 0 {
-        let copies = count(status.under_replicated, "one key has", "keys have");
-        let paused = status.repairs_paused.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        return Some(format!("{copies} too few copies{paused}"));
+        let keys = count(status.under_replicated, "1 key is", "keys are");
+        let example = status.lacking.first().map(|shortage| {
+            format!("`{}` has {} of {} replicas ({})", shortage.key, shortage.ready, shortage.replicas, why(shortage))
+        });
+        let detail = status.repairs_paused.clone().or(example).map(|text| format!(": {text}")).unwrap_or_default();
+        return Some(format!("{keys} under-replicated{detail}"));
     }
-    (!status.converged).then(|| "changes are still on their way".to_owned())
+    (!status.converged).then(|| "the cluster is still converging".to_owned())
 }
 
 pub(super) async fn wait(wait: &Wait) -> Result<(), Failure> {
-    let mut said = String::new();
+    let mut last_reason = String::new();
     let done = async {
         loop {
             let why = match wait.ask.endpoint.get("status", &[]).await {
@@ -69,18 +73,18 @@ pub(super) async fn wait(wait: &Wait) -> Result<(), Failure> {
                 // The node may be about to start.
                 Err(error) => format!("{error:#}"),
             };
-            if why != said {
-                output::complain(&why);
-                said = why;
+            if why != last_reason {
+                output::stderr_line(&why);
+                last_reason = why;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     match tokio::time::timeout(wait.timeout, done).await {
         Ok(document) => print(document?, wait.ask.json, |status: &Status| {
-            format!("all copies of {} are there", count(status.keys, "one key", "keys"))
+            format!("{} fully replicated", count(status.keys, "1 key", "keys"))
         }),
-        Err(_) => Err(anyhow!("not within {}: {said}", humantime::format_duration(wait.timeout)).into()),
+        Err(_) => Err(anyhow!("timed out after {}: {last_reason}", humantime::format_duration(wait.timeout)).into()),
     }
 }
 
@@ -102,18 +106,18 @@ mod tests {
         assert_eq!(why(json!({})), None);
         for (changes, expected) in [
             (json!({ "members": 2, "under_replicated": 4 }), "2 of 3 members"),
-            (json!({ "under_replicated": 1, "converged": false }), "one key has too few copies"),
+            (json!({ "under_replicated": 1, "converged": false }), "1 key is under-replicated"),
             (
                 json!({ "under_replicated": 2, "repairs_paused": "half is lost" }),
-                "2 keys have too few copies: half is lost",
+                "2 keys are under-replicated: half is lost",
             ),
-            (json!({ "converged": false }), "on their way"),
-            (json!({ "waiting_for": ["a seed"], "converged": false }), "waits for a seed"),
+            (json!({ "converged": false }), "converging"),
+            (json!({ "waiting_for": ["a seed"], "converged": false }), "waiting for a seed"),
             (json!({ "scanning": 5, "converged": false }), "5 keys so far"),
             (json!({ "trouble": "no etcd" }), "no etcd"),
         ] {
-            let said = why(changes).unwrap();
-            assert!(said.contains(expected), "{said}");
+            let last_reason = why(changes).unwrap();
+            assert!(last_reason.contains(expected), "{last_reason}");
         }
     }
 }

@@ -1,11 +1,9 @@
-//! Notices a runtime thread that never yields, reports it, and ends the process if it lasts, so
-//! that the service manager starts it again: a node that hangs is worse than a dead one, for its
-//! peers go on sending requests to it.
+//! Detects a blocked runtime thread, and aborts the process if it stays blocked, so that the service manager restarts
+//! it. A hung node is worse than a dead one, because peers keep sending it requests.
 //!
-//! tokio updates a worker's busy time after every few polls (61 at most), and counts its sleeps. A
-//! worker that is awake while its busy time does not change has been inside these few polls all the
-//! time. The watchdog is a thread of its own. If it was stopped as well (SIGSTOP, a paused virtual
-//! machine), it begins to count anew.
+//! tokio updates a worker's busy time at least every 61 polls, and counts how often it parks. An unparked worker whose
+//! busy time does not change is therefore stuck in a poll. The watchdog runs on its own thread, and resets its timers
+//! if it was suspended too (SIGSTOP, a paused virtual machine).
 
 use std::{
     sync::{
@@ -22,14 +20,13 @@ use tracing::error;
 use super::service;
 
 /// How long a worker may go without yielding before the process ends.
-const END: Duration = Duration::from_secs(30);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// When to check, and when to act. A poll takes microseconds; an accidental blocking call, seconds
-/// at worst.
+/// The watchdog's timing. A poll takes microseconds, and an accidental blocking call takes seconds at worst.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// The time between two checks.
-    pub(crate) look: Duration,
+    pub(crate) check: Duration,
     /// A worker that has not yielded for this time is reported.
     pub(crate) report: Duration,
     /// A worker that has not yielded for this time ends the process.
@@ -38,7 +35,7 @@ pub(crate) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { look: Duration::from_millis(500), report: Duration::from_secs(5), end: END }
+        Self { check: Duration::from_millis(500), report: Duration::from_secs(5), end: ABORT_TIMEOUT }
     }
 }
 
@@ -63,29 +60,29 @@ impl Watchdog {
         thread::Builder::new().name("watchdog".into()).spawn(move || {
             let (mut workers, is_watched) = (Workers::default(), service::is_watched());
             while watching.upgrade().is_some() {
-                thread::sleep(limits.look);
+                thread::sleep(limits.check);
                 let samples = (0..metrics.num_workers()).map(|worker| Sample {
                     sleeps: metrics.worker_park_unpark_count(worker),
                     busy: metrics.worker_total_busy_duration(worker),
                 });
-                let stuck = workers.look(began.elapsed(), limits.look, samples.collect());
+                let stuck = workers.check(began.elapsed(), limits.check, samples.collect());
                 let longest = stuck.iter().copied().max().unwrap_or_default();
                 noted.store(stuck.iter().filter(|since| **since >= limits.report).count() as u64, Ordering::Relaxed);
                 if is_watched && longest < limits.report {
                     service::alive();
                 }
                 if longest >= limits.end {
-                    error!(?longest, "a runtime thread does not yield: the process ends, to be started again");
+                    error!(?longest, "a runtime thread is blocked; aborting so that the node is restarted");
                     end();
                 } else if longest >= limits.report {
-                    error!(?longest, "a runtime thread does not yield; requests hang");
+                    error!(?longest, "a runtime thread is blocked; requests may hang");
                 }
             }
         })?;
         Ok(Self { stuck, _running: running })
     }
 
-    /// The number of workers that do not yield now.
+    /// Returns the gauge of blocked workers.
     pub(crate) fn stuck(&self) -> Arc<AtomicU64> {
         self.stuck.clone()
     }
@@ -94,25 +91,25 @@ impl Watchdog {
 /// tokio's metrics of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sample {
-    /// The number of times it went to sleep or woke up: odd while it sleeps.
+    /// The park and unpark count, which is odd while the worker is parked.
     sleeps: u64,
     busy: Duration,
 }
 
-/// The workers as last seen, each with the time since which nothing has changed.
+/// The last sample of each worker, and when it last changed.
 #[derive(Debug, Default)]
 struct Workers {
     seen: Vec<(Sample, Duration)>,
-    looked: Duration,
+    checked_at: Duration,
 }
 
 impl Workers {
     /// Compares the workers at `now` with the last check, about `interval` before. Returns how long
     /// each worker that is awake has not yielded.
-    fn look(&mut self, now: Duration, interval: Duration, samples: Vec<Sample>) -> Vec<Duration> {
-        let was_kept_away = now.saturating_sub(self.looked) > 3 * interval;
-        self.looked = now;
-        if was_kept_away || self.seen.len() != samples.len() {
+    fn check(&mut self, now: Duration, interval: Duration, samples: Vec<Sample>) -> Vec<Duration> {
+        let was_suspended = now.saturating_sub(self.checked_at) > 3 * interval;
+        self.checked_at = now;
+        if was_suspended || self.seen.len() != samples.len() {
             self.seen = samples.into_iter().map(|sample| (sample, now)).collect();
             return Vec::new();
         }
@@ -132,11 +129,11 @@ mod tests {
 
     use super::*;
 
-    const LOOK: Duration = Duration::from_secs(1);
+    const INTERVAL: Duration = Duration::from_secs(1);
 
     fn at(seconds: u64, sleeps: u64, busy: u64, workers: &mut Workers) -> Option<u64> {
         let sample = Sample { sleeps, busy: Duration::from_secs(busy) };
-        workers.look(Duration::from_secs(seconds), LOOK, vec![sample]).first().map(Duration::as_secs)
+        workers.check(Duration::from_secs(seconds), INTERVAL, vec![sample]).first().map(Duration::as_secs)
     }
 
     #[test]
@@ -160,7 +157,7 @@ mod tests {
     }
 
     fn quick() -> Limits {
-        Limits { look: Duration::from_millis(10), report: Duration::from_millis(50), end: Duration::from_millis(200) }
+        Limits { check: Duration::from_millis(10), report: Duration::from_millis(50), end: Duration::from_millis(200) }
     }
 
     #[test]
@@ -169,7 +166,7 @@ mod tests {
         let (tell, told) = mpsc::channel();
         let tell_too = tell.clone();
         let watchdog = Watchdog::start(runtime.handle(), quick(), move || tell.send("stuck").unwrap()).unwrap();
-        // As busy as can be, but never for long.
+        // A busy task that keeps yielding.
         let busy = runtime.spawn(async move {
             for _ in 0..200_000 {
                 tokio::task::yield_now().await;

@@ -124,7 +124,7 @@ fn commands_change_something_with_the_token_or_over_the_socket_or_name_what_is_m
     fs::write(&wrong, "wrong").unwrap();
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600)).unwrap();
     let refused = run(&["pin", "a", "--at", &node.url, "--admin-token-file", wrong.to_str().unwrap()]);
-    assert!(text(&refused.stderr).contains("does not know this token"), "{}", said(&refused));
+    assert!(text(&refused.stderr).contains("rejected the token"), "{}", said(&refused));
 
     let socket = format!("unix:{}", node.path("admin.sock"));
     for command in [

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
 mod access;
+mod aliases;
 mod private;
 mod settings;
 

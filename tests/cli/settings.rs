@@ -147,7 +147,7 @@ fn invalid_settings_are_named_before_anything_is_started() {
     for (setting, complaint) in [
         ("mass_failure_share = 1.5", "`mass_failure_share` is 1.5, but has to be 0.0 to 1.0"),
         ("repairs = 0", "`repairs` is 0, but has to be 1 to 1,024"),
-        ("requests_max = 0", "`requests_max` is 0, but has to be 1 to 1000000"),
+        ("requests_max = 0", "`requests_max` is 0, but must be 1 to 1000000"),
         ("client_new_keys = 0", "`client_new_keys` is 0"),
         ("client_bytes_per_second = 0", "`client_bytes_per_second` is 0"),
         ("key_depth = 0", "`key_depth` is 0"),
@@ -156,7 +156,7 @@ fn invalid_settings_are_named_before_anything_is_started() {
         ("auth = 'origin'", "--auth origin needs --git"),
         ("rules = '/r'", "need --auth"),
         ("repairs = 'three'", "repairs"),
-        ("repair = 3", "there is no setting `repair`"),
+        ("repair = 3", "unknown setting `repair`"),
         ("listen = '0.0.0.0:1'", "--advertise"),
         ("advertise = '0.0.0.0:1'", "--advertise"),
     ] {

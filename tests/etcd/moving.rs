@@ -80,13 +80,13 @@ async fn node_by_node_a_cluster_leaves_etcd_and_no_request_fails() {
         cluster.etcd().ctl(&["put", &format!("/datad/pins/{key}"), value]);
     }
     let migrated = cluster.nodes[0].ask(&["migrate", "--from-etcd", &url]).await.unwrap();
-    assert!(migrated.contains("3 pins in etcd; 2 set now"), "{migrated}");
+    assert!(migrated.contains("3 pins in etcd; 2 added"), "{migrated}");
     let pins: serde_json::Value =
         serde_json::from_str(&cluster.nodes[2].ask(&["pins", "--json"]).await.unwrap()).unwrap();
     let expected =
         [("fil?2", 1), ("file0", 3), ("file1", 3)].map(|(key, replicas)| json!({ "key": key, "replicas": replicas }));
     assert_eq!(pins.as_array().unwrap()[..], expected);
-    assert!(migrated.contains(&format!("{} keys in etcd; 1 fetched now, 0 could not be", KEYS + 1)), "{migrated}");
+    assert!(migrated.contains(&format!("{} keys in etcd; 1 fetched, 0 failed", KEYS + 1)), "{migrated}");
     cluster.etcd().ctl(&["put", &ghost("nowhere"), ""]);
     let error = cluster.nodes[1].ask(&["migrate", "--from-etcd", &url]).await.unwrap_err();
     assert!(error.contains("nowhere: ") && error.contains("1 keys could not be fetched"), "{error}");

@@ -59,7 +59,7 @@ async fn restart_all(cluster: &mut Cluster, rotation: &Rotation, load: &Load) {
     for number in 0..cluster.nodes.len() {
         let port = cluster.nodes[number].http;
         let said = cluster.nodes[number].ask(&["drain", "--timeout", "40s"]).await.unwrap();
-        assert!(said.contains("has left"), "{said}");
+        assert!(said.contains("drained"), "{said}");
         assert_eq!(get(port, "/-/readyz").await.unwrap().status, StatusCode::SERVICE_UNAVAILABLE);
         load.until_more(20).await;
         rotation.take_out(port).await;
@@ -156,5 +156,5 @@ async fn a_node_that_has_to_stop_hands_over_first() {
     assert_eq!(other.state_of(&other.name).await, "draining");
     assert_eq!(get(other.http, "/file").await.unwrap().text(), "content");
     let forced = other.ask(&["drain", &other.name, "--force", "--timeout", "2s"]).await.unwrap();
-    assert!(forced.contains("has left; 1 keys are not to be had now: file"), "{forced}");
+    assert!(forced.contains("drained; 1 keys have no replica left: file"), "{forced}");
 }

@@ -108,7 +108,7 @@ async fn exported_pins_can_be_imported_elsewhere_and_a_file_with_an_error_change
         assert_eq!(pins(&to, 0).await, before);
     }
     std::fs::write(&file, exported).unwrap();
-    for said in ["2 pins set, 0 were there already", "0 pins set, 2 were there already"] {
+    for said in ["2 pins set, 0 unchanged", "0 pins set, 2 unchanged"] {
         assert_eq!(to.nodes[0].ask(&["import", name]).await.unwrap().trim(), said);
     }
     let mut expected = pins(&from, 0).await;

@@ -182,7 +182,8 @@ async fn a_signal_without_a_meaning_for_a_node_is_logged_and_ends_nothing() {
     let upstream = Upstream::start().await;
     let mut cluster = Cluster::start(1, QUICK, &["--files", &upstream.files_url()]).await;
     let node = &mut cluster.nodes[0];
-    for (signal, name) in [(Signal::HUP, "read again"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+    for (signal, name) in [(Signal::HUP, "reloaded the settings"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")]
+    {
         node.signal(signal);
         eventually(&format!("{name} is logged"), || async { node.log().contains(name) }).await;
     }
@@ -225,11 +226,11 @@ async fn wait_returns_when_every_key_has_its_copies_and_says_before_what_is_miss
     let mut cluster = Cluster::start(3, QUICK, &["--files", &upstream.files_url()]).await;
     get(cluster.nodes[0].http, "/a").await.unwrap();
     let done = cluster.nodes[0].ask(&["wait", "--members", "3"]).await.unwrap();
-    assert!(done.contains("all copies of one key are there"), "{done}");
+    assert!(done.contains("1 key fully replicated"), "{done}");
     cluster.nodes[2].kill9();
     cluster.until_members_are(2).await;
     let missing = cluster.nodes[0].ask(&["wait", "--members", "3", "--timeout", "1s"]).await.unwrap_err();
-    assert!(missing.contains("2 of 3 members are there"), "{missing}");
+    assert!(missing.contains("2 of 3 members are up"), "{missing}");
 }
 
 #[test]

@@ -31,7 +31,7 @@ async fn until_it_reports(node: &Serve, reason: &str) -> Value {
     assert!(ready.text().contains(reason), "{}", ready.text());
     assert!(status["waiting_for"].to_string().contains(reason), "{status}");
     let shown = node.ask(&["status"]).await.unwrap();
-    assert!(shown.contains("0 of 1 answer") && shown.contains(reason), "{shown}");
+    assert!(shown.contains("0 of 1 reachable") && shown.contains(reason), "{shown}");
     assert!(!node.output().contains("ready"), "{}", node.output());
     status
 }
@@ -292,7 +292,10 @@ async fn a_node_with_another_kind_of_data_does_not_join_and_moves_nothing() {
     assert_eq!(stranger.until_exit().await.code(), Some(1));
     let log = stranger.log();
     // It stops with the reason as soon as it has met one of them.
-    assert!(log.contains("this node serves files, and n") && log.contains(" something else: "), "{log}");
+    assert!(
+        log.contains("this node serves files, but the other members (n") && log.contains(" something else: "),
+        "{log}"
+    );
     for node in &cluster.nodes {
         for key in ["org/a", "org/b", "org/c", "org/d"] {
             let owners = node.locate(key).await["owners"].to_string();

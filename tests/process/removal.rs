@@ -38,7 +38,7 @@ async fn a_killed_node_is_removed_by_command_and_joins_like_any_other_when_it_st
     let request = Request::delete("/-/members/n3").body(Empty::<bytes::Bytes>::new()).unwrap();
     assert_eq!(send(cluster.nodes[0].http, request).await.unwrap().status, StatusCode::UNAUTHORIZED);
     let said = cluster.nodes[0].ask(&["members", "--remove", "n3"]).await.unwrap();
-    assert!(said.contains("n3 is off the list"), "{said}");
+    assert!(said.contains("removed n3"), "{said}");
     assert!(said.contains(&format!("{only_there} keys")) || only_there == 0 && said.contains("nothing"), "{said}");
     for node in cluster.running() {
         eventually("no node lists it", || async { !node.states().await.contains_key("n3") }).await;

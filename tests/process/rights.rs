@@ -190,7 +190,7 @@ async fn a_node_that_others_can_reach_says_that_everybody_reads() {
         node.with("--http", &http);
         node.start();
         eventually("it joins", async || node.log().contains("joining")).await;
-        assert_eq!(node.log().contains("everybody who can connect"), says, "{}", node.log());
+        assert_eq!(node.log().contains("anyone who can connect"), says, "{}", node.log());
     }
 }
 

@@ -1,23 +1,30 @@
-//! The settings of a node: flags take precedence over variables, and variables over a file. All
-//! three use the same names.
+//! Node settings. Flags override environment variables, which override the config file. All three use the same names.
 //!
 //! ```text
 //!   flags, variables --clap--> table --merged over the file's table--> one table
 //!   one table --by the names of NodeConfig's fields--> NodeConfig        the rest --> OwnOptions
 //! ```
 //!
-//! serde reads both parts as a whole, so no setting can be forgotten.
+//! serde deserializes each part as a whole, so no setting can be skipped by accident.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `node` | the flags for the library's settings |
-//! | `own` | the settings of this program alone |
-//! | `mistake` | where in a file a setting is wrong |
-//! | `schema` | what a file may have, for editors |
+//! | `node` | flags for the library's settings |
+//! | `own` | settings that only the program has |
+//! | `aliases` | alternative names of settings |
+//! | `address` | socket address syntax |
+//! | `error_line` | locates an invalid setting in the file |
+//! | `schema` | the file's JSON schema |
 
-mod mistake;
+mod address;
+pub(crate) mod aliases;
+mod error_line;
 mod node;
 mod own;
+#[cfg(all(test, feature = "etcd", feature = "otlp"))]
+mod reference;
+#[cfg(all(test, feature = "etcd", feature = "otlp"))]
+mod released;
 mod schema;
 
 use std::{fs, path::PathBuf, time::Duration};
@@ -30,7 +37,7 @@ use self::node::NodeOptions;
 pub(crate) use self::own::OwnOptions;
 use super::{failure::Failure, secret};
 
-/// The default port of both protocols.
+/// The default port, both for clients (TCP) and between nodes (UDP).
 pub(crate) const PORT: u16 = 8400;
 
 /// How often git repositories are refreshed, see [`refresh_of_mirrors`].
@@ -38,29 +45,25 @@ const MIRRORS_REFRESHED: Duration = Duration::from_secs(5 * 60);
 const MIRRORS_REFRESHED_MIN: Duration = Duration::from_secs(60);
 const MIRRORS_REFRESHED_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// Settings that exclude or complete one another: one of them on the command line replaces all of
-/// them in the file.
-const TOGETHER: [&[&str]; 2] = [
+/// Groups of related settings. Setting one by flag or variable discards the whole group from the file.
+const GROUPS: [&[&str]; 2] = [
     &["git", "git_origin", "files", "files_prefix", "exec", "data_url", "key_depth", "files_hidden"],
     &["cluster_key", "cluster_key_file", "tls_cert", "tls_key", "tls_ca"],
 ];
 
-/// Other names that a file may use, and the settings that they stand for.
-const OTHER_NAMES: [(&str, &str); 3] = [("seed", "seeds"), ("host_name", "host_names"), ("git_allow", "allow")];
-
 /// Where settings come from.
 #[derive(Args)]
 pub(crate) struct Sources {
-    /// TOML file with settings, named like the options; variables and flags take precedence
-    #[arg(long, env = "DATAD_CONFIG", value_name = "F.toml")]
+    /// TOML config file, with settings named like the flags. Flags and environment variables override it
+    #[arg(long, env = "DATAD_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
-    said: Said,
+    overrides: Overrides,
 }
 
 /// The flags and variables.
 #[derive(Args, Default, Serialize)]
-struct Said {
+struct Overrides {
     #[command(flatten)]
     #[serde(flatten)]
     own: OwnOptions,
@@ -69,7 +72,7 @@ struct Said {
     node: NodeOptions,
 }
 
-/// All settings, from all places.
+/// The effective settings.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
@@ -77,49 +80,50 @@ pub(crate) struct Settings {
 }
 
 impl Sources {
-    /// Whether there are any settings, from any place.
+    /// Returns whether any setting or a config file was given.
     pub(crate) fn are_given(&self) -> bool {
-        self.config.is_some() || toml::Table::try_from(&self.said).is_ok_and(|said| !said.is_empty())
+        self.config.is_some() || toml::Table::try_from(&self.overrides).is_ok_and(|overrides| !overrides.is_empty())
     }
 
-    /// The file of the admin token, if a flag or a variable names it.
+    /// Returns the admin token file, if a flag or variable sets it.
     pub(crate) fn admin_token_file(&self) -> Option<PathBuf> {
-        self.said.own.admin_token_file.clone()
+        self.overrides.own.admin_token_file.clone()
     }
 
     /// Reads the file, if there is one, and merges flags and variables over it.
     ///
     /// # Errors
-    /// Wrong usage: the file cannot be read, or a setting is unknown or out of range.
+    /// A usage error if the file is unreadable, or a setting is unknown or out of range.
     pub(crate) fn read(&self) -> Result<Settings, Failure> {
         let Some(path) = &self.config else {
-            return self.said.over_file(toml::Table::new()).map_err(|error| Failure::Usage(trimmed(&error)));
+            return self.overrides.over_file(toml::Table::new()).map_err(|error| Failure::Usage(describe(&error)));
         };
-        let in_file = |error: anyhow::Error| Failure::Usage(format!("{}: {}", path.display(), trimmed(&error)));
+        let in_file = |error: anyhow::Error| Failure::Usage(format!("{}: {}", path.display(), describe(&error)));
         let text = fs::read_to_string(path).map_err(|error| in_file(error.into()))?;
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| in_file(error.into()))?;
         let read = |table: toml::Table| {
-            let alone = Settings::from_table(Said::default().merged_over(table.clone())?)?;
-            anyhow::Ok((alone, self.said.over_file(table)?))
+            let file_only = Settings::from_table(Overrides::default().merged_over(table.clone())?)?;
+            anyhow::Ok((file_only, self.overrides.over_file(table)?))
         };
-        let (alone, settings) = read(table).map_err(|error| match mistake::line(&text, |rest| read(rest).is_ok()) {
-            Some(line) => Failure::Usage(format!("{}:{line}: {}", path.display(), trimmed(&error))),
-            None => Failure::Usage(trimmed(&error)),
-        })?;
-        if alone.own.hold_secret() {
+        let (file_only, settings) =
+            read(table).map_err(|error| match error_line::line(&text, |rest| read(rest).is_ok()) {
+                Some(line) => Failure::Usage(format!("{}:{line}: {}", path.display(), describe(&error))),
+                None => Failure::Usage(describe(&error)),
+            })?;
+        if file_only.own.hold_secret() {
             secret::check(path).map_err(in_file)?;
         }
         Ok(settings)
     }
 
-    /// The JSON schema of the file.
+    /// Returns the JSON schema of the config file.
     pub(crate) fn schema() -> serde_json::Value {
-        schema::of(&options(), &OTHER_NAMES)
+        schema::of(&options())
     }
 }
 
-impl Said {
-    /// The settings of the flags and variables, merged over those of a file.
+impl Overrides {
+    /// Merges the flags and variables over the file's settings, and validates the result.
     ///
     /// # Errors
     /// A setting is unknown or out of range.
@@ -131,28 +135,33 @@ impl Said {
     }
 
     fn merged_over(&self, table: toml::Table) -> anyhow::Result<toml::Table> {
-        let known = names();
+        let options = options();
         let mut merged = toml::Table::new();
         for (name, value) in table {
             let name = name.replace('-', "_");
-            let name = OTHER_NAMES.iter().find(|(other, _)| *other == name).map_or(name, |(_, own)| (*own).to_owned());
-            let all = || known.join(", ");
-            anyhow::ensure!(known.contains(&name), "there is no setting `{name}`; these are: {}", all());
-            anyhow::ensure!(merged.insert(name.clone(), value).is_none(), "`{name}` is set twice");
+            let Some(option) = options.get_arguments().find(|option| aliases::file_names(option).any(|it| it == name))
+            else {
+                anyhow::bail!("unknown setting `{name}`; expected one of: {}", names().join(", "));
+            };
+            let previous = merged.insert(option.get_id().to_string(), value);
+            anyhow::ensure!(previous.is_none(), "`{name}` is set twice, under different names");
         }
-        let said = toml::Table::try_from(self)?;
-        for together in TOGETHER {
-            if together.iter().any(|name| said.contains_key(*name)) {
-                merged.retain(|name, _| !together.contains(&name));
+        let overrides = toml::Table::try_from(self)?;
+        for group in GROUPS {
+            if group.iter().any(|name| overrides.contains_key(*name)) {
+                merged.retain(|name, _| !group.contains(&name));
             }
         }
-        merged.extend(said);
+        merged.extend(overrides);
         Ok(merged)
     }
 }
 
-fn trimmed(error: &anyhow::Error) -> String {
-    format!("{error:#}").trim_end().to_owned()
+/// Formats an error. A renamed setting is shown under both names, because the user may have written either.
+fn describe(error: &anyhow::Error) -> String {
+    aliases::renamed(&options()).fold(format!("{error:#}").trim_end().to_owned(), |message, (field, standard)| {
+        message.replace(&format!("`{field}`"), &format!("`{standard}` or `{field}`"))
+    })
 }
 
 impl Settings {
@@ -160,7 +169,9 @@ impl Settings {
         let of_node = node_names();
         let (mut node, own): (toml::Table, toml::Table) =
             table.into_iter().partition(|(name, _)| of_node.contains(name));
-        node.entry("listen").or_insert_with(|| format!("0.0.0.0:{PORT}").into());
+        let is_ipv6 = node.get("advertise").and_then(toml::Value::as_str).is_some_and(|text| text.starts_with('['));
+        let wildcard = if is_ipv6 { "[::]" } else { "0.0.0.0" };
+        node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
         let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             settings.node.refresh.insert(String::new(), refresh_of_mirrors());
@@ -168,38 +179,45 @@ impl Settings {
         Ok(settings)
     }
 
-    /// All settings as a file that sets them, without secrets.
+    /// Renders the settings as a config file, without secrets.
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
         let mut table = toml::Table::try_from(&self.node)?;
         table.extend(toml::Table::try_from(self.own.without_secrets())?);
-        Ok(toml::to_string(&table)?)
+        let options = options();
+        let annotate = |line: &str| {
+            let name = line.trim_start_matches('[').split([' ', '.', ']']).next();
+            match aliases::renamed(&options).find(|(field, _)| name == Some(*field)) {
+                Some((_, standard)) => format!("{line} # same as {standard}\n"),
+                None => format!("{line}\n"),
+            }
+        };
+        Ok(toml::to_string(&table)?.lines().map(annotate).collect())
     }
 }
 
-/// The default interval for refreshes of git repositories: users of a mirror expect a push to
-/// arrive within minutes. A refresh is one request for each repository, and less often for those
-/// that do not change.
+/// Returns the default refresh policy for git. A refresh costs one origin request per repository, and backs off for
+/// repositories that do not change.
 fn refresh_of_mirrors() -> RefreshPolicy {
     let mut policy = RefreshPolicy::every(MIRRORS_REFRESHED);
     (policy.min, policy.max) = (Some(MIRRORS_REFRESHED_MIN), Some(MIRRORS_REFRESHED_MAX));
     policy
 }
 
-/// The fields of [`NodeConfig`].
+/// Returns the field names of [`NodeConfig`].
 fn node_names() -> Vec<String> {
     let fields = serde_json::to_value(NodeConfig::default()).expect("settings are plain data");
     fields.as_object().expect("a struct has fields").keys().cloned().collect()
 }
 
-/// What a file may set: all options of a node, and the log filter, which is an option of every command.
+/// Returns the options that a file may set: those of a node, plus the global log filter.
 fn options() -> Command {
-    let log = Arg::new("log").help("What to log, as --log, which takes precedence");
-    Said::augment_args(Command::new("settings")).arg(log)
+    let log = Arg::new("log").help("Log filter, as for --log, which overrides it");
+    Overrides::augment_args(Command::new("settings")).arg(log)
 }
 
-/// All names that a file may use.
+/// Returns the standard names of the settings.
 fn names() -> Vec<String> {
-    options().get_arguments().map(|option| option.get_id().as_str().to_owned()).collect()
+    options().get_arguments().map(aliases::standard_name).collect()
 }
 
 #[cfg(test)]
@@ -210,30 +228,31 @@ mod tests {
     use super::*;
     use crate::cli::provider::Origin;
 
-    fn said(arguments: &[&str]) -> Said {
+    fn overrides(arguments: &[&str]) -> Overrides {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
-            said: Said,
+            overrides: Overrides,
         }
-        <Line as clap::Parser>::try_parse_from(std::iter::once(&"x").chain(arguments)).unwrap().said
+        <Line as clap::Parser>::try_parse_from(std::iter::once(&"x").chain(arguments)).unwrap().overrides
     }
 
     fn merged(arguments: &[&str], file: &str) -> Settings {
-        said(arguments).over_file(file.parse().unwrap()).unwrap()
+        overrides(arguments).over_file(file.parse().unwrap()).unwrap()
     }
 
     fn read(arguments: &[&str], file: &str) -> Result<Settings, Failure> {
         let folder = tempfile::tempdir().unwrap();
         let config = folder.path().join("file.toml");
         fs::write(&config, file).unwrap();
-        Sources { config: Some(config), said: said(arguments) }.read()
+        Sources { config: Some(config), overrides: overrides(arguments) }.read()
     }
 
     #[test]
     fn every_field_of_a_nodes_config_is_an_option() {
-        let lacking: Vec<_> = node_names().into_iter().filter(|name| !names().contains(name)).collect();
-        assert!(lacking.is_empty(), "no flag sets {lacking:?}");
+        let has_flag = |name: &str| options().get_arguments().any(|option| option.get_id() == name);
+        let missing: Vec<_> = node_names().into_iter().filter(|name| !has_flag(name)).collect();
+        assert!(missing.is_empty(), "no flag sets {missing:?}");
     }
 
     #[test]
@@ -264,10 +283,10 @@ mod tests {
             "--upstreams",
             "gitlab.com/=@2",
         ];
-        let said = merged(&arguments, "").node;
-        assert_eq!(said, merged(&[], file).node);
-        assert_eq!((said.refresh.len(), said.upstreams.len()), (2, 2));
-        assert_eq!(said, merged(&arguments, "refresh = { x = { interval = \"1s\" } }").node);
+        let overrides = merged(&arguments, "").node;
+        assert_eq!(overrides, merged(&[], file).node);
+        assert_eq!((overrides.refresh.len(), overrides.upstreams.len()), (2, 2));
+        assert_eq!(overrides, merged(&arguments, "refresh = { x = { interval = \"1s\" } }").node);
         assert!(matches!(read(&["--refresh", "1h:2h..3h"], ""), Err(Failure::Usage(_))));
     }
 
@@ -303,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_file_may_have_no_other_settings() {
-        let error = said(&[]).over_file("replica = 3".parse().unwrap()).err().unwrap().to_string();
+        let error = overrides(&[]).over_file("replica = 3".parse().unwrap()).err().unwrap().to_string();
         assert!(error.contains("`replica`") && error.contains("replicas"), "{error}");
         for wrong in ["replicas = \"many\"", "replicas", "seed = [\"a:1\"]\nseeds = [\"a:1\"]"] {
             assert!(matches!(read(&[], wrong), Err(Failure::Usage(_))), "{wrong}");
@@ -319,17 +338,17 @@ mod tests {
             ("weight = 1\n[refresh]\n\"\" = { interval = 5 }", 2),
             ("weight = 1\nweight = \n", 2),
         ] {
-            let Err(Failure::Usage(complaint)) = read(&[], file) else { panic!("{file:?} was accepted") };
+            let Err(Failure::Usage(message)) = read(&[], file) else { panic!("{file:?} was accepted") };
             let is_named =
-                complaint.contains(&format!("file.toml:{line}: ")) || complaint.contains(&format!("line {line}"));
-            assert!(is_named, "{file:?}: {complaint}");
+                message.contains(&format!("file.toml:{line}: ")) || message.contains(&format!("line {line}"));
+            assert!(is_named, "{file:?}: {message}");
         }
-        let Err(Failure::Usage(complaint)) = read(&["--updaters", "0"], "weight = 1") else { panic!("accepted") };
-        assert!(!complaint.contains("file.toml"), "{complaint}");
+        let Err(Failure::Usage(message)) = read(&["--updaters", "0"], "weight = 1") else { panic!("accepted") };
+        assert!(!message.contains("file.toml"), "{message}");
         assert!(read(&["--updaters", "1"], "updaters = 0").is_ok(), "the flag replaces it");
     }
 
-    /// Whether `value` is as `schema` says, as far as this schema uses the standard.
+    /// Validates `value` against the subset of JSON Schema that the settings use.
     fn is_valid(schema: &Value, value: &Value) -> bool {
         let more = &schema["additionalProperties"];
         let referred = |name: &str| {
@@ -364,6 +383,7 @@ mod tests {
         {
             assert!(is_valid(good) && merged(&[], good).to_text().is_ok(), "{good}");
         }
+        assert!(is_valid("request_timeout = '1s'\nfiles_hidden = true\nprivate_origins = false"));
         for wrong in ["replica = 3", "replicas = \"3\"", "seeds = \"a:1\"", "refresh = { a = { every = \"1h\" } }"] {
             assert!(!is_valid(wrong), "{wrong}");
         }
@@ -379,15 +399,12 @@ mod tests {
         ] {
             let flag = format!("--{}={value}", name.replace('_', "-"));
             for settings in [read(&[&flag], ""), read(&[], &format!("{name} = {value}"))] {
-                let Err(Failure::Usage(complaint)) = settings else { panic!("{name} = {value} was accepted") };
-                assert!(
-                    complaint.contains(&format!("`{name}` is {value}")) && complaint.contains(range),
-                    "{complaint}"
-                );
+                let Err(Failure::Usage(message)) = settings else { panic!("{name} = {value} was accepted") };
+                assert!(message.contains(&format!("`{name}` is {value}")) && message.contains(range), "{message}");
             }
         }
-        let Err(Failure::Usage(complaint)) = read(&[], "key_depth = 0") else { panic!("a depth of 0 was accepted") };
-        assert!(complaint.contains("`key_depth` is 0"), "{complaint}");
+        let Err(Failure::Usage(message)) = read(&[], "key_depth = 0") else { panic!("a depth of 0 was accepted") };
+        assert!(message.contains("`key_depth` is 0"), "{message}");
     }
 
     #[test]

@@ -1,34 +1,45 @@
-//! The JSON schema of a file with settings, with which editors complete and check one.
+//! The config file's JSON schema, for completion and validation in editors.
 
-use clap::{Arg, ArgAction, Command, builder::ValueParser, value_parser};
+use clap::{Arg, Command, builder::ValueParser, value_parser};
 use serde_json::{Map, Value, json};
 
-/// The schema of a file that sets these options. `others` has further names, each with the option that it stands for.
-pub(super) fn of(options: &Command, others: &[(&str, &str)]) -> Value {
+use super::aliases;
+
+/// Returns the schema of a file that sets these options.
+pub(super) fn of(options: &Command) -> Value {
     let property = |option: &Arg| {
         let mut property = kind(option);
         let help = option.get_long_help().or(option.get_help()).map(ToString::to_string);
         property["description"] = help.unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ").into();
-        (option.get_id().to_string(), property)
+        property
     };
-    // Editors suggest `properties` only.
-    let others = others.iter().map(|(other, own)| ((*other).to_owned(), (*own).to_owned()));
-    let own = options.get_arguments().map(|option| (option.get_id().to_string(), option.get_id().to_string()));
-    let accepted = own.chain(others).map(|(name, own)| {
-        (format!("^{}$", name.replace('_', "[-_]")), json!({ "$ref": format!("#/properties/{own}") }))
-    });
+    // Editors suggest only `properties`; `patternProperties` accepts the other spellings.
+    let (mut properties, mut patterns) = (Map::new(), Map::new());
+    for option in options.get_arguments() {
+        let standard = aliases::standard_name(option);
+        for name in aliases::file_names(option) {
+            let reference = json!({ "$ref": format!("#/properties/{standard}") });
+            patterns.insert(format!("^{}$", name.replace('_', "[-_]")), reference);
+        }
+        if option.get_id().as_str() != standard {
+            let mut former = property(option);
+            former["deprecated"] = true.into();
+            properties.insert(option.get_id().to_string(), former);
+        }
+        properties.insert(standard, property(option));
+    }
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": "Settings of a node of datad-gossip",
+        "title": "datad-gossip node settings",
         "type": "object",
         "additionalProperties": false,
-        "properties": options.get_arguments().map(property).collect::<Map<_, _>>(),
-        "patternProperties": accepted.collect::<Map<_, _>>(),
+        "properties": properties,
+        "patternProperties": patterns,
     })
 }
 
-/// What the value of an option may be in a file.
-fn kind(option: &Arg) -> Value {
+/// Returns the schema of an option's value.
+pub(super) fn kind(option: &Arg) -> Value {
     let table = |values: Value| json!({ "type": "object", "additionalProperties": values });
     let is_one_of =
         |parsers: &[ValueParser]| parsers.iter().any(|parser| parser.type_id() == option.get_value_parser().type_id());
@@ -50,7 +61,7 @@ fn kind(option: &Arg) -> Value {
             "properties": { "concurrency": { "type": "integer" }, "per_second": { "type": "number" } },
         })),
         _ if option.get_value_delimiter().is_some() => json!({ "type": "array", "items": { "type": "string" } }),
-        _ if matches!(option.get_action(), ArgAction::SetTrue) => json!({ "type": "boolean" }),
+        _ if is_one_of(&[ValueParser::bool()]) => json!({ "type": "boolean" }),
         _ if is_one_of(&[value_parser!(f64).into()]) => json!({ "type": "number" }),
         _ if is_one_of(&[
             value_parser!(u16).into(),

@@ -1,9 +1,9 @@
-//! Where in a file a setting is wrong.
+//! Locates an invalid setting in a config file.
 
 use toml::{Table, de::DeTable};
 
-/// The line of the setting without which `accept` takes the rest of the file, beginning with 1. `None` if there is none,
-/// or the text is not TOML: then the error of the parser names the line.
+/// Returns the 1-based line of the setting whose removal makes `accept` succeed. Returns `None` if there is no such
+/// setting, or if the text is not TOML, in which case the parser's error has the line.
 pub(super) fn line(text: &str, accept: impl Fn(Table) -> bool) -> Option<usize> {
     let all: Table = text.parse().ok()?;
     let places = DeTable::parse(text).ok()?;

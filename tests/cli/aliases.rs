@@ -1,0 +1,71 @@
+//! Renamed settings work under both names: as flags, as variables and in the config file.
+
+use std::{fs, process::Output};
+
+use super::{program, run, text};
+
+/// The standard name, the former name, a value for flags, and the same value in TOML.
+const RENAMED: [(&str, &str, &str, &str); 5] = [
+    ("request-timeout", "request-patience", "7s", "'7s'"),
+    ("fetch-stall-timeout", "stalled-fetch-patience", "7s", "'7s'"),
+    ("dead-member-ttl", "dead-kept", "7s", "'7s'"),
+    ("origin-limits", "upstreams", "a/=4", "{ 'a/' = { concurrency = 4 } }"),
+    ("allow", "git-allow", "a/*", "['a/*']"),
+];
+
+fn check(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Output {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&config, format!("name = 'n1'\ndata = '/d'\nfiles = '/f'\nseeds = ['127.0.0.1:1']\n{file}")).unwrap();
+    let mut command = program(&["check", "--config", config.path().to_str().unwrap()]);
+    command.args(flags).env("DATAD_CLUSTER_KEY", "0".repeat(64)).envs(variables.iter().copied()).output().unwrap()
+}
+
+fn effective(flags: &[&str], variables: &[(&str, &str)], file: &str) -> toml::Table {
+    let output = check(flags, variables, file);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    text(&output.stdout).parse().unwrap()
+}
+
+#[test]
+fn both_names_of_a_setting_work_everywhere() {
+    for (standard, former, value, in_toml) in RENAMED {
+        let expected = effective(&[&format!("--{former}={value}")], &[], "");
+        assert_ne!(expected, effective(&[], &[], ""));
+        assert_eq!(effective(&[&format!("--{standard}={value}")], &[], ""), expected);
+        for name in [standard, former].map(|name| name.replace('-', "_")) {
+            assert_eq!(effective(&[], &[(&format!("DATAD_{}", name.to_uppercase()), value)], ""), expected, "{name}");
+            assert_eq!(effective(&[], &[], &format!("{name} = {in_toml}")), expected, "{name}");
+        }
+    }
+}
+
+#[test]
+fn precedence_holds_across_names() {
+    let (new, old) = ("DATAD_REQUEST_TIMEOUT", "DATAD_REQUEST_PATIENCE");
+    for settings in [
+        effective(&["--request-patience=1s"], &[(new, "2s")], ""),
+        effective(&[], &[(old, "1s")], "request_timeout = '2s'"),
+        effective(&[], &[(new, "1s"), (old, "2s")], ""),
+        effective(&[], &[(new, ""), (old, "1s")], ""),
+    ] {
+        assert_eq!(settings["request_patience"].as_str(), Some("1s"));
+    }
+}
+
+#[test]
+fn help_and_errors_use_the_standard_name() {
+    let help = text(&run(&["serve", "--help"]).stdout).to_lowercase();
+    assert!(help.contains("--request-timeout") && !help.contains("patience"), "{help}");
+    for file in ["request_timeout = '0s'", "request_timeout = 'x'", "request_timeout = '1s'\nrequest_patience = '2s'"] {
+        let output = check(&[], &[], file);
+        assert_eq!(output.status.code(), Some(2), "{file}");
+        assert!(text(&output.stderr).contains("`request_timeout`"), "{}", text(&output.stderr));
+    }
+}
+
+#[test]
+fn the_default_listen_address_has_the_family_of_the_advertised_one() {
+    for (advertise, listen) in [("[::1]:8400", "[::]:8400"), ("[127.0.0.1]:8400", "0.0.0.0:8400")] {
+        assert_eq!(effective(&["--advertise", advertise], &[], "")["listen"].as_str(), Some(listen));
+    }
+}
