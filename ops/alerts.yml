@@ -1,8 +1,8 @@
 # Alerts for Prometheus (`rule_files`). They expect the nodes as targets of a job whose name begins with `datad`,
 # scraped from `/-/metrics`.
 #
-# Numbers of the whole cluster, such as `datad_under_replicated`, are the same on all nodes that know the same. So
-# the rules take the largest one, not the sum.
+# Every node reports cluster-wide values such as `datad_under_replicated`, so
+# the rules use the maximum, not the sum.
 groups:
   - name: datad-gossip
     rules:
@@ -11,24 +11,24 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Clients use the other nodes, which replace its copies. Start it again. If it is gone for good, remove it from the list with `datad-gossip members --remove NODE`."
+          summary: "{{ $labels.instance }} is down"
+          action: "The other nodes serve its keys and restore its replicas. Restart it, or remove it permanently with `datad-gossip members --remove NODE`."
 
       - alert: DatadRepairsPaused
         expr: max by (job) (datad_repairs_paused) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "so many nodes were lost at once that the cluster waits for them instead of copying their keys"
-          action: "Bring the nodes back: it is probably their network or power. `datad-gossip status` says how long the cluster waits."
+          summary: "repairs are paused because too many nodes failed at once"
+          action: "Check the network and power of the failed nodes. `datad-gossip status` shows how long the pause lasts."
 
       - alert: DatadUnderReplicated
         expr: max by (job) (datad_under_replicated) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} keys have had too few copies for a while"
-          action: "`datad-gossip keys --under-replicated` names them, and the reason."
+          summary: "{{ $value }} keys are under-replicated"
+          action: "`datad-gossip keys --under-replicated` lists them with the reason."
 
       - alert: DatadErrors
         expr: |
@@ -37,16 +37,16 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "more than one in a hundred requests for data fails"
-          action: "The responses say why. Usually an origin does not answer and no node has the keys yet."
+          summary: "more than 1% of data requests fail"
+          action: "The response bodies give the reason. Usually an origin is down and the keys are not cached."
 
       - alert: DatadDiskFull
         expr: datad_full > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} takes no new keys because its disk is full"
-          action: "It gives up copies that others have. Add disk space or nodes; `datad-gossip plan --with NODE=100` shows what a new one would take over."
+          summary: "{{ $labels.instance }} is not accepting keys because its disk is full"
+          action: "It evicts replicas that other nodes also hold. Add disk space or nodes; `datad-gossip plan --with NODE=100` shows what a new one would take over."
 
       - alert: DatadDiskFillsUp
         expr: |
@@ -55,39 +55,39 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "the disk of {{ $labels.instance }} will be full within a day if it goes on like this"
+          summary: "the disk of {{ $labels.instance }} will be full within a day at the current rate"
           action: "Add disk space or nodes."
 
       - alert: DatadDamagedData
         expr: increase(datad_damage_found_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has found damaged copies, and makes them anew"
-          action: "Nothing is lost, but its disk may be failing: look at its kernel log and `smartctl`."
+          summary: "{{ $labels.instance }} found corrupt replicas and is restoring them"
+          action: "Its disk may be failing: check its kernel log and `smartctl`."
 
       - alert: DatadWaiting
         expr: datad_waiting_for > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} waits for something that only an operator can do"
-          action: "`datad-gossip status` names it."
+          summary: "{{ $labels.instance }} needs operator action"
+          action: "`datad-gossip status` shows what it is waiting for."
 
       - alert: DatadClocksApart
         expr: max by (job) (datad_clocks_apart) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "clocks of the nodes are more than a minute apart"
-          action: "Pins and forgets are ordered by time: the wrong one may win. `datad-gossip status` names the node; look at its NTP."
+          summary: "clock skew between nodes exceeds one minute"
+          action: "Pins and forgets are ordered by time: the wrong one may win. `datad-gossip status` names the node; check its NTP setup."
 
       - alert: DatadSettingsDiffer
         expr: datad_settings_differ > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has settings that differ from those of other nodes, although all should share them"
-          action: "`datad-gossip status` names them, with both values. Surplus copies stay until all nodes have the same."
+          summary: "{{ $labels.instance }} has cluster-wide settings that differ from other nodes"
+          action: "`datad-gossip status` shows both values. Surplus replicas are kept until the settings match."
 
       - alert: DatadSplit
         expr: |
@@ -96,15 +96,15 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the nodes disagree about who is a member"
-          action: "Compare `datad-gossip members` at several nodes: the network between them is cut, at least in one direction."
+          action: "Compare `datad-gossip members` at several nodes: the network is partitioned, possibly in one direction only."
 
       - alert: DatadStuckThread
         expr: datad_stuck_threads > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "a thread of {{ $labels.instance }} does not go on; the process will end and has to be started again"
-          action: "Report it, with the log of the node."
+          summary: "a thread of {{ $labels.instance }} is blocked; the process will abort and must be restarted"
+          action: "Report a bug and attach the node's log."
 
       - alert: DatadOriginFails
         expr: |
@@ -114,15 +114,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "most fetches from the origin `{{ $labels.origin }}` fail"
-          action: "Keys that nodes have are served all the same. `datad-gossip keys --failed` shows the reasons."
+          action: "Cached keys are still served. `datad-gossip keys --failed` shows the reasons."
 
       - alert: DatadUpdatesWait
         expr: datad_updates_oldest_seconds{state="waiting"} > 900
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "an update has waited for an updater of {{ $labels.instance }} for more than a quarter of an hour"
-          action: "Origins are slow, or there is more to fetch than `--updaters` can. `datad-gossip keys --fetching` shows what goes on."
+          summary: "an update has been queued at {{ $labels.instance }} for more than 15 minutes"
+          action: "Origins are slow, or `--updaters` is too low. `datad-gossip keys --fetching` lists the running fetches."
 
       - alert: DatadLossyLink
         expr: |
@@ -131,12 +131,12 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "more than one in twenty packets from {{ $labels.instance }} to {{ $labels.peer }} is lost"
-          action: "Requests between them are slow. Look at the network between the two machines."
+          summary: "packet loss from {{ $labels.instance }} to {{ $labels.peer }} exceeds 5%"
+          action: "Requests between them are slow. Check the network between the two machines."
 
       - alert: DatadActorFails
         expr: increase(datad_actor_restarts_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "the {{ $labels.actor }} of {{ $labels.instance }} has failed and was started again"
-          action: "Report it, with the log of the node. After six failures in a minute the node ends."
+          summary: "the {{ $labels.actor }} of {{ $labels.instance }} crashed and was restarted"
+          action: "Report a bug and attach the node's log. After six failures in a minute the node exits."

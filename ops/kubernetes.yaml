@@ -1,5 +1,6 @@
-# A cluster of three nodes. Before: the cluster key as a secret,
-#   datad-gossip keygen --out cluster.key && kubectl create secret generic datad-gossip --from-file=cluster.key
+# A cluster of three nodes. First create its key and the admin token that all pods share:
+#   datad-gossip keygen --out cluster.key && datad-gossip keygen --out admin.token
+#   kubectl create secret generic datad-gossip --from-file=cluster.key --from-file=admin.token
 # Clients in the cluster use http://datad-gossip:8400.
 apiVersion: v1
 kind: Service
@@ -11,7 +12,7 @@ spec:
   ports:
     - { name: http, port: 8400 }
 ---
-# The names of the nodes, also of those that are not ready: they have to find each other first.
+# DNS names for the pods. They must resolve early, because a node is ready only once it has found another.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,7 +25,7 @@ spec:
   ports:
     - { name: nodes, port: 8300, protocol: UDP }
 ---
-# One node at a time: the others have its keys.
+# Evict one pod at a time, so that every key keeps a replica.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -50,25 +51,43 @@ spec:
     metadata:
       labels: { app: datad-gossip }
     spec:
-      terminationGracePeriodSeconds: 60
-      securityContext: { runAsNonRoot: true, runAsUser: 8400, fsGroup: 8400 }
+      # Must cover --drain-timeout plus twice --shutdown-timeout.
+      terminationGracePeriodSeconds: 300
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 8400
+        fsGroup: 8400
+        # Otherwise every mount changes the mode of every cached file.
+        fsGroupChangePolicy: OnRootMismatch
       containers:
         - name: node
           image: datad-gossip
           args:
             - serve
             - --name=$(NAME)
-            - --listen=0.0.0.0:8300
-            - --advertise=$(ADDRESS):8300
+            # These addresses work for both IPv4 and IPv6 pods.
+            - --listen=[$(ADDRESS)]:8300
+            - --advertise=[$(ADDRESS)]:8300
+            - --http=[::]:8400
             - --seed=datad-gossip-0.datad-gossip-nodes:8300,datad-gossip-1.datad-gossip-nodes:8300
-            - --host-name=datad-gossip
+            - --host-name=datad-gossip,datad-gossip.$(NAMESPACE),datad-gossip.$(NAMESPACE).svc,datad-gossip.$(NAMESPACE).svc.cluster.local
             - --cluster-key-file=/secrets/cluster.key
+            - --shutdown-timeout=2m
             - --git=https://{key}.git
           env:
             - name: NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # A variable, so that commands run by `kubectl exec` find the token too.
+            - name: DATAD_ADMIN_TOKEN_FILE
+              value: /secrets/admin.token
+          # The memory limit determines how many git processes run at once, and how much memory each may use.
+          resources:
+            requests: { cpu: "1", memory: 4Gi }
+            limits: { memory: 4Gi }
           ports:
             - { name: http, containerPort: 8400 }
             - { name: nodes, containerPort: 8300, protocol: UDP }
