@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `alerts` | each alert fires when it should, in a real Prometheus, and ends |
 //! | `git` | clones and fetches of every kind, through any node; origins that are slow, down, or lack a repository |
+//! | `deployment` | the Kubernetes manifest and the systemd unit |
 //! | `doctor` | what is wrong, and what to do |
 //! | `drain` | a rolling restart while requests go on |
 //! | `events` | what happened, and why, for those who watch |
@@ -31,6 +32,7 @@
 //! | `private` | a node's files are for its user alone |
 //! | `patience` | what clients get while a repository or a file is still being fetched |
 //! | `record` | what a cluster did, for the simulator |
+//! | `released` | data folders, routes, JSON fields and metrics of releases |
 //! | `reload` | settings that change while a node runs |
 //! | `rights` | readers with rights: git, commands, rules that change, and how long a refusal takes |
 //! | `removal` | removing a machine that is gone for good from the list |
@@ -47,6 +49,7 @@ pub(crate) mod alerts;
 mod credentials;
 mod damage;
 mod death;
+mod deployment;
 mod descriptors;
 pub(crate) mod doctor;
 mod drain;
@@ -76,6 +79,7 @@ mod patience;
 mod private;
 mod record;
 mod redirects;
+mod released;
 mod reload;
 mod removal;
 mod rights;
