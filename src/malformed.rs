@@ -13,7 +13,7 @@ use crate::{
         catalog::frames,
         registry::{Change, ClaimState, Incarnation, LedgerOptions, Replica, Version},
     },
-    gateway::rights::malformed as rights,
+    gateway::auth::fuzz_targets as rights,
     key::{Key, NodeName},
     net::wire::{
         Delta, Hello, HelloReply, MemberNews, Position, Purpose, Reply, RequestHead, ResponseHead, StreamHeader,

@@ -3,21 +3,21 @@
 use http::{Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use super::{access::Peer, rights::asker::Who};
+use super::auth::{access::Peer, principal::Identity};
 
 /// The target of the lines.
 const TARGET: &str = "datad_gossip::access";
 
 /// The request, and when it came.
-pub(super) struct Asked {
+pub(crate) struct AccessLogEntry {
     method: Method,
     uri: Uri,
     started: Instant,
 }
 
-impl Asked {
+impl AccessLogEntry {
     /// `None` if the log takes no such lines.
-    pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
+    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         tracing::enabled!(target: TARGET, tracing::Level::DEBUG).then(|| Self {
             method: request.method().clone(),
             uri: request.uri().clone(),
@@ -26,7 +26,7 @@ impl Asked {
     }
 
     /// Writes the line.
-    pub(super) fn answered<B>(self, peer: &Peer, who: &Who, response: &Response<B>) {
+    pub(crate) fn finish<B>(self, peer: &Peer, who: &Identity, response: &Response<B>) {
         let Self { method, uri, started } = self;
         let (status, took) = (response.status().as_u16(), started.elapsed());
         let node = response.headers().get("x-datad-node").and_then(|node| node.to_str().ok());

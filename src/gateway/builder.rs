@@ -20,19 +20,21 @@ use tokio::{
 #[cfg(feature = "metrics")]
 use super::metrics::Metrics;
 use super::{
-    access::{self, Access, AdminToken},
-    admission::Admission,
-    answered::Answers,
-    background::Background,
-    callers::ClientLimits,
-    control::Control,
-    encrypted::{Certificate, Encrypted},
-    listen::{self, Limits},
-    nested::GatewayService,
-    progress::Responses,
-    rights::{OriginRights, Rights, origin::AtOrigin},
+    admin::{background::Background, control::Control, limits::AdminLimits, webhook::signature::WebhookSecret},
+    auth::{
+        access::{self, Access, AdminToken},
+        origin::{OriginAuthorizer, OriginRights},
+        rights::Rights,
+    },
+    client_limits::ClientLimits,
+    request_feed::RequestFeed,
+    server::{
+        embedded::GatewayService,
+        listen::{self, Limits},
+        slow_readers::SlowReaders,
+        tls::{Certificate, TlsListener},
+    },
     service::Service,
-    signature::WebhookSecret,
     state::{Controls, State},
 };
 use crate::{client::Client, util::fair_semaphore::FairSemaphore};
@@ -44,7 +46,7 @@ const WATCHERS_MAX: usize = 4_096;
 /// Requests for data in progress at once, unless the program sets another number.
 const REQUESTS_MAX: usize = 4_096;
 /// The time within which a client has to send or read 16 KiB.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Settings of a gateway.
 ///
@@ -63,7 +65,7 @@ pub struct GatewayBuilder {
     access: Access,
     webhook_secret: Option<WebhookSecret>,
     requests_max: usize,
-    client_patience: Duration,
+    client_idle_timeout: Duration,
     limits: Limits,
     stuck_threads: Option<Arc<AtomicU64>>,
     control: Option<Controls>,
@@ -87,8 +89,8 @@ impl Gateway {
             access: Access::default(),
             webhook_secret: None,
             requests_max: REQUESTS_MAX,
-            client_patience: CLIENT_TIMEOUT,
-            limits: Limits { connections_max: 16_384, drain: Duration::from_secs(10) },
+            client_idle_timeout: CLIENT_IDLE_TIMEOUT,
+            limits: Limits { connections_max: 16_384, shutdown_timeout: Duration::from_secs(10) },
             stuck_threads: None,
             control: None,
             rights: None,
@@ -99,7 +101,7 @@ impl Gateway {
     /// Replaces the admin token, the secret of webhooks and the further host names of a gateway that serves; see the
     /// methods of the builder.
     pub fn replace_access(&self, token: &str, webhook_secret: Option<&str>, names: impl IntoIterator<Item = String>) {
-        let names = names.into_iter().map(|name| access::plain_name(&name)).collect();
+        let names = names.into_iter().map(|name| access::normalize_host(&name)).collect();
         self.service.state.access.store(Arc::new(Access { token: Some(AdminToken::new(token)), names }));
         self.service.state.webhook_secret.store(webhook_secret.map(|secret| Arc::new(WebhookSecret::new(secret))));
     }
@@ -177,7 +179,7 @@ impl Gateway {
         certificate: Certificate,
         shutdown: impl Future<Output = ()>,
     ) -> io::Result<()> {
-        listen::serve(self.service, self.limits, Encrypted::new(listener, certificate)?, shutdown).await
+        listen::serve(self.service, self.limits, TlsListener::new(listener, certificate)?, shutdown).await
     }
 
     /// As [`Gateway::serve`], for programs of the users that may open the socket: changes need no
@@ -232,7 +234,7 @@ impl GatewayBuilder {
     /// node.
     #[must_use]
     pub fn host_name(mut self, name: impl AsRef<str>) -> Self {
-        self.access.names.insert(access::plain_name(name.as_ref()));
+        self.access.names.insert(access::normalize_host(name.as_ref()));
         self
     }
 
@@ -256,9 +258,15 @@ impl GatewayBuilder {
 
     /// How long requests in progress may take to end once the gateway has to stop. Default 10 s.
     #[must_use]
-    pub fn drain(mut self, drain: Duration) -> Self {
-        self.limits.drain = drain;
+    pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
+        self.limits.shutdown_timeout = timeout;
         self
+    }
+
+    /// Another name for [`shutdown_timeout`](Self::shutdown_timeout).
+    #[must_use]
+    pub fn drain(self, drain: Duration) -> Self {
+        self.shutdown_timeout(drain)
     }
 
     /// What the program does when its operator asks for other settings over HTTP. Without it, that is refused.
@@ -297,12 +305,19 @@ impl GatewayBuilder {
     /// The time within which a client has to send 16 KiB of a request's body, or read as much of a
     /// response; otherwise the body breaks off. Default 60 s.
     #[must_use]
-    pub fn client_patience(mut self, patience: Duration) -> Self {
-        self.client_patience = patience;
+    pub fn client_idle_timeout(mut self, timeout: Duration) -> Self {
+        self.client_idle_timeout = timeout;
         self
     }
 
-    /// The gateway.
+    /// The former name of [`client_idle_timeout`](Self::client_idle_timeout).
+    #[deprecated(note = "renamed to `client_idle_timeout`")]
+    #[must_use]
+    pub fn client_patience(self, patience: Duration) -> Self {
+        self.client_idle_timeout(patience)
+    }
+
+    /// Builds the gateway.
     #[must_use]
     pub fn build(self) -> Gateway {
         let state = State {
@@ -311,17 +326,17 @@ impl GatewayBuilder {
             access: ArcSwap::from_pointee(self.access),
             // Otherwise everybody would read without a question to the origin.
             rights: self.rights.or_else(|| self.origin_rights.map(|_| Rights::none())),
-            origin: self.origin_rights.map(AtOrigin::new),
+            origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
             control: self.control,
             requests: FairSemaphore::new(self.requests_max),
             client_limits: ClientLimits::default(),
-            responses: Responses::default(),
-            client_patience: self.client_patience,
-            admission: Arc::new(Admission::default()),
+            slow_readers: SlowReaders::default(),
+            client_idle_timeout: self.client_idle_timeout,
+            admin_limits: Arc::new(AdminLimits::default()),
             background: Background::new(BACKGROUND_CHANGES_MAX),
-            refused: Arc::default(),
-            answers: Answers::new(),
+            rejections: Arc::default(),
+            request_feed: RequestFeed::new(),
             watchers: FairSemaphore::new(WATCHERS_MAX),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(self.stuck_threads),

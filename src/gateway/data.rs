@@ -14,11 +14,12 @@ use http::{HeaderValue, Request, StatusCode, Uri, header, uri::PathAndQuery};
 use tower::Service;
 
 use super::{
-    body::IdleTimeoutBody,
-    callers::Caller,
-    headers, page,
+    admin::page,
+    auth::{principal::Principal, rules::Right},
+    client_limits::Caller,
+    headers,
     problem::Problem,
-    rights::{Right, asker::Asker},
+    server::slow_senders::IdleTimeoutBody,
     state::State,
 };
 use crate::{
@@ -36,52 +37,52 @@ use crate::{
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers one request for data; a limit applies to the number at once.
-pub(super) async fn answer(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Response {
-    let most = state.client_limits.requests_of(&asker.caller);
-    let place = match state.requests.try_acquire_within(&asker.caller, most) {
-        Ok(place) => place,
+pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Response {
+    let max = state.client_limits.requests_of(&principal.caller);
+    let permit = match state.requests.try_acquire_within(&principal.caller, max) {
+        Ok(permit) => permit,
         Err(Full::ForCaller) => {
-            state.held(&asker.caller, "requests");
-            let detail = format!("you have {most} requests in progress, and no client may have more");
+            state.count_throttled(&principal.caller, "requests");
+            let detail = format!("you have {max} requests in progress, and no client may have more");
             return Problem::too_many(detail, Duration::from_secs(1)).into_response();
         }
         Err(Full::ForAll) => {
-            state.held(&asker.caller, "node");
+            state.count_throttled(&principal.caller, "node");
             let detail = "this node answers as many requests as it can; try again, or try another node";
             return Problem::overloaded(detail).into_response();
         }
     };
-    match route(state, asker, request).await {
-        Ok(response) => response.map(|body| Body::new(GuardedBody::new(body, place))),
+    match route(state, principal, request).await {
+        Ok(response) => response.map(|body| Body::new(GuardedBody::new(body, permit))),
         Err(problem) => problem.into_response(),
     }
 }
 
-async fn route(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Result<Response, Problem> {
+async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Result<Response, Problem> {
     if request.uri().path() == "/"
-        && let Some(response) = page::elsewhere(request.method(), request.uri())
+        && let Some(response) = page::redirect(request.method(), request.uri())
     {
         return Ok(response);
     }
-    let mut request = request.map(|body| IdleTimeoutBody::new(body, state.client_patience));
+    let mut request = request.map(|body| IdleTimeoutBody::new(body, state.client_idle_timeout));
     to_origin_form(&mut request)?;
     let key = match state.transport.key_of_request(request.uri()) {
         Ok(key) => key,
-        Err(error) => return page::elsewhere(request.method(), request.uri()).ok_or_else(|| error.into()),
+        Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| error.into()),
     };
     // Before any look at what there is: neither the answer nor its time tells a held key from another one.
     let read_as = state.client.read_as(&key);
     match &state.origin {
-        Some(origin) if asker.is_for_the_origin(&read_as) => {
+        Some(origin) if principal.needs_origin_check(&read_as) => {
             let credential = request.headers().get(header::AUTHORIZATION);
-            origin.demand(&state.client, &asker.caller, &read_as, credential).await?;
+            origin.authorize(&state.client, &principal.caller, &read_as, credential).await?;
         }
-        _ => asker.demand(Right::Read, read_as.as_str())?,
+        _ => principal.authorize(Right::Read, read_as.as_str())?,
     }
     joined(state).await?;
-    if state.client_limits.count_new_keys() && !state.client.is_there_or_comes(&key) {
-        state.client_limits.new_key(&asker.caller).map_err(|wait| {
-            state.held(&asker.caller, "new_keys");
+    if state.client_limits.limits_new_keys() && !state.client.is_there_or_comes(&key) {
+        state.client_limits.new_key(&principal.caller).map_err(|wait| {
+            state.count_throttled(&principal.caller, "new_keys");
             Problem::too_many("you have asked for too many keys that no node has yet", wait)
         })?;
     }
@@ -90,48 +91,48 @@ async fn route(state: &Arc<State>, asker: &Asker, request: Request<Body>) -> Res
         // git-lfs sends what its user demands of the repository.
         request.headers_mut().remove(AT_LEAST);
     }
-    if asker.rights.is_some() {
+    if principal.rights.is_some() {
         // It was meant for this node.
         request.headers_mut().remove(header::AUTHORIZATION);
     }
-    if asker.caller != Caller::Operator {
-        request.headers_mut().insert(CLIENT, asker.caller.as_field());
+    if principal.caller != Caller::Operator {
+        request.headers_mut().insert(CLIENT, principal.caller.header_value());
     }
-    let is_private = asker.is_private(&read_as);
-    let begun = state.answers.begin(&key);
+    let is_private = principal.is_private(&read_as);
+    let entry = state.request_feed.begin(&key);
     let response = state.client.transport_for_key(key).call(request).await;
-    if let Some(begun) = begun {
+    if let Some(entry) = entry {
         match &response {
-            Ok(response) => begun.answered(response.status(), Some(response.headers())),
-            Err(error) => begun.answered(error.status(), None),
+            Ok(response) => entry.finish(response.status(), Some(response.headers())),
+            Err(error) => entry.finish(error.status(), None),
         }
     }
     let mut response = response.inspect_err(|error| {
         if error.status() == StatusCode::SERVICE_UNAVAILABLE {
-            state.held(&asker.caller, "holders");
+            state.count_throttled(&principal.caller, "holders");
         }
     })?;
     headers::strip_response(response.headers_mut());
-    headers::disarm(response.headers_mut());
+    headers::add_sandbox_headers(response.headers_mut());
     if is_private {
-        headers::keep_private(response.headers_mut());
+        headers::mark_private(response.headers_mut());
     }
     if let Some(answered) = response.extensions().get::<ServedBy>().cloned() {
         headers::describe(response.headers_mut(), &answered);
     }
     let response = response.map(Body::new);
-    Ok(if state.client_limits.count_bytes(&asker.caller) { paced(state, asker, response) } else { response })
+    Ok(if state.client_limits.limits_bytes(&principal.caller) { paced(state, principal, response) } else { response })
 }
 
 /// The response at the rate of its client.
-fn paced(state: &Arc<State>, asker: &Asker, response: Response) -> Response {
+fn paced(state: &Arc<State>, principal: &Principal, response: Response) -> Response {
     /// Small enough for the data to arrive evenly.
     const CHUNK_BYTES: usize = 16 << 10;
-    let (state, caller, mut was_held) = (state.clone(), asker.caller.clone(), false);
+    let (state, caller, mut was_throttled) = (state.clone(), principal.caller.clone(), false);
     let pace = move |bytes| {
         let wait = state.client_limits.sent(&caller, bytes);
-        if !wait.is_zero() && !std::mem::replace(&mut was_held, true) {
-            state.held(&caller, "bytes");
+        if !wait.is_zero() && !std::mem::replace(&mut was_throttled, true) {
+            state.count_throttled(&caller, "bytes");
         }
         wait
     };

@@ -18,48 +18,48 @@ const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 /// Removes the fields of a request that the provider must not see. Of this system's own, clients may only
 /// demand a version.
-pub(super) fn strip_request(fields: &mut HeaderMap) {
-    hop::strip(fields);
-    let own = fields.keys().filter(|name| name.as_str().starts_with(OWN_PREFIX) && *name != AT_LEAST);
+pub(crate) fn strip_request(headers: &mut HeaderMap) {
+    hop::strip(headers);
+    let own = headers.keys().filter(|name| name.as_str().starts_with(OWN_PREFIX) && *name != AT_LEAST);
     let own: Vec<HeaderName> = own.cloned().collect();
     for name in own {
-        fields.remove(name);
+        headers.remove(name);
     }
 }
 
 /// Tells the provider that the client has sent the request by HTTPS, as a proxy before this node would.
-pub(super) fn note_https(fields: &mut HeaderMap) {
-    fields.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+pub(crate) fn mark_https(headers: &mut HeaderMap) {
+    headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
 }
 
 /// Removes the fields of a response that the client must not see.
-pub(super) fn strip_response(fields: &mut HeaderMap) {
-    hop::strip(fields);
+pub(crate) fn strip_response(headers: &mut HeaderMap) {
+    hop::strip(headers);
 }
 
 /// Keeps browsers from running what is in the data: it has the same origin as the operations under `/-/`. Documents of
 /// PDF run nothing there, and browsers show them only without a sandbox.
-pub(super) fn disarm(fields: &mut HeaderMap) {
-    fields.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if fields.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/pdf") {
+pub(crate) fn add_sandbox_headers(headers: &mut HeaderMap) {
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/pdf") {
         // Beside the origin's own policy: browsers apply both.
-        fields.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        headers.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     }
 }
 
 /// Keeps a response out of caches that serve several clients, such as that of a proxy before this node: they would pass
 /// it on to those who have no right to it.
-pub(super) fn keep_private(fields: &mut HeaderMap) {
-    fields.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
+pub(crate) fn mark_private(headers: &mut HeaderMap) {
+    headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
 /// Adds which node answered, and whether it had the key already.
-pub(super) fn describe(fields: &mut HeaderMap, answered: &ServedBy) {
-    fields.insert(NODE, name_value(&answered.node));
+pub(crate) fn describe(headers: &mut HeaderMap, answered: &ServedBy) {
+    headers.insert(NODE, name_value(&answered.node));
     let is_miss = answered.found == Found::Fetched;
     let status = if is_miss { "datad-gossip; fwd=miss; stored" } else { "datad-gossip; hit" };
     // Appended: caches list themselves from the origin's end to the client's.
-    fields.append(CACHE_STATUS, HeaderValue::from_static(status));
+    headers.append(CACHE_STATUS, HeaderValue::from_static(status));
 }
 
 fn name_value(node: &NodeName) -> HeaderValue {
@@ -70,14 +70,18 @@ fn name_value(node: &NodeName) -> HeaderValue {
 mod tests {
     use super::*;
 
-    fn fields(lines: &[(&'static str, &'static str)]) -> HeaderMap {
+    fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         lines.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
     }
 
     #[test]
     fn fields_of_this_system_are_removed_from_others() {
-        let mut map =
-            fields(&[("x-datad-node", "evil"), ("x-datad-anything", "1"), ("x-other", "1"), ("x-datad-at-least", "1")]);
+        let mut map = headers(&[
+            ("x-datad-node", "evil"),
+            ("x-datad-anything", "1"),
+            ("x-other", "1"),
+            ("x-datad-at-least", "1"),
+        ]);
         strip_request(&mut map);
         assert_eq!(map.len(), 2);
         assert!(map.contains_key("x-other") && map.contains_key("x-datad-at-least"));
@@ -85,19 +89,19 @@ mod tests {
 
     #[test]
     fn data_cannot_act_in_a_browser() {
-        let mut map = fields(&[("content-type", "text/html"), ("content-security-policy", "img-src 'none'")]);
-        disarm(&mut map);
+        let mut map = headers(&[("content-type", "text/html"), ("content-security-policy", "img-src 'none'")]);
+        add_sandbox_headers(&mut map);
         assert_eq!(map["x-content-type-options"], "nosniff");
         assert!(map.get_all("content-security-policy").iter().eq(["img-src 'none'", "sandbox"]));
-        let mut map = fields(&[("content-type", "application/pdf")]);
-        disarm(&mut map);
+        let mut map = headers(&[("content-type", "application/pdf")]);
+        add_sandbox_headers(&mut map);
         assert!(!map.contains_key("content-security-policy"));
     }
 
     #[test]
     fn the_response_names_the_node_that_answered_after_the_caches_before_it() {
         let answered = |found| ServedBy { node: NodeName::new("n1").unwrap(), found };
-        let mut map = fields(&[("cache-status", "Origin; hit"), ("x-datad-node", "forged")]);
+        let mut map = headers(&[("cache-status", "Origin; hit"), ("x-datad-node", "forged")]);
         describe(&mut map, &answered(Found::Fetched));
         assert_eq!(map.get_all("x-datad-node").iter().collect::<Vec<_>>(), ["n1"]);
         let said: Vec<_> = map.get_all("cache-status").iter().collect();

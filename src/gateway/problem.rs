@@ -20,19 +20,19 @@ use crate::{
 
 /// A problem document for a client. Boxed, because it is the rare error of many results.
 #[derive(Debug)]
-pub(super) struct Problem(Box<Contents>);
+pub(crate) struct Problem(Box<Contents>);
 
 #[derive(Debug)]
 struct Contents {
     status: StatusCode,
     document: api::Problem,
     retry_after: Option<Duration>,
-    fields: Vec<(header::HeaderName, &'static str)>,
+    headers: Vec<(header::HeaderName, &'static str)>,
 }
 
 impl Problem {
     /// A problem of the kind `name`, which is the end of its type URI.
-    pub(super) fn new(status: StatusCode, name: &str, title: &'static str, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, name: &str, title: &'static str, detail: impl Into<String>) -> Self {
         let document = api::Problem {
             kind: format!("urn:datad-gossip:problem:{name}"),
             title: title.into(),
@@ -41,48 +41,48 @@ impl Problem {
             key: None,
             attempts: None,
         };
-        Self(Box::new(Contents { status, document, retry_after: None, fields: Vec::new() }))
+        Self(Box::new(Contents { status, document, retry_after: None, headers: Vec::new() }))
     }
 
-    pub(super) fn bad_request(detail: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", "The request makes no sense here", detail)
     }
 
-    pub(super) fn unknown_operation(path: &str) -> Self {
+    pub(crate) fn unknown_operation(path: &str) -> Self {
         let detail = format!("there is no operation {path}; data does not begin with /-/");
         Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)
     }
 
     /// An operation that this build does not have.
     #[cfg(not(feature = "metrics"))]
-    pub(super) fn not_built(feature: &str) -> Self {
+    pub(crate) fn not_built(feature: &str) -> Self {
         let detail = format!("this program was built without the feature `{feature}` of datad-gossip");
         Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)
     }
 
-    pub(super) fn method(allowed: &'static str) -> Self {
+    pub(crate) fn method(allowed: &'static str) -> Self {
         let detail = format!("this operation takes {allowed}");
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method", "Wrong method", detail).with_field(header::ALLOW, allowed)
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method", "Wrong method", detail).with_header(header::ALLOW, allowed)
     }
 
-    pub(super) fn overloaded(detail: impl Into<String>) -> Self {
+    pub(crate) fn overloaded(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "Too much at once", detail)
             .with_retry_after(Duration::from_secs(1))
     }
 
     /// A client is at a limit of its own until `after` has passed.
-    pub(super) fn too_many(detail: impl Into<String>, after: Duration) -> Self {
+    pub(crate) fn too_many(detail: impl Into<String>, after: Duration) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "too-many", "Too many requests of one client", detail)
             .with_retry_after(after)
     }
 
-    pub(super) fn not_ready(detail: impl Into<String>) -> Self {
+    pub(crate) fn not_ready(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node does not serve", detail)
             .with_retry_after(Duration::from_secs(1))
     }
 
     /// A node does not leave, because it alone has these keys.
-    pub(super) fn last_holder(drained: &Drained) -> Self {
+    pub(crate) fn last_holder(drained: &Drained) -> Self {
         let keys: Vec<&str> = drained.keys.iter().map(Key::as_str).collect();
         let more = drained.remaining.saturating_sub(keys.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -94,13 +94,13 @@ impl Problem {
         Self::new(StatusCode::CONFLICT, "last-holder", "The node is the last holder of some keys", detail)
     }
 
-    pub(super) fn with_retry_after(mut self, after: Duration) -> Self {
+    pub(crate) fn with_retry_after(mut self, after: Duration) -> Self {
         self.0.retry_after = Some(after);
         self
     }
 
-    pub(super) fn with_field(mut self, name: header::HeaderName, value: &'static str) -> Self {
-        self.0.fields.push((name, value));
+    pub(crate) fn with_header(mut self, name: header::HeaderName, value: &'static str) -> Self {
+        self.0.headers.push((name, value));
         self
     }
 
@@ -201,19 +201,19 @@ impl From<RemoveError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Contents { status, document, retry_after, fields: own } = *self.0;
+        let Contents { status, document, retry_after, headers: own } = *self.0;
         let body = serde_json::to_vec(&document).expect("a problem is plain data");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
-        let fields = response.headers_mut();
-        fields.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         // Errors are temporary; a cache must not keep them.
-        fields.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(after) = retry_after {
-            fields.insert(header::RETRY_AFTER, whole_seconds(after).into());
+            headers.insert(header::RETRY_AFTER, whole_seconds(after).into());
         }
         for (name, value) in own {
-            fields.append(name, HeaderValue::from_static(value));
+            headers.append(name, HeaderValue::from_static(value));
         }
         response
     }

@@ -8,92 +8,92 @@ use tower::ServiceExt;
 use tracing::{Instrument, Span};
 
 use super::{
-    access::Peer,
-    access_log::Asked,
-    audit::Change,
-    data, headers, operations,
-    quiet::UnderWay,
-    rights::asker::Asker,
+    access_log::AccessLogEntry,
+    admin::{audit::AuditEntry, routes::routes},
+    auth::{access::Peer, principal::Principal},
+    data, headers,
+    server::idle_connections::ActiveRequest,
     state::{Closing, State},
 };
 use crate::util::trace;
 
 /// Answers the requests of all connections of one gateway.
 #[derive(Debug, Clone)]
-pub(super) struct Service {
-    pub(super) state: Arc<State>,
-    operations: axum::Router,
+pub(crate) struct Service {
+    pub(crate) state: Arc<State>,
+    admin: axum::Router,
     /// Of the listener that the requests come from.
-    pub(super) closing: Closing,
+    pub(crate) closing: Closing,
 }
 
 impl Service {
-    pub(super) fn new(state: Arc<State>) -> Self {
-        Self { operations: operations::routes(state.clone()), state, closing: Closing::default() }
+    pub(crate) fn new(state: Arc<State>) -> Self {
+        Self { admin: routes(state.clone()), state, closing: Closing::default() }
     }
 
     /// Answers one request. Its response counts as in progress until its body ends, and is watched
     /// until then.
-    pub(super) async fn answer(&self, peer: &Peer, request: Request<Body>, under_way: UnderWay) -> Response<Body> {
-        let is_operation = is_operation(request.uri().path());
+    pub(crate) async fn handle(&self, peer: &Peer, request: Request<Body>, active: ActiveRequest) -> Response<Body> {
+        let is_admin = is_admin(request.uri().path());
         #[cfg(feature = "metrics")]
-        let measured = match is_operation {
+        let measured = match is_admin {
             true => self.state.metrics.operations.begin(),
             false => self.state.metrics.data.begin(),
         };
-        let asked = Asked::of(&request);
-        let is_change = is_operation && !matches!(*request.method(), Method::GET | Method::HEAD);
-        let asker = self.state.asker(peer, request.headers());
-        let who = asker.who.clone();
-        let change = is_change.then(|| Change::of(&self.state.client, &self.state.refused, peer, &who, &request));
+        let log_entry = AccessLogEntry::of(&request);
+        let is_change = is_admin && !matches!(*request.method(), Method::GET | Method::HEAD);
+        let principal = self.state.principal(peer, request.headers());
+        let identity = principal.identity.clone();
+        let change =
+            is_change.then(|| AuditEntry::of(&self.state.client, &self.state.rejections, peer, &identity, &request));
         // Those who only look at the node do it again and again.
-        let is_traced = is_change || !is_operation;
+        let is_traced = is_change || !is_admin;
         let span = if is_traced {
             trace::span!("gateway", method = %request.method(), path = request.uri().path())
         } else {
             Span::none()
         };
         trace::continue_from(&span, request.headers());
-        let response = self.respond(peer, asker, is_operation, is_change, request).instrument(span).await;
+        let response = self.dispatch(peer, principal, is_admin, is_change, request).instrument(span).await;
         if let Some(change) = change {
-            change.answered(response.status());
+            change.finish(response.status());
         }
-        if let Some(asked) = asked {
-            asked.answered(peer, &who, &response);
+        if let Some(log_entry) = log_entry {
+            log_entry.finish(peer, &identity, &response);
         }
         #[cfg(feature = "metrics")]
-        let response = measured.answered(self.state.client.view().me(), response);
-        response.map(|body| Body::new(self.state.responses.watch(body, under_way)))
+        let response = measured.finish(self.state.client.view().me(), response);
+        response.map(|body| Body::new(self.state.slow_readers.watch(body, active)))
     }
 
-    async fn respond(
+    async fn dispatch(
         &self,
         peer: &Peer,
-        asker: Asker,
-        is_operation: bool,
+        principal: Principal,
+        is_admin: bool,
         is_change: bool,
         mut request: Request<Body>,
     ) -> Response<Body> {
         if is_change || matches!(peer, Peer::Tcp { is_local: true, .. }) {
             let (parts, body) = request.into_parts();
-            if let Err(problem) = self.state.access.load().check_name(peer, &parts) {
+            if let Err(problem) = self.state.access.load().check_host(peer, &parts) {
                 return problem.into_response();
             }
             request = Request::from_parts(parts, body);
         }
-        if !is_operation {
+        if !is_admin {
             if matches!(peer, Peer::Tcp { is_encrypted: true, .. }) {
-                headers::note_https(request.headers_mut());
+                headers::mark_https(request.headers_mut());
             }
-            return data::answer(&self.state, &asker, request).await;
+            return data::serve(&self.state, &principal, request).await;
         }
-        request.extensions_mut().insert(asker);
+        request.extensions_mut().insert(principal);
         request.extensions_mut().insert(self.closing.clone());
-        let answered = self.operations.clone().oneshot(request).await;
+        let answered = self.admin.clone().oneshot(request).await;
         answered.unwrap_or_else(|never| match never {})
     }
 }
 
-fn is_operation(path: &str) -> bool {
+fn is_admin(path: &str) -> bool {
     path.strip_prefix("/-").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -12,27 +12,30 @@ use tokio_util::sync::CancellationToken;
 #[cfg(feature = "metrics")]
 use super::metrics::Metrics;
 use super::{
-    access::{Access, Peer},
-    admission::Admission,
-    answered::Answers,
-    audit::Refused,
-    background::Background,
-    callers::{Caller, ClientLimits},
-    control::Control,
-    progress::Responses,
-    rights::{Rights, asker::Asker, origin::AtOrigin},
-    signature::WebhookSecret,
+    admin::{
+        audit::RejectionLimiter, background::Background, control::Control, limits::AdminLimits,
+        webhook::signature::WebhookSecret,
+    },
+    auth::{
+        access::{Access, Peer},
+        origin::OriginAuthorizer,
+        principal::Principal,
+        rights::Rights,
+    },
+    client_limits::{Caller, ClientLimits},
+    request_feed::RequestFeed,
+    server::slow_readers::SlowReaders,
 };
 use crate::{client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
 
 /// Cancelled when a listener begins to close, which ends the responses that would last for ever. An extension of
 /// requests.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Closing(pub(super) CancellationToken);
+pub(crate) struct Closing(pub(crate) CancellationToken);
 
 /// The program's [`Control`].
 #[derive(Clone)]
-pub(super) struct Controls(pub(super) Arc<dyn Control>);
+pub(crate) struct Controls(pub(crate) Arc<dyn Control>);
 
 impl std::fmt::Debug for Controls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -42,46 +45,46 @@ impl std::fmt::Debug for Controls {
 
 /// What all requests share.
 #[derive(Debug)]
-pub(super) struct State {
-    pub(super) client: Client,
-    pub(super) transport: PathTransport,
-    pub(super) access: ArcSwap<Access>,
+pub(crate) struct State {
+    pub(crate) client: Client,
+    pub(crate) transport: PathTransport,
+    pub(crate) access: ArcSwap<Access>,
     /// What subjects may do. Without it everybody reads, and only the operator changes something.
-    pub(super) rights: Option<Rights>,
+    pub(crate) rights: Option<Rights>,
     /// Whom the origins let read, beside the subjects.
-    pub(super) origin: Option<AtOrigin>,
-    pub(super) webhook_secret: ArcSwapOption<WebhookSecret>,
-    pub(super) control: Option<Controls>,
+    pub(crate) origin: Option<OriginAuthorizer>,
+    pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
+    pub(crate) control: Option<Controls>,
     /// Places for requests for data.
-    pub(super) requests: FairSemaphore<Caller>,
+    pub(crate) requests: FairSemaphore<Caller>,
     /// What each client may cost.
-    pub(super) client_limits: ClientLimits,
-    pub(super) responses: Responses,
+    pub(crate) client_limits: ClientLimits,
+    pub(crate) slow_readers: SlowReaders,
     /// How long a client may send or read next to nothing.
-    pub(super) client_patience: Duration,
-    pub(super) admission: Arc<Admission>,
-    pub(super) background: Background,
-    pub(super) refused: Arc<Refused>,
-    pub(super) answers: Answers,
+    pub(crate) client_idle_timeout: Duration,
+    pub(crate) admin_limits: Arc<AdminLimits>,
+    pub(crate) background: Background,
+    pub(crate) rejections: Arc<RejectionLimiter>,
+    pub(crate) request_feed: RequestFeed,
     /// Places for clients that watch events or requests.
-    pub(super) watchers: FairSemaphore<Caller>,
+    pub(crate) watchers: FairSemaphore<Caller>,
     #[cfg(feature = "metrics")]
-    pub(super) metrics: Metrics,
+    pub(crate) metrics: Metrics,
     /// Whether the node has joined; it stays true.
-    pub(super) joined: AtomicBool,
+    pub(crate) joined: AtomicBool,
 }
 
 impl State {
     /// Counts a request that a limit holds back.
-    pub(super) fn held(&self, caller: &Caller, limit: &'static str) {
+    pub(crate) fn count_throttled(&self, caller: &Caller, limit: &'static str) {
         #[cfg(feature = "metrics")]
-        self.metrics.held(limit, caller);
+        self.metrics.count_throttled(limit, caller);
         tracing::debug!(client = %caller, limit, "a request was refused or slowed down by a limit");
     }
 
-    /// Who sent a request with these `fields` from `peer`.
-    pub(super) fn asker(&self, peer: &Peer, fields: &HeaderMap) -> Asker {
-        let rights = self.rights.as_ref().map(Rights::present);
-        self.access.load().asker(peer, fields, rights, self.client.unix_ms())
+    /// Who sent a request with these `headers` from `peer`.
+    pub(crate) fn principal(&self, peer: &Peer, headers: &HeaderMap) -> Principal {
+        let rights = self.rights.as_ref().map(Rights::current);
+        self.access.load().principal(peer, headers, rights, self.client.unix_ms())
     }
 }

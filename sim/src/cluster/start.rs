@@ -205,5 +205,5 @@ impl Cluster {
 
 /// The HTTP interface of a node.
 fn gateway(client: Client) -> Gateway {
-    Gateway::builder(client).admin_token(ADMIN_TOKEN).client_patience(CLIENT_PATIENCE).build()
+    Gateway::builder(client).admin_token(ADMIN_TOKEN).client_idle_timeout(CLIENT_PATIENCE).build()
 }

@@ -34,8 +34,8 @@ use prometheus_client::{
 };
 use tokio::time::Instant;
 
-use self::node::{Reading, State};
-use super::callers::Caller;
+use self::node::{NodeCollector, Snapshot};
+use super::client_limits::Caller;
 use crate::{
     client::Client,
     key::NodeName,
@@ -44,21 +44,21 @@ use crate::{
 };
 
 /// The content type of the text that [`Metrics::render`] makes.
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// That of [`as_plain_text`].
-pub(super) const PLAIN_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const PLAIN_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The classes of status, from 200 on.
 const STATUSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 /// How often the state of the node is read for the registry of a program.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// Clients that a metric names; strangers without number must not fill the memory of Prometheus.
-const CLIENTS_NAMED: usize = 100;
+const CLIENT_LABELS_MAX: usize = 100;
 /// Where data came from; the first one is for responses without data.
 const CACHE: [&str; 6] = ["none", "hit", "peer", "stale", "miss", "shared"];
 
 /// OpenMetrics in the older format of Prometheus, for those who do not ask for the newer one: a counter is described by the
 /// name of its sample, and there are no units.
-pub(super) fn as_plain_text(text: &str) -> String {
+pub(crate) fn as_plain_text(text: &str) -> String {
     let counters: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
     let mut plain = String::with_capacity(text.len());
@@ -75,54 +75,54 @@ pub(super) fn as_plain_text(text: &str) -> String {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfKind {
+struct KindLabels {
     kind: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfStatus {
+struct StatusLabels {
     kind: &'static str,
     status: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfCache {
+struct CacheLabels {
     kind: &'static str,
     cache: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfClient {
+struct ClientLabels {
     limit: &'static str,
     client: String,
 }
 
 /// The metrics of one gateway.
 #[derive(Debug)]
-pub(super) struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
-    counted: Counted,
+    http: HttpMetrics,
     /// The clients that the counts of held requests name.
     named: Mutex<BTreeSet<Caller>>,
     /// Requests for paths below the root.
-    pub(super) data: Requests,
+    pub(crate) data: Requests,
     /// Requests for paths below `/-/`.
-    pub(super) operations: Requests,
+    pub(crate) operations: Requests,
     /// The count of a watchdog, if there is one.
     stuck_threads: Option<Arc<AtomicU64>>,
 }
 
 /// What is counted as requests pass.
 #[derive(Debug)]
-struct Counted {
-    in_flight: Family<OfKind, Gauge>,
-    ended: Family<OfStatus, Counter>,
-    seconds: Family<OfCache, Histogram>,
+struct HttpMetrics {
+    in_flight: Family<KindLabels, Gauge>,
+    ended: Family<StatusLabels, Counter>,
+    seconds: Family<CacheLabels, Histogram>,
     /// Requests that a limit held back.
-    held: Family<OfClient, Counter>,
+    throttled: Family<ClientLabels, Counter>,
 }
 
-impl Counted {
+impl HttpMetrics {
     fn register(&self, registry: &mut Registry) {
         registry.register("http_in_flight", "HTTP requests whose response has not ended", self.in_flight.clone());
         registry.register("http_requests", "Answered HTTP requests by class of status", self.ended.clone());
@@ -133,13 +133,13 @@ impl Counted {
         let help = "Requests of a client that met a limit: of its requests at once (requests), of new keys a minute \
                     (new_keys), of all requests of this node (node), of what the nodes with the key can do (holders), or \
                     of its bytes a second (bytes), which slows them down; beyond a hundred clients, they are `others`";
-        registry.register("http_held", help, self.held.clone());
+        registry.register("http_held", help, self.throttled.clone());
     }
 }
 
 /// The requests of one kind. All series exist from the start, so that a request only adds to them.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(crate) struct Requests {
     in_flight: Gauge,
     /// By [`STATUSES`].
     ended: Vec<Counter>,
@@ -148,40 +148,40 @@ pub(super) struct Requests {
 }
 
 impl Metrics {
-    pub(super) fn new(stuck_threads: Option<Arc<AtomicU64>>) -> Self {
-        let (in_flight, ended) = (Family::<OfKind, Gauge>::default(), Family::<OfStatus, Counter>::default());
-        let seconds = Family::<OfCache, Histogram>::new_with_constructor(latencies);
+    pub(crate) fn new(stuck_threads: Option<Arc<AtomicU64>>) -> Self {
+        let (in_flight, ended) = (Family::<KindLabels, Gauge>::default(), Family::<StatusLabels, Counter>::default());
+        let seconds = Family::<CacheLabels, Histogram>::new_with_constructor(latencies);
         let of_kind = |kind, cache: &[&'static str]| Requests {
-            in_flight: in_flight.get_or_create_owned(&OfKind { kind }),
-            ended: STATUSES.map(|status| ended.get_or_create_owned(&OfStatus { kind, status })).into(),
-            seconds: cache.iter().map(|cache| seconds.get_or_create_owned(&OfCache { kind, cache })).collect(),
+            in_flight: in_flight.get_or_create_owned(&KindLabels { kind }),
+            ended: STATUSES.map(|status| ended.get_or_create_owned(&StatusLabels { kind, status })).into(),
+            seconds: cache.iter().map(|cache| seconds.get_or_create_owned(&CacheLabels { kind, cache })).collect(),
         };
         let (data, operations) = (of_kind("data", &CACHE), of_kind("operations", &CACHE[..1]));
-        let counted = Counted { in_flight, ended, seconds, held: Family::default() };
+        let http = HttpMetrics { in_flight, ended, seconds, throttled: Family::default() };
         let mut registry = Registry::with_prefix("datad");
-        counted.register(&mut registry);
-        Self { registry, counted, named: Mutex::default(), data, operations, stuck_threads }
+        http.register(&mut registry);
+        Self { registry, http, named: Mutex::default(), data, operations, stuck_threads }
     }
 
     /// Counts a request that `limit` held back.
-    pub(super) fn held(&self, limit: &'static str, caller: &Caller) {
+    pub(crate) fn count_throttled(&self, limit: &'static str, caller: &Caller) {
         let mut named = self.named.lock().expect("no panic under this lock");
-        let is_named = named.contains(caller) || (named.len() < CLIENTS_NAMED && named.insert(caller.clone()));
+        let is_named = named.contains(caller) || (named.len() < CLIENT_LABELS_MAX && named.insert(caller.clone()));
         let client = if is_named { caller } else { &Caller::Others };
-        self.counted.held.get_or_create(&OfClient { limit, client: client.to_string() }).inc();
+        self.http.throttled.get_or_create(&ClientLabels { limit, client: client.to_string() }).inc();
     }
 
     /// Shows all metrics in `registry` as well, with the state of `client`'s node a few seconds ago.
-    pub(super) fn register_into(&self, registry: &mut Registry, client: Client) {
+    pub(crate) fn register_into(&self, registry: &mut Registry, client: Client) {
         let registry = registry.sub_registry_with_prefix("datad");
-        self.counted.register(registry);
+        self.http.register(registry);
         let latest = Arc::new(ArcSwapOption::empty());
         let (shown, stuck_threads) = (Arc::downgrade(&latest), self.stuck_threads.clone());
         registry.register_collector(Box::new(Latest(latest)));
         tokio::spawn(async move {
             while let Some(latest) = shown.upgrade() {
                 let stuck_threads = stuck_threads.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
-                latest.store(Some(Arc::new(State(Reading { node: client.measured().await, stuck_threads }))));
+                latest.store(Some(Arc::new(NodeCollector(Snapshot { node: client.measured().await, stuck_threads }))));
                 drop(latest);
                 tokio::time::sleep(READ_INTERVAL).await;
             }
@@ -189,10 +189,10 @@ impl Metrics {
     }
 
     /// The text, with the present state of `client`'s node.
-    pub(super) async fn render(&self, client: &Client) -> String {
+    pub(crate) async fn render(&self, client: &Client) -> String {
         let stuck_threads = self.stuck_threads.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
         let mut state = Registry::with_prefix("datad");
-        state.register_collector(Box::new(State(Reading { node: client.measured().await, stuck_threads })));
+        state.register_collector(Box::new(NodeCollector(Snapshot { node: client.measured().await, stuck_threads })));
         let mut text = String::new();
         let written = encode_registry(&mut text, &self.registry).and_then(|()| encode_registry(&mut text, &state));
         written.and_then(|()| encode_eof(&mut text)).expect("writing to a string does not fail");
@@ -202,7 +202,7 @@ impl Metrics {
 
 /// The state that was read last. The registry of a program asks for it at once.
 #[derive(Debug)]
-struct Latest(Arc<ArcSwapOption<State>>);
+struct Latest(Arc<ArcSwapOption<NodeCollector>>);
 
 impl Collector for Latest {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -217,14 +217,14 @@ fn latencies() -> Histogram {
 
 impl Requests {
     /// A request has come.
-    pub(super) fn begin(&self) -> Observed<'_> {
+    pub(crate) fn begin(&self) -> Observed<'_> {
         self.in_flight.inc();
         Observed { requests: self, started: Instant::now(), in_flight: InFlight(self.in_flight.clone()) }
     }
 }
 
 /// A request that is being answered.
-pub(super) struct Observed<'a> {
+pub(crate) struct Observed<'a> {
     requests: &'a Requests,
     started: Instant,
     in_flight: InFlight,
@@ -232,7 +232,7 @@ pub(super) struct Observed<'a> {
 
 impl Observed<'_> {
     /// Counts the response of the node `me`, and the request as in flight until the response's body ends.
-    pub(super) fn answered(self, me: &NodeName, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn finish(self, me: &NodeName, response: Response<Body>) -> Response<Body> {
         let Self { requests, started, in_flight } = self;
         let class = usize::from(response.status().as_u16() / 100);
         requests.ended[class.clamp(2, 5) - 2].inc();

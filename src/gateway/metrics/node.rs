@@ -20,13 +20,13 @@ use crate::{
 
 /// What the metrics are read from.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct Snapshot {
     pub(super) node: Measured,
     pub(super) stuck_threads: u64,
 }
 
 /// The name of a metric, its help, and how it is read.
-type Metric = (&'static str, &'static str, fn(&Reading) -> Values);
+type Metric = (&'static str, &'static str, fn(&Snapshot) -> Values);
 
 /// The values of a metric: with a label, one for each of its values.
 struct Values {
@@ -125,7 +125,7 @@ const NODE: &[Metric] = &[
 ];
 
 /// What this node counts. The names end with `_total` in the text.
-const COUNTS: &[Metric] = &[
+const COUNTERS: &[Metric] = &[
     ("events", "What happened at this node since its start, by kind; a failure counts each time", |now| {
         by("event", now.node.events.iter().map(|(event, count)| (*event, *count as f64)))
     }),
@@ -165,16 +165,16 @@ const COUNTS: &[Metric] = &[
     }),
 ];
 
-fn of_work(now: &Reading, read: fn(&Backlog) -> f64) -> Values {
+fn of_work(now: &Snapshot, read: fn(&Backlog) -> f64) -> Values {
     let [waiting, running] = &now.node.updates;
     by("state", [("waiting", read(waiting)), ("running", read(running))])
 }
 
-fn of_links(now: &Reading, read: fn(&Link) -> f64) -> Values {
+fn of_links(now: &Snapshot, read: fn(&Link) -> f64) -> Values {
     by("peer", now.node.links.iter().map(|(peer, link): (&NodeName, _)| (peer.as_str(), read(link))))
 }
 
-fn of_origins(now: &Reading, read: fn(&Fetches) -> u64) -> Values {
+fn of_origins(now: &Snapshot, read: fn(&Fetches) -> u64) -> Values {
     by(
         "origin",
         now.node.fetches.iter().filter_map(|(source, fetches)| match source {
@@ -184,7 +184,7 @@ fn of_origins(now: &Reading, read: fn(&Fetches) -> u64) -> Values {
     )
 }
 
-fn of_copies(now: &Reading, read: fn(&Fetches) -> u64) -> Values {
+fn of_copies(now: &Snapshot, read: fn(&Fetches) -> u64) -> Values {
     by(
         "reason",
         now.node.fetches.iter().filter_map(|(source, fetches)| match source {
@@ -214,9 +214,9 @@ fn reason_name(reason: UpdateReason) -> &'static str {
 
 /// Writes what was read.
 #[derive(Debug)]
-pub(super) struct State(pub(super) Reading);
+pub(super) struct NodeCollector(pub(super) Snapshot);
 
-impl Collector for State {
+impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (name, help, read) in CLUSTER {
             let help =
@@ -226,7 +226,7 @@ impl Collector for State {
         for (name, help, read) in NODE {
             write(&mut encoder, name, &format!("{help}."), MetricType::Gauge, &read(&self.0))?;
         }
-        for (name, help, read) in COUNTS {
+        for (name, help, read) in COUNTERS {
             write(&mut encoder, name, &format!("{help}."), MetricType::Counter, &read(&self.0))?;
         }
         for measure in &self.0.node.provider {

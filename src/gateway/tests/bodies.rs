@@ -23,10 +23,10 @@ fn get_at(address: std::net::SocketAddr, path: &str) -> Request<Full<Bytes>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
     let (front, holder) = front_beside_a_holder("held").await;
-    let fields = "POST /held HTTP/1.1\r\nhost: localhost\r\n";
-    let chunked = format!("{fields}transfer-encoding: chunked\r\n\r\n4\r\nabcd\r\n3;x=y\r\nefg\r\n0\r\n\r\n");
-    let sized = format!("{fields}content-length: 9\r\n\r\n012345678");
-    let long = format!("{fields}content-length: 400000\r\n\r\n{}", "x".repeat(300_000));
+    let headers = "POST /held HTTP/1.1\r\nhost: localhost\r\n";
+    let chunked = format!("{headers}transfer-encoding: chunked\r\n\r\n4\r\nabcd\r\n3;x=y\r\nefg\r\n0\r\n\r\n");
+    let sized = format!("{headers}content-length: 9\r\n\r\n012345678");
+    let long = format!("{headers}content-length: 400000\r\n\r\n{}", "x".repeat(300_000));
     let mut broken: Vec<Vec<u8>> = Vec::new();
     for whole in [&chunked, &sized] {
         let head = whole.find("\r\n\r\n").unwrap() + 4;
@@ -37,20 +37,20 @@ async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
             broken.push(damaged);
         }
     }
-    broken.push(format!("{fields}transfer-encoding: chunked\r\n\r\nZZ\r\n").into_bytes());
+    broken.push(format!("{headers}transfer-encoding: chunked\r\n\r\nZZ\r\n").into_bytes());
     broken.push(long.into_bytes());
     let all = futures::future::join_all(broken.iter().map(|bytes| async {
         let mut stream = TcpStream::connect(front.address).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         // No more data follows: the rest of the body never arrives.
         stream.shutdown().await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Whatever the answer, if there is one: it ends.
-        let _ = stream.read_to_end(&mut answer).await;
+        let _ = stream.read_to_end(&mut response).await;
     }));
     tokio::time::timeout(TIMEOUT, all).await.expect("each request ends");
-    let answered = front.get("/-/healthz").await;
-    assert_eq!(answered.status(), StatusCode::OK);
+    let response = front.get("/-/healthz").await;
+    assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(front.get("/held").await.status(), StatusCode::OK);
     let located = front.node.client().locate(&Key::new("held").unwrap());
     assert!(
@@ -67,7 +67,7 @@ async fn a_request_with_two_lengths_is_refused_or_one_request_at_every_node() {
     let (front, holder) = front_beside_a_holder("held").await;
     let hidden = "GET /-/members HTTP/1.1\r\nhost: localhost\r\n\r\n";
     let chunked = format!("{:x}\r\n{hidden}\r\n0\r\n\r\n", hidden.len());
-    for (fields, is_refused) in [
+    for (headers, is_refused) in [
         ("content-length: 4\r\ntransfer-encoding: chunked", false),
         ("transfer-encoding: chunked\r\ncontent-length: 4", false),
         ("content-length: 4\r\ncontent-length: 5", true),
@@ -76,16 +76,16 @@ async fn a_request_with_two_lengths_is_refused_or_one_request_at_every_node() {
         ("transfer-encoding : chunked", true),
     ] {
         let mut stream = TcpStream::connect(front.address).await.unwrap();
-        let head = format!("POST /held HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{fields}\r\n\r\n");
+        let head = format!("POST /held HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}\r\n\r\n");
         stream.write_all(format!("{head}{chunked}").as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // A server that refuses a request need not read the rest of it.
-        let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("it ends");
-        let answer = String::from_utf8_lossy(&answer);
-        assert_eq!(answer.matches("HTTP/1.1 ").count(), 1, "{fields}: {answer}");
-        assert_eq!(answer.starts_with("HTTP/1.1 400"), is_refused, "{fields}: {answer}");
+        let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("it ends");
+        let response = String::from_utf8_lossy(&response);
+        assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{headers}: {response}");
+        assert_eq!(response.starts_with("HTTP/1.1 400"), is_refused, "{headers}: {response}");
         if !is_refused {
-            assert!(answer.contains(hidden) && !answer.contains("\"content-length\""), "{fields}: {answer}");
+            assert!(response.contains(hidden) && !response.contains("\"content-length\""), "{headers}: {response}");
         }
     }
     front.stop().await;
@@ -94,7 +94,7 @@ async fn a_request_with_two_lengths_is_refused_or_one_request_at_every_node() {
 
 #[tokio::test]
 async fn clients_that_read_nothing_are_given_up_and_leave_places_for_others_meanwhile() {
-    let front = front_with(|gateway| gateway.requests_max(16).client_patience(Duration::from_secs(2))).await;
+    let front = front_with(|gateway| gateway.requests_max(16).client_idle_timeout(Duration::from_secs(2))).await;
     front.get("/x").await;
     let mut greedy = h2(front.address, 0).await;
     let mut held = Vec::new();
@@ -124,7 +124,7 @@ async fn clients_that_read_nothing_are_given_up_and_leave_places_for_others_mean
 
 #[tokio::test]
 async fn a_client_that_reads_nothing_loses_its_connection() {
-    let front = front_with(|gateway| gateway.client_patience(Duration::from_secs(1))).await;
+    let front = front_with(|gateway| gateway.client_idle_timeout(Duration::from_secs(1))).await;
     front.get("/x").await;
     let mut stream = TcpStream::connect(front.address).await.unwrap();
     stream.write_all(b"GET /endless HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
@@ -161,8 +161,8 @@ async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
         }
     }
     let answers = tokio::time::timeout(TIMEOUT, futures::future::join_all(waiting)).await.expect("all are answered");
-    let answers: Vec<_> = answers.into_iter().map(|answer| answer.unwrap()).collect();
-    let refused = answers.iter().filter(|answer| answer.status() == StatusCode::SERVICE_UNAVAILABLE).count();
+    let answers: Vec<_> = answers.into_iter().map(|response| response.unwrap()).collect();
+    let refused = answers.iter().filter(|response| response.status() == StatusCode::SERVICE_UNAVAILABLE).count();
     // On a busy machine some find one later, when the other node seems dead for a moment.
     assert!((1..=400).contains(&refused), "{refused} of 750 found no place");
     let recorded = tokio::time::timeout(TIMEOUT, front.node.client().pin(&Key::new("silent").unwrap(), None)).await;
@@ -190,12 +190,12 @@ async fn a_long_request_at_a_holder_that_dies_ends_and_hurts_no_other() {
     drop(holder);
     let ends = futures::future::join_all(streams.iter_mut().map(|stream| async {
         let _ = stream.write_all(&vec![b'x'; 300_000]).await;
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer).await;
-        String::from_utf8_lossy(&answer).chars().take(12).collect::<String>()
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8_lossy(&response).chars().take(12).collect::<String>()
     }));
     let answers = tokio::time::timeout(TIMEOUT, ends).await.expect("each request ends");
-    assert!(answers.iter().all(|answer| answer.is_empty() || answer.starts_with("HTTP/1.1 ")), "{answers:?}");
+    assert!(answers.iter().all(|response| response.is_empty() || response.starts_with("HTTP/1.1 ")), "{answers:?}");
     assert_eq!(front.get("/-/healthz").await.status(), StatusCode::OK);
     front.stop().await;
 }

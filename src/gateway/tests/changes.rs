@@ -168,11 +168,11 @@ async fn a_request_under_a_foreign_name_is_refused() {
         for (method, path) in [(Method::GET, "/a"), (Method::GET, "/-/status"), (Method::PUT, "/-/pins/a")] {
             let request = Request::builder().method(&method).uri(path).header("host", host);
             let request = request.header("authorization", format!("Bearer {TOKEN}"));
-            let answered = front.ask(request.body(Full::default()).unwrap()).await;
-            assert_eq!(answered.status(), expected, "{method} {path} at {host}: {}", text(&answered));
+            let response = front.ask(request.body(Full::default()).unwrap()).await;
+            assert_eq!(response.status(), expected, "{method} {path} at {host}: {}", text(&response));
             if expected == 421 {
-                assert_eq!(json_of(&answered)["type"], "urn:datad-gossip:problem:wrong-host");
-                assert!(text(&answered).contains("--host-name"), "{}", text(&answered));
+                assert_eq!(json_of(&response)["type"], "urn:datad-gossip:problem:wrong-host");
+                assert!(text(&response).contains("--host-name"), "{}", text(&response));
             }
         }
     }

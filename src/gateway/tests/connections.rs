@@ -9,9 +9,9 @@ async fn a_client_that_begins_with_http_2_gets_http_2() {
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     let connection = tokio::spawn(connection);
     let request = Request::get("http://localhost/a").body(Full::<Bytes>::default()).unwrap();
-    let answered = sender.send_request(request).await.unwrap();
-    assert_eq!(answered.version(), http::Version::HTTP_2);
-    let said = answered.into_body().collect().await.unwrap().to_bytes();
+    let response = sender.send_request(request).await.unwrap();
+    assert_eq!(response.version(), http::Version::HTTP_2);
+    let said = response.into_body().collect().await.unwrap().to_bytes();
     assert!(said.starts_with(b"GET /a [\"host\""), "{said:?}");
     drop(sender);
     let _ = connection.await;
@@ -36,9 +36,9 @@ async fn connections_that_the_program_accepts_itself_are_served_until_the_end() 
     for (mut stream, (request, status)) in streams.into_iter().zip([("GET /a", 200), ("DELETE /-/keys/a", 403)]) {
         let request = format!("{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
     }
     drop(stop);
     serving.await.unwrap();
@@ -97,13 +97,13 @@ async fn idle_connections_give_up_their_slots_to_new_ones_and_busy_ones_do_not()
 async fn oversized_or_invalid_heads_are_refused() {
     let front = front().await;
     let long = "x".repeat(70_000);
-    let answer = front.raw(&format!("GET /{long} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await;
-    assert!(answer.starts_with("HTTP/1.1 414") || answer.starts_with("HTTP/1.1 431"), "{answer}");
-    let answer =
+    let response = front.raw(&format!("GET /{long} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await;
+    assert!(response.starts_with("HTTP/1.1 414") || response.starts_with("HTTP/1.1 431"), "{response}");
+    let response =
         front.raw(&format!("GET /{} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n", &long[..600])).await;
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("more than 512"), "{answer}");
-    let answer = front.raw("OPTIONS * HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("more than 512"), "{response}");
+    let response = front.raw("OPTIONS * HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     front.stop().await;
 }
 

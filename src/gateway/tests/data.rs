@@ -21,8 +21,8 @@ async fn the_provider_sees_methods_bodies_and_fields_but_not_those_of_the_hop() 
     let front = front().await;
     let request = Request::builder().method(Method::PUT).uri("/x").header("x-datad-node", "evil");
     let request = request.header("connection", "x-mine").header("x-mine", "1").header("x-yours", "1");
-    let answered = front.ask(request.body(Full::from("payload")).unwrap()).await;
-    let said = text(&answered);
+    let response = front.ask(request.body(Full::from("payload")).unwrap()).await;
+    let said = text(&response);
     assert!(said.starts_with("PUT /x ") && said.ends_with(" payload") && said.contains("x-yours"), "{said}");
     assert!(!said.contains("x-mine") && !said.contains("x-datad-node") && !said.contains("\"connection\""), "{said}");
     let head = front.ask(Request::head("/x").body(Full::default()).unwrap()).await;
@@ -72,13 +72,13 @@ async fn errors_are_answered_as_problem_documents() {
         ("/-/event", 404, "unknown-operation"),
     ];
     for (path, status, kind) in cases {
-        let answered = front.get(path).await;
-        assert_eq!(answered.status(), status, "{path}");
-        assert_eq!(answered.headers()[header::CONTENT_TYPE], "application/problem+json", "{path}");
-        let document = json_of(&answered);
+        let response = front.get(path).await;
+        assert_eq!(response.status(), status, "{path}");
+        assert_eq!(response.headers()[header::CONTENT_TYPE], "application/problem+json", "{path}");
+        let document = json_of(&response);
         assert_eq!(document["type"], format!("urn:datad-gossip:problem:{kind}"), "{path}");
         assert_eq!(document["status"], status, "{path}");
-        assert_eq!(answered.headers().contains_key(header::RETRY_AFTER), status >= 500, "{path}");
+        assert_eq!(response.headers().contains_key(header::RETRY_AFTER), status >= 500, "{path}");
     }
     let document = json_of(&front.get("/no/luck").await);
     assert_eq!(document["attempts"][0]["node"], "n1");

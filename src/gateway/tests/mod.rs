@@ -6,7 +6,7 @@ mod bodies;
 mod changes;
 mod connections;
 mod data;
-mod documents;
+mod queries;
 mod rights;
 
 use std::{
@@ -128,7 +128,7 @@ impl Provider for Echo {
     }
 }
 
-struct Front {
+struct TestGateway {
     node: Node,
     echo: Arc<Echo>,
     address: std::net::SocketAddr,
@@ -136,18 +136,18 @@ struct Front {
     serving: JoinHandle<std::io::Result<()>>,
 }
 
-async fn front() -> Front {
+async fn front() -> TestGateway {
     front_with(|gateway| gateway).await
 }
 
-async fn front_with(set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> Front {
+async fn front_with(set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> TestGateway {
     let front = joining_front(Vec::new(), set).await;
     front.node.serving().await.unwrap();
     front
 }
 
 /// A gateway that is open already while its node joins.
-async fn joining_front(seeds: Vec<String>, set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> Front {
+async fn joining_front(seeds: Vec<String>, set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> TestGateway {
     let (node, echo) = node(seeds).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -156,7 +156,7 @@ async fn joining_front(seeds: Vec<String>, set: impl FnOnce(GatewayBuilder) -> G
     let serving = tokio::spawn(gateway.serve(listener, async move {
         let _ = stopped.await;
     }));
-    Front { node, echo, address, stop, serving }
+    TestGateway { node, echo, address, stop, serving }
 }
 
 async fn node(seeds: Vec<String>) -> (Node, Arc<Echo>) {
@@ -179,14 +179,14 @@ async fn exchange(
 ) -> Response<Bytes> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
-    let answered = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap();
-    let (parts, body) = answered.into_parts();
+    let response = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap();
+    let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     connection.abort();
     Response::from_parts(parts, body)
 }
 
-impl Front {
+impl TestGateway {
     async fn ask(&self, request: Request<Full<Bytes>>) -> Response<Bytes> {
         exchange(TcpStream::connect(self.address).await.unwrap(), request).await
     }
@@ -215,14 +215,14 @@ impl Front {
     async fn raw(&self, head: &str) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = Vec::new();
+        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
+        String::from_utf8_lossy(&response).into_owned()
     }
 }
 
 /// The gateway of a node beside the node `holder`, which holds `key`; neither leaves the test.
-async fn front_beside_a_holder(key: &str) -> (Front, Node) {
+async fn front_beside_a_holder(key: &str) -> (TestGateway, Node) {
     let secret = ClusterKey::generate();
     let config = |seeds| NodeConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
@@ -249,7 +249,7 @@ async fn front_beside_a_holder(key: &str) -> (Front, Node) {
     let serving = tokio::spawn(gateway.serve(listener, async move {
         let _ = stopped.await;
     }));
-    (Front { node, echo, address, stop, serving }, holder)
+    (TestGateway { node, echo, address, stop, serving }, holder)
 }
 
 fn text(response: &Response<Bytes>) -> &str {

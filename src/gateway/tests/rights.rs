@@ -17,7 +17,7 @@ carol     read             *2
 ";
 
 /// A gateway with these rules, where the token of each subject is its name.
-async fn ruled(folder: &Path) -> Front {
+async fn ruled(folder: &Path) -> TestGateway {
     front_with(rules(folder)).await
 }
 
@@ -39,9 +39,9 @@ fn request(method: &str, path: &str, who: &str) -> Request<Full<Bytes>> {
 
 /// All of a response that does not depend on the time of day.
 fn whole(response: Response<Bytes>) -> (StatusCode, Vec<(String, String)>, Bytes) {
-    let fields = response.headers().iter().filter(|(name, _)| *name != header::DATE);
-    let fields = fields.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned())).collect();
-    (response.status(), fields, response.into_body())
+    let headers = response.headers().iter().filter(|(name, _)| *name != header::DATE);
+    let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned())).collect();
+    (response.status(), headers, response.into_body())
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn rights_are_decided_before_the_node_can_look_anything_up() {
     // It waits for its seed, and a request for data with it.
     let allowed = front.ask(request("GET", "/a/x", "alice"));
     tokio::select! {
-        answered = allowed => panic!("{answered:?}"),
+        response = allowed => panic!("{response:?}"),
         refused = front.ask(request("GET", "/x", "alice")) => assert_eq!(refused.status(), StatusCode::FORBIDDEN),
     }
     front.stop().await;
@@ -112,9 +112,9 @@ async fn no_door_is_open_to_those_without_rights() {
                 if path == "/-/events" && who != "stranger" {
                     continue;
                 }
-                let answered = front.ask(request(&method, &path, who)).await;
-                assert_eq!(answered.status(), expected, "{who:?} {method} {path}: {}", text(&answered));
-                assert!(!text(&answered).contains("x/held"), "{who:?} {method} {path}: {}", text(&answered));
+                let response = front.ask(request(&method, &path, who)).await;
+                assert_eq!(response.status(), expected, "{who:?} {method} {path}: {}", text(&response));
+                assert!(!text(&response).contains("x/held"), "{who:?} {method} {path}: {}", text(&response));
             }
             doors += 1;
         }
@@ -162,8 +162,8 @@ async fn a_subject_sees_and_changes_its_own_keys_alone() {
         ("watcher", "GET", "/-/locate/c", 200),
         ("watcher", "GET", "/c", 403),
     ] {
-        let answered = asked(method, path, who).await;
-        assert_eq!(answered.status(), status, "{who:?} {method} {path}: {}", text(&answered));
+        let response = asked(method, path, who).await;
+        assert_eq!(response.status(), status, "{who:?} {method} {path}: {}", text(&response));
     }
     let cache = async |path: &str| asked("GET", path, "alice").await.headers().get("cache-control").cloned();
     assert_eq!((cache("/a/1").await.unwrap(), cache("/public/x").await), ("private".parse().unwrap(), None));

@@ -1,0 +1,135 @@
+//! Operations that change something. They need a right, and `audit` records each.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    extract::State as Shared,
+    response::{IntoResponse, Response},
+};
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::extract::{Drainer, MemberName, Operator, Parameters, ToPin, ToUnpin, ToUpdate, VisibleKey, json_response};
+use crate::{
+    api,
+    config::REPLICAS_MAX,
+    gateway::{
+        problem::Problem,
+        state::{Controls, State},
+    },
+    provider::AtLeast,
+};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UpdateParams {
+    #[serde(default)]
+    wait: bool,
+    #[serde(rename = "at-least")]
+    #[schemars(with = "Option<String>")]
+    at_least: Option<AtLeast>,
+}
+
+pub(super) async fn update(
+    Shared(state): Shared<Arc<State>>,
+    ToUpdate(key): ToUpdate,
+    Parameters(UpdateParams { wait, at_least }): Parameters<UpdateParams>,
+) -> Result<Response, Problem> {
+    let overloaded = || Problem::overloaded("too many updates are in progress; try again");
+    if wait || at_least.is_some() {
+        let _permit = state.background.permit().ok_or_else(overloaded)?;
+        let updated = match at_least {
+            Some(wanted) => state.client.update_at_least(&key, &wanted).await?,
+            None => state.client.update(&key).await?,
+        };
+        let replicas = api::documents(updated);
+        return Ok(json_response(api::UpdatedKey { key, replicas }));
+    }
+    state.background.update(&state.client, &key).then_some(()).ok_or_else(overloaded)?;
+    Ok((StatusCode::ACCEPTED, json_response(api::Started::of(key))).into_response())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PinParams {
+    #[schemars(range(min = 1, max = REPLICAS_MAX))]
+    replicas: Option<usize>,
+}
+
+pub(super) async fn pin(
+    Shared(state): Shared<Arc<State>>,
+    ToPin(key): ToPin,
+    Parameters(PinParams { replicas }): Parameters<PinParams>,
+) -> Result<Response, Problem> {
+    Ok(json_response(api::IntentAck::from(state.client.pin(&key, replicas).await?)))
+}
+
+pub(super) async fn unpin(Shared(state): Shared<Arc<State>>, ToUnpin(key): ToUnpin) -> Result<Response, Problem> {
+    Ok(json_response(api::IntentAck::from(state.client.unpin(&key).await?)))
+}
+
+pub(super) async fn forget(
+    Shared(state): Shared<Arc<State>>,
+    _: Operator,
+    VisibleKey(key): VisibleKey,
+) -> Result<Response, Problem> {
+    Ok(json_response(api::IntentAck::from(state.client.forget(&key).await?)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DrainParams {
+    #[serde(default)]
+    force: bool,
+    #[serde(default, with = "humantime_serde::option")]
+    #[schemars(with = "Option<String>")]
+    timeout: Option<Duration>,
+}
+
+pub(super) async fn drain(
+    Shared(state): Shared<Arc<State>>,
+    _: Drainer,
+    Parameters(DrainParams { force, timeout }): Parameters<DrainParams>,
+    MemberName(name): MemberName,
+) -> Result<Response, Problem> {
+    let drained = state.client.drain(&name, force, timeout).await?;
+    if drained.left { Ok(json_response(api::Drained::from(drained))) } else { Err(Problem::last_holder(&drained)) }
+}
+
+pub(super) async fn remove_member(
+    Shared(state): Shared<Arc<State>>,
+    _: Operator,
+    MemberName(name): MemberName,
+) -> Result<Response, Problem> {
+    // It walks over all known keys.
+    let _permit = state.admin_limits.listings.acquire().await?;
+    Ok(json_response(api::RemovedMember::from(state.client.remove_member(&name).await?)))
+}
+
+pub(super) async fn reload(Shared(state): Shared<Arc<State>>, _: Operator) -> Result<Response, Problem> {
+    Ok(json_response(control(&state)?.0.reload().await.map_err(Problem::bad_request)?))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LogParams {
+    level: String,
+    #[serde(rename = "for", default, with = "humantime_serde::option")]
+    #[schemars(with = "Option<String>")]
+    duration: Option<Duration>,
+}
+
+pub(super) async fn log(
+    Shared(state): Shared<Arc<State>>,
+    _: Operator,
+    Parameters(LogParams { level, duration }): Parameters<LogParams>,
+) -> Result<StatusCode, Problem> {
+    control(&state)?.0.log(&level, duration).map_err(Problem::bad_request)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn control(state: &State) -> Result<&Controls, Problem> {
+    let missing = || Problem::bad_request("the program of this node changes no settings while it runs");
+    state.control.as_ref().ok_or_else(missing)
+}

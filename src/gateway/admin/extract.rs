@@ -1,0 +1,207 @@
+//! What operations read from a request. Each part is an extractor of its own, and answers invalid
+//! input with a [`Problem`]. Extractors run in the order of a handler's parameters, so a client
+//! without the right to what it asks for learns nothing else.
+
+use std::sync::Arc;
+
+use axum::{
+    Json,
+    extract::{FromRequestParts, Path, Query},
+    response::{IntoResponse, Response},
+};
+use http::{Uri, header, request::Parts};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    core::catalog::is_pattern,
+    gateway::{
+        auth::{
+            principal::{ALL, Principal},
+            rules::Right,
+        },
+        problem::Problem,
+        state::State,
+    },
+    key::{Key, KeyError, NodeName},
+};
+
+/// The operator, who may change everything.
+pub(super) struct Operator;
+
+impl<S: Send + Sync> FromRequestParts<S> for Operator {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        principal(parts).require_operator().map(|()| Self)
+    }
+}
+
+/// One who may see the state of the cluster.
+pub(super) struct Monitor;
+
+impl<S: Send + Sync> FromRequestParts<S> for Monitor {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        principal(parts).authorize(Right::Monitor, ALL).map(|()| Self)
+    }
+}
+
+/// One who may take nodes out of service.
+pub(super) struct Drainer;
+
+impl<S: Send + Sync> FromRequestParts<S> for Drainer {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        principal(parts).authorize(Right::Drain, ALL).map(|()| Self)
+    }
+}
+
+/// One who has said who it is.
+pub(super) struct Authenticated;
+
+impl<S: Send + Sync> FromRequestParts<S> for Authenticated {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        principal(parts).require_login().map(|()| Self)
+    }
+}
+
+/// One who gets a part of an answer: what is about the keys that it may know.
+pub(super) struct Reader(pub(super) Principal);
+
+impl<S: Send + Sync> FromRequestParts<S> for Reader {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let principal = principal(parts);
+        principal.require_any_access().map(|()| Self(principal.clone()))
+    }
+}
+
+fn principal(parts: &Parts) -> &Principal {
+    parts.extensions.get().expect("the service says who sent each request")
+}
+
+/// The query.
+pub(super) struct Parameters<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Parameters<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        match Query::from_request_parts(parts, state).await {
+            Ok(Query(parameters)) => Ok(Self(parameters)),
+            Err(error) => Err(Problem::bad_request(error.body_text())),
+        }
+    }
+}
+
+/// The member that the path names.
+pub(super) struct MemberName(pub(super) NodeName);
+
+impl<S: Send + Sync> FromRequestParts<S> for MemberName {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        let Path(name) = path.map_err(|error| Problem::bad_request(error.body_text()))?;
+        NodeName::new(name).map(Self).map_err(|error| Problem::bad_request(error.to_string()))
+    }
+}
+
+/// The key that the path names, as the provider reads it in a request for data: `org/repo.git` and
+/// `org/repo` are one repository.
+pub(super) struct VisibleKey(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for VisibleKey {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        allowed(provider_key(state, &parts.uri), |key| principal(parts).authorize_metadata(key)).map(Self)
+    }
+}
+
+/// The same for an update.
+pub(super) struct ToUpdate(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for ToUpdate {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        allowed(provider_key(state, &parts.uri), |key| principal(parts).authorize(Right::Update, key)).map(Self)
+    }
+}
+
+/// What the path names for a pin: a key as [`VisibleKey`] reads it, or a pattern as it stands.
+pub(super) struct ToPin(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for ToPin {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        allowed(to_pin(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self)
+    }
+}
+
+/// What the path names to unpin: an entry in the list of pins, or else what [`ToPin`] makes of it.
+pub(super) struct ToUnpin(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for ToUnpin {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        let literal_key = literal_key(&parts.uri).map_err(Problem::from);
+        let literal_key = allowed(literal_key, |key| principal(parts).authorize(Right::Pin, key));
+        match literal_key {
+            Ok(literal_key) if state.client.has_pin(&literal_key) => Ok(Self(literal_key)),
+            _ => allowed(to_pin(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self),
+        }
+    }
+}
+
+/// The key, if `authorize` lets it pass. Who has no right to all keys does not learn what is wrong with a path, either.
+fn allowed(key: Result<Key, Problem>, authorize: impl Fn(&str) -> Result<(), Problem>) -> Result<Key, Problem> {
+    authorize(key.as_ref().map_or(ALL, Key::as_str))?;
+    key
+}
+
+fn to_pin(state: &State, uri: &Uri) -> Result<Key, Problem> {
+    match literal_key(uri) {
+        Ok(pattern) if is_pattern(&pattern) => Ok(pattern),
+        _ => provider_key(state, uri),
+    }
+}
+
+fn provider_key(state: &State, uri: &Uri) -> Result<Key, Problem> {
+    Ok(state.transport.key_of(&format!("/{}", after_operation(uri)))?)
+}
+
+/// The key in a path, letter for letter.
+fn literal_key(uri: &Uri) -> Result<Key, KeyError> {
+    Key::from_path(after_operation(uri))
+}
+
+/// What follows `/-/OPERATION/`. It is the raw path, because the slashes in it are the key's own.
+fn after_operation(uri: &Uri) -> &str {
+    uri.path().splitn(4, '/').nth(3).unwrap_or_default()
+}
+
+/// A document that caches must not keep.
+pub(super) fn json_response(content: impl Serialize) -> Response {
+    ([(header::CACHE_CONTROL, "no-store")], Json(content)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_what_follows_the_operation_with_all_its_slashes() {
+        for (path, key) in [("/-/pins/a/b", "a/b"), ("/-/pins/a//b", "a//b"), ("/-/pins/%2A", "%2A"), ("/-/pins", "")] {
+            assert_eq!(after_operation(&Uri::from_static(path)), key);
+        }
+    }
+}

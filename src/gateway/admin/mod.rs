@@ -1,0 +1,27 @@
+//! The admin API: everything under `/-/`.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `routes`, `openapi` | the routing table, and its OpenAPI description |
+//! | `extract` | extractors that authorize a request and parse its key and parameters |
+//! | `limits` | size and concurrency limits |
+//! | `queries`, `events`, `plan`, `ready`, `page` | read-only endpoints |
+//! | `changes`, `webhook` | endpoints that change state |
+//! | `background` | updates that continue after a 202 response |
+//! | `audit` | the audit log |
+//! | `control` | the program's hooks for reloading settings and changing the log filter |
+
+pub(super) mod audit;
+pub(super) mod background;
+mod changes;
+pub(super) mod control;
+mod events;
+mod extract;
+pub(super) mod limits;
+mod openapi;
+pub(super) mod page;
+mod plan;
+mod queries;
+mod ready;
+pub(super) mod routes;
+pub(super) mod webhook;

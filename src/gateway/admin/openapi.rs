@@ -1,0 +1,221 @@
+//! The description of the operations (OpenAPI 3.1), made from the types that they read and write.
+//!
+//! A route without a line here fails the tests below.
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use serde_json::{Map, Value, json};
+
+use super::{
+    changes::{DrainParams, LogParams, PinParams, UpdateParams},
+    events::EventsParams,
+    plan::PlanParams,
+    queries::{KeysParams, LocateParams},
+};
+use crate::{
+    api,
+    key::{Key, NodeName},
+};
+
+const JSON: &str = "application/json";
+/// Where schemas of types stand in the document.
+const SCHEMAS: &str = "/components/schemas";
+
+/// One operation, while its line is read.
+struct Operation {
+    path: &'static str,
+    method: &'static str,
+    spec: Map<String, Value>,
+}
+
+/// Makes the schemas of what clients send, and of what they get.
+struct Schemas {
+    requests: SchemaGenerator,
+    responses: SchemaGenerator,
+}
+
+impl Operation {
+    fn new(method: &'static str, path: &'static str, summary: &str) -> Self {
+        let Value::Object(mut spec) = json!({
+            "summary": summary,
+            "parameters": [],
+            "responses": { "default": {
+                "description": "What went wrong",
+                "content": { "application/problem+json": { "schema": { "$ref": format!("#{SCHEMAS}/Problem") } } }
+            } }
+        }) else {
+            unreachable!("it is written as an object")
+        };
+        // Unless the operator gives clients rights, everybody reads.
+        let open = (method == "get").then(|| json!({}));
+        let schemes = open.into_iter().chain([json!({ "token": [] }), json!({ "password": [] })]).collect();
+        spec.insert("security".to_owned(), Value::Array(schemes));
+        Self { path, method, spec }
+    }
+
+    /// Its parameters are the fields of `T`.
+    fn query<T: JsonSchema>(mut self, schemas: &mut Schemas) -> Self {
+        let mut properties = schemas.requests.subschema_for::<T>().to_value();
+        let required = properties["required"].as_array().cloned().unwrap_or_default();
+        let properties = properties["properties"].as_object_mut().map(std::mem::take).unwrap_or_default();
+        let described = properties.into_iter().map(|(name, schema)| {
+            let is_required = required.iter().any(|required| *required == name.as_str());
+            json!({ "name": name, "in": "query", "required": is_required, "schema": schema })
+        });
+        self.parameters().extend(described);
+        self
+    }
+
+    /// It answers `status` with this document. With several lines for a status, it is one of them.
+    fn json<T: JsonSchema>(self, schemas: &mut Schemas, status: u16) -> Self {
+        let schema = schemas.responses.subschema_for::<T>();
+        self.response(status, JSON, schema)
+    }
+
+    fn response(mut self, status: u16, media: &str, schema: Schema) -> Self {
+        let response = &mut self.spec["responses"][status.to_string()];
+        response["description"] = "Done".into();
+        let schemas = &mut response["content"][media]["schema"]["anyOf"];
+        match schemas.as_array_mut() {
+            Some(schemas) => schemas.push(schema.to_value()),
+            None => *schemas = json!([schema]),
+        }
+        self
+    }
+
+    fn text(self, media: &str) -> Self {
+        self.response(200, media, schemars::json_schema!({ "type": "string" }))
+    }
+
+    fn empty(mut self, status: u16) -> Self {
+        self.spec["responses"][status.to_string()] = json!({ "description": "Done" });
+        self
+    }
+
+    fn parameters(&mut self) -> &mut Vec<Value> {
+        self.spec["parameters"].as_array_mut().expect("it begins as a list")
+    }
+}
+
+fn queries(schemas: &mut Schemas) -> Vec<Operation> {
+    let get = |path, summary| Operation::new("get", path, summary);
+    let s = schemas;
+    vec![
+        get("/-/", "A page for people").text("text/html"),
+        get("/-/status", "The cluster in numbers").json::<api::Status>(s, 200),
+        get("/-/members", "The members").json::<Vec<api::Member>>(s, 200),
+        get("/-/keys", "Known keys in order, or those in a certain state and why")
+            .query::<KeysParams>(s)
+            .json::<Vec<Key>>(s, 200)
+            .json::<Vec<api::Listed>>(s, 200)
+            .json::<Vec<api::Shortage>>(s, 200),
+        get("/-/locate/{key}", "The nodes that have a key, and those that should; with `explain`, why")
+            .query::<LocateParams>(s)
+            .json::<api::Location>(s, 200)
+            .json::<api::Explanation>(s, 200),
+        get("/-/events", "What happens, as server-sent events").query::<EventsParams>(s).text("text/event-stream"),
+        get("/-/requests", "Requests for data that this node answers, as server-sent events").text("text/event-stream"),
+        get("/-/history/{key}", "What happened to a key").json::<api::History>(s, 200),
+        get("/-/pins", "The pins").json::<Vec<api::Pin>>(s, 200),
+        get("/-/plan", "What would move if members left or joined").query::<PlanParams>(s).json::<api::Plan>(s, 200),
+        get("/-/healthz", "Whether the process lives").text("text/plain"),
+        get("/-/readyz", "Whether the node serves").text("text/plain"),
+        get("/-/metrics", "Metrics for Prometheus").text("text/plain").text("application/openmetrics-text"),
+        get("/-/openapi.json", "This document").json::<Map<String, Value>>(s, 200),
+    ]
+}
+
+fn changes(schemas: &mut Schemas) -> Vec<Operation> {
+    let s = schemas;
+    vec![
+        Operation::new(
+            "post",
+            "/-/update/{key}",
+            "Bring a key up to date; with `wait` or `at-least`, answer when it is",
+        )
+        .query::<UpdateParams>(s)
+        .json::<api::UpdatedKey>(s, 200)
+        .json::<api::Started>(s, 202),
+        Operation::new("put", "/-/pins/{key}", "Keep a key, or all keys that match a pattern")
+            .query::<PinParams>(s)
+            .json::<api::IntentAck>(s, 200),
+        Operation::new("delete", "/-/pins/{key}", "Remove a pin").json::<api::IntentAck>(s, 200),
+        Operation::new("delete", "/-/keys/{key}", "Forget a key: remove all copies").json::<api::IntentAck>(s, 200),
+        Operation::new("delete", "/-/members/{name}", "Remove a member that is gone for good")
+            .json::<api::RemovedMember>(s, 200),
+        Operation::new("post", "/-/members/{name}/drain", "Have a node hand over its keys and leave")
+            .query::<DrainParams>(s)
+            .json::<api::Drained>(s, 200),
+        Operation::new("post", "/-/reload", "Read the settings again").json::<api::Reloaded>(s, 200),
+        Operation::new("post", "/-/log", "Change what is logged").query::<LogParams>(s).empty(204),
+        Operation::new("post", "/-/webhook", "What forges send after a push, signed with the secret of webhooks")
+            .json::<api::Started>(s, 200)
+            .json::<api::Started>(s, 202),
+    ]
+}
+
+/// The whole document.
+pub(super) fn document() -> Value {
+    let settings = || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = SCHEMAS.into());
+    let mut schemas = Schemas {
+        requests: settings().with(|settings| settings.inline_subschemas = true).into_generator(),
+        responses: settings().for_serialize().into_generator(),
+    };
+    schemas.responses.subschema_for::<api::Problem>();
+    let (key, name) = (schemas.requests.subschema_for::<Key>(), schemas.requests.subschema_for::<NodeName>());
+    let mut paths = Map::new();
+    for mut operation in queries(&mut schemas).into_iter().chain(changes(&mut schemas)) {
+        for (part, schema) in [("key", &key), ("name", &name)] {
+            if operation.path.contains(&format!("{{{part}}}")) {
+                let parameter = json!({ "name": part, "in": "path", "required": true, "schema": schema });
+                operation.parameters().push(parameter);
+            }
+        }
+        let path = paths.entry(operation.path).or_insert_with(|| json!({}));
+        path[operation.method] = operation.spec.into();
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "datad-gossip", "version": env!("CARGO_PKG_VERSION") },
+        "paths": paths,
+        "components": {
+            "schemas": schemas.responses.take_definitions(true),
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer", "description": "The admin token, or that of a subject" },
+                "password": { "type": "http", "scheme": "basic", "description": "The same as password" }
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What the source of the routes names, as in the document.
+    fn routes() -> Vec<String> {
+        let source = include_str!("routes.rs").split_once("Router::new()").unwrap().1;
+        let paths = source.split('"').filter(|text| text.starts_with("/-/"));
+        paths.map(|path| path.replace("{*", "{")).collect()
+    }
+
+    #[test]
+    fn every_route_is_described_and_nothing_else() {
+        let document = document();
+        let mut routes = routes();
+        routes.sort_unstable();
+        let described: Vec<&String> = document["paths"].as_object().unwrap().keys().collect();
+        assert!(routes.iter().eq(described), "{routes:?}");
+    }
+
+    #[test]
+    fn every_reference_of_the_document_leads_to_a_schema() {
+        let document = document();
+        let text = document.to_string();
+        let references: Vec<&str> =
+            text.split("\"$ref\":\"#").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+        assert!(references.len() > 20);
+        for reference in references {
+            assert!(document.pointer(reference).is_some(), "{reference}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! What a person gets in a browser: a page that shows the cluster, keys and plans, and redirects from
+//! paths that are almost right.
+
+use std::sync::LazyLock;
+
+use axum::response::{IntoResponse, Response};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{HeaderValue, Method, StatusCode, Uri, header};
+use sha2::{Digest, Sha256};
+
+use crate::key::Key;
+
+/// The page, which has its styles and its script in it. What it shows, the script reads from this node.
+const PAGE: &str = include_str!("page.html");
+
+/// Only the page's own styles and script may act: whatever a key or a message contains stays text. Nothing comes from
+/// elsewhere.
+static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
+    let [style, script] = ["style", "script"].map(|element| hash(element, PAGE));
+    let policy = format!(
+        "default-src 'none'; style-src {style}; script-src {script}; connect-src 'self'; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'"
+    );
+    HeaderValue::from_str(&policy).expect("it is ASCII")
+});
+
+/// The source expression that allows the content of the only `element` in `page` (CSP 3, section 2.3.1).
+fn hash(element: &str, page: &str) -> String {
+    let (begin, end) = (format!("<{element}>"), format!("</{element}>"));
+    let content =
+        page.split_once(&begin).and_then(|(_, rest)| rest.split_once(&end)).map_or("", |(content, _)| content);
+    format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)))
+}
+
+/// The page at `/-/`.
+pub(crate) async fn status_page() -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8")),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        (header::CONTENT_SECURITY_POLICY, POLICY.clone()),
+    ];
+    (headers, PAGE).into_response()
+}
+
+/// A redirect from `uri`, at which there is nothing, to what a person probably meant: from the root
+/// to the page, and from a path with a slash at its end to the path without it. Only reads are
+/// redirected.
+pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
+    if !matches!(*method, Method::GET | Method::HEAD) {
+        return None;
+    }
+    let path = uri.path();
+    let bare = path.trim_end_matches('/');
+    let to = match bare {
+        "" | "/-" if path != "/-/" => "/-/".to_owned(),
+        // A key has no empty components, so this never leads to another host. An operation is not a
+        // key.
+        _ if bare.len() < path.len() && (bare.starts_with("/-/") || Key::from_path(bare).is_ok()) => {
+            uri.query().map_or_else(|| bare.to_owned(), |query| format!("{bare}?{query}"))
+        }
+        _ => return None,
+    };
+    let location = HeaderValue::from_str(&to).ok()?;
+    let headers = [(header::LOCATION, location), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+    Some((StatusCode::TEMPORARY_REDIRECT, headers, format!("see {to}\n")).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leads_to(method: Method, uri: &str) -> Option<String> {
+        let response = redirect(&method, &uri.parse().unwrap())?;
+        assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+        Some(response.headers()[header::LOCATION].to_str().unwrap().to_owned())
+    }
+
+    #[test]
+    fn a_path_that_is_almost_right_redirects_to_the_right_one() {
+        for (from, to) in [
+            ("/", "/-/"),
+            ("/-", "/-/"),
+            ("/docs/", "/docs"),
+            ("/docs/a%20b/?x=1", "/docs/a%20b?x=1"),
+            ("/-/status/", "/-/status"),
+        ] {
+            assert_eq!(leads_to(Method::GET, from).as_deref(), Some(to), "{from}");
+        }
+    }
+
+    #[test]
+    fn no_redirect_leads_to_another_host_in_a_circle_or_for_a_change() {
+        for path in ["//evil.example/", "/a//b/", "/../x/", "/docs", "/-/", "/-x/"] {
+            assert_eq!(leads_to(Method::GET, path), None, "{path}");
+        }
+        assert_eq!(leads_to(Method::POST, "/docs/"), None);
+    }
+}

@@ -1,0 +1,89 @@
+//! What would move if members left or joined.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{extract::State as Shared, response::Response};
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tokio::runtime::Handle;
+
+use super::extract::{Monitor, Parameters, json_response};
+use crate::{
+    api,
+    client::ForecastError,
+    core::placement::Change,
+    gateway::{problem::Problem, state::State},
+    key::NodeName,
+};
+
+/// Names in a plan: as many members as an operator changes at a time.
+const PLAN_NAMES_MAX: usize = 64;
+/// The largest weight of a member, and that of all in a plan together. The number of virtual nodes
+/// follows from the weights, of which 100 is usual, and so does the time to build their ring: some
+/// tens of milliseconds.
+const WEIGHT_MAX: u32 = 1_000;
+const PLAN_WEIGHT_MAX: u64 = 20_000;
+/// How long a plan may take: less than the program's own commands wait.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(25);
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlanParams {
+    #[serde(default)]
+    without: String,
+    #[serde(default)]
+    with: String,
+}
+
+pub(super) async fn plan(
+    Shared(state): Shared<Arc<State>>,
+    _: Monitor,
+    Parameters(PlanParams { without, with }): Parameters<PlanParams>,
+) -> Result<Response, Problem> {
+    let change = change_of(&without, &with)?;
+    let permit = state.admin_limits.plans.acquire().await?;
+    let (client, runtime) = (state.client.clone(), Handle::current());
+    // Away from the threads that answer peers: a ring is built in one go, and all keys are looked
+    // up on it.
+    let planned = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        runtime.block_on(tokio::time::timeout(PLAN_TIMEOUT, client.forecast(&change)))
+    });
+    match planned.await {
+        Ok(Ok(Ok(forecast))) => Ok(json_response(api::Plan::from(forecast))),
+        Ok(Ok(Err(error @ ForecastError::Interrupted))) => Err(Problem::overloaded(error.to_string())),
+        Ok(Ok(Err(error))) => Err(Problem::bad_request(error.to_string())),
+        Ok(Err(_)) => Err(Problem::overloaded(format!("the plan was not made within {PLAN_TIMEOUT:?}"))),
+        Err(error) => {
+            Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", "The plan failed", error.to_string()))
+        }
+    }
+}
+
+/// Reads lists of members that leave and join.
+fn change_of(without: &str, with: &str) -> Result<Change, Problem> {
+    let parts =
+        |list: &str| -> Vec<String> { list.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect() };
+    let names = parts(without).len() + parts(with).len();
+    if names > PLAN_NAMES_MAX {
+        return Err(Problem::bad_request(format!("a plan may have {PLAN_NAMES_MAX} names; this one has {names}")));
+    }
+    let name = |text: &str| NodeName::new(text).map_err(|error| Problem::bad_request(format!("{text}: {error}")));
+    let without = parts(without).iter().map(|text| name(text)).collect::<Result<_, _>>()?;
+    let weighted = |text: &String| {
+        let pair = text.split_once('=').and_then(|(node, weight)| Some((node, weight.parse().ok()?)));
+        let (node, weight) =
+            pair.ok_or_else(|| Problem::bad_request(format!("{text}: expected something like node-4=100")))?;
+        if weight > WEIGHT_MAX {
+            return Err(Problem::bad_request(format!("{text}: a weight is 0 to {WEIGHT_MAX}")));
+        }
+        Ok((name(node)?, weight))
+    };
+    let with: Vec<(NodeName, u32)> = parts(with).iter().map(weighted).collect::<Result<_, _>>()?;
+    let weight: u64 = with.iter().map(|(_, weight)| u64::from(*weight)).sum();
+    if weight > PLAN_WEIGHT_MAX {
+        let detail = format!("the weights in a plan may come to {PLAN_WEIGHT_MAX}; these come to {weight}");
+        return Err(Problem::bad_request(detail));
+    }
+    Ok(Change { without, with })
+}

@@ -1,0 +1,187 @@
+//! Documents that only read: the state of the node and its cluster, which keys there are, and where
+//! a key is.
+
+use std::sync::Arc;
+
+#[cfg(feature = "metrics")]
+use axum::response::IntoResponse;
+use axum::{extract::State as Shared, response::Response};
+#[cfg(feature = "metrics")]
+use http::HeaderMap;
+use http::{HeaderValue, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
+#[cfg(feature = "metrics")]
+use crate::gateway::metrics::{CONTENT_TYPE, PLAIN_CONTENT_TYPE, as_plain_text};
+use crate::{
+    api,
+    client::Condition,
+    core::registry::HoldingState,
+    gateway::{
+        auth::{
+            principal::{ALL, Principal},
+            rules::Right,
+        },
+        problem::Problem,
+        state::State,
+    },
+    key::Key,
+};
+
+const KEYS_DEFAULT: usize = 1_000;
+const KEYS_MAX: usize = 10_000;
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+pub(super) async fn status(Shared(state): Shared<Arc<State>>, _: Monitor) -> Response {
+    json_response(api::Status::from(state.client.status().await))
+}
+
+pub(super) async fn members(Shared(state): Shared<Arc<State>>, _: Monitor) -> Response {
+    json_response(api::documents::<_, api::Member>(state.client.member_statuses().await))
+}
+
+pub(super) async fn pins(Shared(state): Shared<Arc<State>>, Reader(principal): Reader) -> Response {
+    let mut pins = state.client.pins().await;
+    pins.retain(|pin| principal.may_see(pin.key.as_str()));
+    json_response(api::documents::<_, api::Pin>(pins))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct KeysParams {
+    #[serde(default)]
+    prefix: String,
+    after: Option<Key>,
+    #[schemars(range(min = 1, max = KEYS_MAX))]
+    limit: Option<usize>,
+    #[serde(default)]
+    under_replicated: bool,
+    state: Option<KeyState>,
+    #[serde(default)]
+    sizes: bool,
+}
+
+/// The state for which keys are listed.
+#[derive(Deserialize, JsonSchema, Clone, Copy)]
+#[serde(rename_all = "lowercase")]
+enum KeyState {
+    Failed,
+    Fetching,
+    Stale,
+    Hot,
+}
+
+impl From<KeyState> for Condition {
+    fn from(wanted: KeyState) -> Self {
+        match wanted {
+            KeyState::Failed => Self::On(HoldingState::Failed),
+            KeyState::Fetching => Self::On(HoldingState::Fetching),
+            KeyState::Stale => Self::On(HoldingState::Stale),
+            KeyState::Hot => Self::Hot,
+        }
+    }
+}
+
+pub(super) async fn keys(
+    Shared(state): Shared<Arc<State>>,
+    Reader(principal): Reader,
+    Parameters(page): Parameters<KeysParams>,
+) -> Result<Response, Problem> {
+    let limit = page.limit.unwrap_or(KEYS_DEFAULT);
+    if !(1..=KEYS_MAX).contains(&limit) {
+        return Err(Problem::bad_request(format!("`limit` has to be 1 to {KEYS_MAX}")));
+    }
+    if page.after.is_some() && (page.under_replicated || page.state.is_some()) {
+        return Err(Problem::bad_request("such keys come in one page: use `prefix` to narrow it down"));
+    }
+    if page.state.is_some() || page.under_replicated {
+        principal.authorize(Right::Monitor, ALL)?;
+    }
+    if let Some(wanted) = page.state {
+        let _permit = state.admin_limits.explanations.acquire().await?;
+        let listed = state.client.keys_that_are(wanted.into(), &page.prefix, limit, page.sizes).await;
+        return Ok(json_response(api::documents::<_, api::Listed>(listed)));
+    }
+    if page.under_replicated {
+        let _permit = state.admin_limits.explanations.acquire().await?;
+        let shortages = state.client.shortages(&page.prefix, limit).await;
+        return Ok(json_response(api::documents::<_, api::Shortage>(shortages)));
+    }
+    let _permit = state.admin_limits.listings.acquire().await?;
+    let found = visible_keys(&state, &principal, &page.prefix, page.after, limit).await;
+    let next = found.last().filter(|_| found.len() == limit).map(|last| {
+        let encoded = |text| utf8_percent_encode(text, IN_QUERY);
+        let (prefix, after) = (encoded(&page.prefix), encoded(last.as_str()));
+        format!("</-/keys?prefix={prefix}&after={after}&limit={limit}>; rel=\"next\"")
+    });
+    let mut response = json_response(found);
+    if let Some(next) = next.and_then(|next| HeaderValue::from_str(&next).ok()) {
+        response.headers_mut().insert(header::LINK, next);
+    }
+    Ok(response)
+}
+
+/// At most `limit` of the keys that it may know. Others are not even looked at, unless a pattern leaves open how their
+/// names begin.
+async fn visible_keys(
+    state: &State,
+    principal: &Principal,
+    prefix: &str,
+    after: Option<Key>,
+    limit: usize,
+) -> Vec<Key> {
+    let mut found = Vec::new();
+    for prefix in principal.visible_prefixes(prefix) {
+        let (mut after, mut size) = (after.clone(), limit);
+        while found.len() < limit {
+            let page = state.client.keys(&prefix, after, size).await;
+            let is_last = page.len() < size;
+            // Few of these are for this client, so it takes many to find the others.
+            size = KEYS_MAX;
+            after = page.last().cloned();
+            found.extend(page.into_iter().filter(|key| principal.may_see(key.as_str())));
+            if is_last {
+                break;
+            }
+        }
+    }
+    found.truncate(limit);
+    found
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LocateParams {
+    #[serde(default)]
+    explain: bool,
+}
+
+pub(super) async fn locate(
+    Shared(state): Shared<Arc<State>>,
+    VisibleKey(key): VisibleKey,
+    Parameters(LocateParams { explain }): Parameters<LocateParams>,
+) -> Result<Response, Problem> {
+    if explain {
+        let _permit = state.admin_limits.explanations.acquire().await?;
+        return Ok(json_response(api::Explanation::from(state.client.explain(&key).await)));
+    }
+    Ok(json_response(api::Location::from(state.client.locate(&key))))
+}
+
+#[cfg(feature = "metrics")]
+pub(super) async fn metrics(Shared(state): Shared<Arc<State>>, _: Monitor, headers: HeaderMap) -> Response {
+    let text = state.metrics.render(&state.client).await;
+    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    if accepted.into_iter().any(|value| value.contains("application/openmetrics-text")) {
+        return ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response();
+    }
+    ([(header::CONTENT_TYPE, PLAIN_CONTENT_TYPE)], as_plain_text(&text)).into_response()
+}
+
+#[cfg(not(feature = "metrics"))]
+pub(super) async fn metrics() -> Problem {
+    Problem::not_built("metrics")
+}

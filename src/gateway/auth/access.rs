@@ -1,0 +1,295 @@
+//! Who sent a request, and the names under which clients may reach this node.
+//!
+//! The operator carries the admin token, or comes over the node's Unix socket, which only the user
+//! that the node runs as can open. A request from this machine is not proof enough, because a proxy
+//! here may pass on requests of any client. Others are subjects of `rights`, if the node has some.
+//!
+//! Any page can make a browser send requests to this node, under a name that the page's owner makes
+//! resolve to it (DNS rebinding). So the gateway answers changes, and everything on the loopback
+//! interface, only under a name that is known to be the node's. A request without a name does not
+//! come from a browser.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use headers::{
+    Authorization, HeaderMapExt,
+    authorization::{Basic, Bearer},
+};
+use http::{HeaderMap, StatusCode, header, request::Parts, uri::Authority};
+use subtle::ConstantTimeEq;
+
+use super::{
+    principal::{Identity, Principal},
+    rights::Policy,
+    rules::Subject,
+};
+use crate::{
+    gateway::{client_limits::Caller, problem::Problem},
+    util::rate_limiter::subscriber,
+};
+
+/// Longest part of a wrong name that the answer repeats.
+const NAME_CHARS_SHOWN: usize = 100;
+
+/// Where a connection comes from, as an extension of its requests.
+#[derive(Debug, Clone)]
+pub(crate) enum Peer {
+    /// Over TCP.
+    Tcp {
+        from: SocketAddr,
+        /// The address of this node that the client connected to.
+        to: Option<IpAddr>,
+        /// Whether the node listens on the loopback interface only.
+        is_local: bool,
+        /// Whether this node has encrypted the connection.
+        is_encrypted: bool,
+        /// The name in the certificate that the client has shown.
+        certified: Option<Arc<str>>,
+    },
+    /// Over the node's Unix socket.
+    Unix,
+}
+
+impl Peer {
+    /// Who pays for a request of `identity` from here.
+    fn caller(&self, identity: &Identity) -> Caller {
+        match (self, identity) {
+            (Self::Unix, _) | (_, Identity::Operator) => Caller::Operator,
+            (_, Identity::Subject(subject)) => Caller::Subject(subject.name.clone()),
+            (Self::Tcp { from, .. }, Identity::Anonymous | Identity::Unknown) => Caller::Address(subscriber(from.ip())),
+        }
+    }
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp { from, .. } => from.fmt(f),
+            Self::Unix => f.write_str("unix socket"),
+        }
+    }
+}
+
+/// The admin token, and the names of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Access {
+    pub(crate) token: Option<AdminToken>,
+    pub(crate) names: BTreeSet<String>,
+}
+
+/// The operator's secret; `Debug` does not show it.
+pub(crate) struct AdminToken(Vec<u8>);
+
+impl AdminToken {
+    pub(crate) fn new(token: &str) -> Self {
+        Self(token.trim().as_bytes().to_vec())
+    }
+
+    fn is(&self, presented: &str) -> bool {
+        !self.0.is_empty() && presented.trim().as_bytes().ct_eq(&self.0).into()
+    }
+}
+
+impl fmt::Debug for AdminToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AdminToken(..)")
+    }
+}
+
+impl Access {
+    /// Who sent a request with these `headers` from `peer`.
+    pub(crate) fn principal(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+        rights: Option<Arc<Policy>>,
+        unix_ms: u64,
+    ) -> Principal {
+        let bearer = headers.typed_get::<Authorization<Bearer>>();
+        let basic = headers.typed_get::<Authorization<Basic>>();
+        let presented = bearer.as_ref().map(Authorization::token).or(basic.as_ref().map(Authorization::password));
+        let owner = |token: &str| rights.as_ref()?.owner(token.trim(), unix_ms);
+        let identity = match (peer, presented) {
+            (Peer::Unix, _) => Identity::Operator,
+            (_, Some(presented)) if self.token.as_ref().is_some_and(|token| token.is(presented)) => Identity::Operator,
+            (_, Some(presented)) => owner(presented).map_or(Identity::Unknown, Identity::Subject),
+            (_, None) if headers.contains_key(header::AUTHORIZATION) => Identity::Unknown,
+            (Peer::Tcp { certified: Some(name), .. }, None) if rights.is_some() => {
+                Identity::Subject(Subject::new(name.clone(), []).into())
+            }
+            (Peer::Tcp { .. }, None) => Identity::Anonymous,
+        };
+        // A browser adds a password that it remembers, or a certificate, to any request that a page makes.
+        let is_cross_site = bearer.is_none() && !matches!(peer, Peer::Unix) && is_cross_site(headers);
+        Principal {
+            caller: peer.caller(&identity),
+            identity,
+            rights,
+            is_cross_site,
+            has_admin_token: self.token.is_some(),
+        }
+    }
+
+    /// Whether a request from `peer` names this node by one of its names.
+    ///
+    /// # Errors
+    /// The answer if not.
+    pub(crate) fn check_host(&self, peer: &Peer, request: &Parts) -> Result<(), Problem> {
+        let Peer::Tcp { to, .. } = peer else { return Ok(()) };
+        let headers = request.headers.get_all(header::HOST).iter();
+        let headers = headers.map(|value| value.to_str().ok().and_then(|text| text.parse::<Authority>().ok()));
+        for presented in request.uri.authority().cloned().map(Some).into_iter().chain(headers) {
+            let presented = presented.as_ref().map_or("", Authority::host);
+            if !self.is_name(presented, *to) {
+                let presented: String = presented.chars().take(NAME_CHARS_SHOWN).collect();
+                let detail = format!(
+                    "this node is not known as {presented:?}: use its address, or start it with --host-name {presented}"
+                );
+                return Err(Problem::new(
+                    StatusCode::MISDIRECTED_REQUEST,
+                    "wrong-host",
+                    "The request is for another host",
+                    detail,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_name(&self, presented: &str, to: Option<IpAddr>) -> bool {
+        let presented = normalize_host(presented);
+        match presented.parse::<IpAddr>() {
+            Ok(ip) => {
+                let ip = ip.to_canonical();
+                ip.is_loopback() || to.is_some_and(|to| to.to_canonical() == ip) || self.names.contains(&presented)
+            }
+            Err(_) => presented == "localhost" || self.names.contains(&presented),
+        }
+    }
+}
+
+/// A host name in the form in which names are compared: in lower case, without the brackets of an
+/// IPv6 address and without the root's dot.
+pub(crate) fn normalize_host(name: &str) -> String {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let name = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
+    name.to_ascii_lowercase()
+}
+
+/// Whether a browser reports that a page of another or an unknown site made the request.
+fn is_cross_site(headers: &HeaderMap) -> bool {
+    match headers.get("sec-fetch-site") {
+        Some(site) => site != "none" && site != "same-origin",
+        None => headers.contains_key(header::ORIGIN),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::response::IntoResponse;
+    use http::Request;
+
+    use super::*;
+
+    const HERE: &str = "127.0.0.1:5";
+    const THERE: &str = "192.0.2.1:5";
+
+    fn tcp(from: &str) -> Peer {
+        Peer::Tcp {
+            from: from.parse().unwrap(),
+            to: Some("192.0.2.7".parse().unwrap()),
+            is_local: false,
+            is_encrypted: false,
+            certified: None,
+        }
+    }
+
+    fn status(verdict: Result<(), Problem>) -> u16 {
+        verdict.map_or_else(|problem| problem.into_response().status().as_u16(), |()| 200)
+    }
+
+    fn verdict(token: Option<&str>, peer: Peer, headers: &[(&'static str, &'static str)]) -> u16 {
+        let access = Access { token: token.map(AdminToken::new), ..Access::default() };
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (http::HeaderName::from_static(name), http::HeaderValue::from_static(value)))
+            .collect();
+        status(access.principal(&peer, &headers, None, 0).require_operator())
+    }
+
+    #[test]
+    fn without_a_token_only_the_unix_socket_changes_anything() {
+        assert_eq!(verdict(None, Peer::Unix, &[]), 200);
+        assert_eq!(verdict(Some("secret"), Peer::Unix, &[]), 200);
+        for from in [HERE, "[::1]:5", "[::ffff:127.0.0.1]:5", THERE] {
+            assert_eq!(verdict(None, tcp(from), &[]), 403, "{from}");
+            assert_eq!(verdict(None, tcp(from), &[("authorization", "Bearer ")]), 403, "{from}");
+        }
+    }
+
+    #[test]
+    fn with_a_token_only_a_request_that_carries_it_changes_anything() {
+        let carried = [("authorization", "bearer  secret"), ("origin", "http://dashboard.example")];
+        assert_eq!(verdict(Some("secret\n"), tcp(THERE), &carried), 200);
+        assert_eq!(verdict(Some("secret"), tcp(HERE), &[]), 401);
+        // `anybody:secret`, `secret:other`
+        assert_eq!(verdict(Some("secret"), tcp(THERE), &[("authorization", "Basic YW55Ym9keTpzZWNyZXQ=")]), 200);
+        assert_eq!(verdict(Some("secret"), tcp(THERE), &[("authorization", "Basic c2VjcmV0Om90aGVy")]), 401);
+        for wrong in ["Bearer secre", "Bearer secrets", "Basic secret", "secret", "Bearer"] {
+            assert_eq!(verdict(Some("secret"), tcp(HERE), &[("authorization", wrong)]), 401, "{wrong}");
+        }
+        assert_eq!(verdict(Some(""), tcp(HERE), &[("authorization", "Bearer ")]), 401);
+    }
+
+    #[test]
+    fn other_sites_cannot_use_a_password_that_a_browser_remembers() {
+        let basic = ("authorization", "Basic YW55Ym9keTpzZWNyZXQ=");
+        for (name, value, expected) in [
+            ("sec-fetch-site", "cross-site", 403),
+            ("sec-fetch-site", "same-site", 403),
+            ("sec-fetch-site", "same-origin", 200),
+            ("origin", "http://evil.example", 403),
+        ] {
+            assert_eq!(verdict(Some("secret"), tcp(HERE), &[basic, (name, value)]), expected, "{name} {value}");
+        }
+    }
+
+    #[test]
+    fn a_node_answers_under_its_own_names_only() {
+        let access = Access { names: ["node.example", "2001:db8::1"].map(str::to_owned).into(), ..Access::default() };
+        let asked = |peer, uri: &str, host: Option<&str>| {
+            let mut request = Request::get(uri);
+            if let Some(host) = host {
+                request = request.header("host", host);
+            }
+            status(access.check_host(&peer, &request.body(()).unwrap().into_parts().0))
+        };
+        for good in [
+            "localhost",
+            "LocalHost.:8400",
+            "127.0.0.1:8400",
+            "127.9.9.9",
+            "[::1]:8400",
+            "192.0.2.7:1",
+            "node.example",
+            "[2001:db8::1]",
+        ] {
+            assert_eq!(asked(tcp(HERE), "/", Some(good)), 200, "{good}");
+            assert_eq!(asked(tcp(HERE), &format!("http://{good}/"), None), 200, "{good}");
+        }
+        for bad in
+            ["evil.example", "evil.example:8400", "127.0.0.1.evil.example", "192.0.2.8", "a b", "", "localhost@x"]
+        {
+            assert_eq!(asked(tcp(HERE), "/", Some(bad)), 421, "{bad}");
+            assert_eq!(asked(Peer::Unix, "/", Some(bad)), 200, "{bad}");
+        }
+        assert_eq!(asked(tcp(HERE), "http://evil.example/", Some("localhost")), 421);
+        assert_eq!(asked(tcp(HERE), "http://localhost/", Some("evil.example")), 421);
+        assert_eq!(asked(tcp(HERE), "/", None), 200);
+    }
+}

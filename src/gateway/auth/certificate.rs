@@ -1,0 +1,105 @@
+//! The subject that a client's certificate names: its common name. Pure.
+
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+
+/// The object identifier of a common name (X.520, `id-at-commonName`), as it is encoded.
+const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
+/// The tags of texts: UTF8String, PrintableString, IA5String.
+const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
+
+/// The common name in a certificate that was verified. `None`: it has none, or several, of which the authority may
+/// have checked another one.
+pub(crate) fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    common_name(parsed.subject()).map(Into::into)
+}
+
+/// A subject is a list of sets, whose elements are pairs of a kind and a value.
+fn common_name(subject: &[u8]) -> Option<&str> {
+    let mut found = None;
+    for set in elements(subject) {
+        for pair in elements(set?.1) {
+            let mut parts = elements(pair?.1);
+            let ((_, kind), (tag, value)) = (parts.next()??, parts.next()??);
+            if kind == COMMON_NAME {
+                let name = std::str::from_utf8(value).ok().filter(|name| TEXTS.contains(&tag) && !name.is_empty());
+                if found.replace(name?).is_some() {
+                    return None;
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The tag and content of each element of `der`. Ends with `None` where it is not valid.
+fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<(u8, &[u8])>> {
+    std::iter::from_fn(move || {
+        if der.is_empty() {
+            return None;
+        }
+        let first = element(der);
+        der = first.map_or(&[], |(_, _, rest)| rest);
+        Some(first.map(|(tag, content, _)| (tag, content)))
+    })
+}
+
+fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let [tag, length, rest @ ..] = der else { return None };
+    let (length, rest) = match (length, rest) {
+        (0..=0x7f, rest) => (usize::from(*length), rest),
+        (0x81, [length, rest @ ..]) => (usize::from(*length), rest),
+        (0x82, [high, low, rest @ ..]) => (usize::from(u16::from_be_bytes([*high, *low])), rest),
+        _ => return None,
+    };
+    let (content, rest) = rest.split_at_checked(length)?;
+    Some((*tag, content, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair};
+
+    use super::*;
+
+    fn named(parts: Vec<(DnType, &str)>) -> Option<String> {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        parts.into_iter().for_each(|(kind, value)| params.distinguished_name.push(kind, value));
+        subject_of(params.self_signed(&key).unwrap().der()).map(|name| name.to_string())
+    }
+
+    #[test]
+    fn a_certificate_is_that_of_its_common_name() {
+        let long = "x".repeat(200);
+        let parts = vec![(DnType::OrganizationName, "\u{3}U\u{4}\u{3}\u{c}\u{2}me"), (DnType::CommonName, "alice")];
+        assert_eq!(named(parts).as_deref(), Some("alice"));
+        assert_eq!(named(vec![(DnType::CommonName, &long)]), Some(long.clone()));
+        assert_eq!(named(vec![(DnType::OrganizationName, "alice")]), None);
+        assert_eq!(named(vec![(DnType::CommonName, "")]), None);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_bytes_are_read_or_refused(subject in proptest::collection::vec(proptest::num::u8::ANY, 0..80)) {
+            let _ = common_name(&subject);
+        }
+    }
+
+    #[test]
+    fn a_subject_with_two_common_names_or_without_an_end_is_nobodys() {
+        let name = |text: &str| {
+            let value = [&[0x0c, text.len() as u8], text.as_bytes()].concat();
+            let pair = [&[0x06, 3][..], &COMMON_NAME, &value].concat();
+            let pair = [&[0x30, pair.len() as u8][..], &pair].concat();
+            [&[0x31, pair.len() as u8][..], &pair].concat()
+        };
+        assert_eq!(common_name(&name("bob")), Some("bob"));
+        assert_eq!(common_name(&[name("alice"), name("bob")].concat()), None);
+        for end in 1..name("bob").len() {
+            assert_eq!(common_name(&name("bob")[..end]), None, "{end}");
+        }
+    }
+}

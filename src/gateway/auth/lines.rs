@@ -1,0 +1,76 @@
+//! Files of an operator in which each line is a few words, and where in them a mistake is. Pure.
+
+use std::fmt;
+
+/// What is wrong in a file, and where.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mistake {
+    /// The line, beginning with 1.
+    pub line: usize,
+    /// The character in the line, beginning with 1.
+    pub column: usize,
+    /// What is wrong there.
+    pub what: String,
+}
+
+/// The standard name of [`Mistake`].
+pub type ParseError = Mistake;
+
+impl std::error::Error for ParseError {}
+
+impl fmt::Display for ParseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: {}", self.line, self.column, self.what)
+    }
+}
+
+/// A word, and where it stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Word<'t> {
+    pub(super) text: &'t str,
+    line: usize,
+    column: usize,
+}
+
+impl Word<'_> {
+    pub(super) fn line(&self) -> usize {
+        self.line
+    }
+
+    pub(super) fn error(&self, what: impl Into<String>) -> ParseError {
+        ParseError { line: self.line, column: self.column, what: what.into() }
+    }
+}
+
+/// The words of each line that has some. A word that begins with `#` is a comment, with all that follows.
+pub(super) fn lines(text: &str) -> impl Iterator<Item = Vec<Word<'_>>> {
+    text.lines().zip(1..).map(|(line, number)| words(line, number)).filter(|words| !words.is_empty())
+}
+
+fn words(text: &str, line: usize) -> Vec<Word<'_>> {
+    let mut words = Vec::new();
+    let mut rest = text;
+    loop {
+        rest = rest.trim_start();
+        let word = rest.split(char::is_whitespace).next().unwrap_or_default();
+        if word.is_empty() || word.starts_with('#') {
+            return words;
+        }
+        let column = 1 + text[..text.len() - rest.len()].chars().count();
+        words.push(Word { text: word, line, column });
+        rest = &rest[word.len()..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_knows_its_place_and_comments_are_left_out() {
+        let read: Vec<Vec<_>> = lines("\n# all\n a  ö#x y # z\r\n")
+            .map(|words| words.iter().map(|word| word.error(word.text).to_string()).collect())
+            .collect();
+        assert_eq!(read, [["3:2: a", "3:5: ö#x", "3:9: y"]]);
+    }
+}

@@ -1,0 +1,28 @@
+//! Authentication and authorization.
+//!
+//! ```text
+//!   token --------> tokens file --\
+//!   JWT ----------> issuer's keys --> subject --> rules file --> may it read, update or pin this key?
+//!   certificate --> common name --/
+//! ```
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `access` | identifies the sender of a request, and checks the `Host` header |
+//! | `tokens`, `jwt`, `certificate` | map a credential to a subject (pure) |
+//! | `principal` | authorizes the sender, and builds 401 and 403 responses |
+//! | `rules`, `lines` | the rules file and its tokenizer (pure) |
+//! | `rights` | loads and reloads the files |
+//! | `origin` | delegates authorization to a key's origin |
+
+pub(super) mod access;
+pub(super) mod certificate;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_targets;
+mod jwt;
+pub(super) mod lines;
+pub(super) mod origin;
+pub(super) mod principal;
+pub(super) mod rights;
+pub(super) mod rules;
+pub(super) mod tokens;

@@ -1,0 +1,180 @@
+//! The one who sent a request, and what it may do.
+
+use std::{borrow::Cow, fmt, sync::Arc};
+
+use http::{StatusCode, header};
+
+use super::{
+    rights::Policy,
+    rules::{Right, Subject},
+};
+use crate::{
+    core::events::Event,
+    gateway::{client_limits::Caller, problem::Problem},
+    key::Key,
+};
+
+/// The one who sent a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Principal {
+    pub(crate) identity: Identity,
+    /// Whose limits count for the request.
+    pub(crate) caller: Caller,
+    /// The rights of subjects. Without any, everybody reads, and only the operator changes something.
+    pub(crate) rights: Option<Arc<Policy>>,
+    /// Whether a browser may have added the credential by itself to the request of another site's page.
+    pub(crate) is_cross_site: bool,
+    /// Whether changes are possible over TCP at all.
+    pub(crate) has_admin_token: bool,
+}
+
+/// Whom a credential belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Identity {
+    /// The admin token, or the node's Unix socket.
+    Operator,
+    Subject(Arc<Subject>),
+    /// There was no credential.
+    Anonymous,
+    /// There was one that this node does not know.
+    Unknown,
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Operator => f.write_str("the operator"),
+            Self::Subject(subject) => f.write_str(&subject.name),
+            Self::Anonymous => f.write_str("no token"),
+            Self::Unknown => f.write_str("an unknown token"),
+        }
+    }
+}
+
+/// What a request is about, if not about one key: all keys, or the cluster.
+pub(crate) const ALL: &str = "*";
+
+impl Principal {
+    /// Whether it may do this with `what`: a key, a pattern of keys, or [`ALL`].
+    pub(crate) fn may(&self, right: Right, what: &str) -> bool {
+        let reads = matches!(right, Right::Read | Right::Monitor);
+        match (&self.identity, &self.rights) {
+            (Identity::Operator, _) => true,
+            (_, None) => reads,
+            (Identity::Unknown, Some(_)) => false,
+            (Identity::Anonymous, Some(policy)) => policy.rules.decide(None, right, what).is_some(),
+            (Identity::Subject(subject), Some(policy)) => policy.rules.decide(Some(subject), right, what).is_some(),
+        }
+    }
+
+    /// Whether it may learn that there is this key, or a pin of this pattern.
+    pub(crate) fn may_see(&self, key: &str) -> bool {
+        self.may(Right::Read, key) || self.may(Right::Monitor, ALL)
+    }
+
+    /// Whether there are others who may not read this key.
+    pub(crate) fn is_private(&self, key: &Key) -> bool {
+        self.rights.as_ref().is_some_and(|policy| policy.rules.decide(None, Right::Read, key.as_str()).is_none())
+    }
+
+    /// Whether the origin may know this client, because this node does not. Credentials of this node never go there.
+    pub(crate) fn needs_origin_check(&self, key: &Key) -> bool {
+        matches!(self.identity, Identity::Anonymous | Identity::Unknown) && !self.may(Right::Read, key.as_str())
+    }
+
+    /// Fails unless it may do this with `what`.
+    pub(crate) fn authorize(&self, right: Right, what: &str) -> Result<(), Problem> {
+        let changes = !matches!(right, Right::Read | Right::Monitor);
+        self.check(self.may(right, what), changes)
+    }
+
+    pub(crate) fn authorize_metadata(&self, key: &str) -> Result<(), Problem> {
+        self.check(self.may_see(key), false)
+    }
+
+    pub(crate) fn require_operator(&self) -> Result<(), Problem> {
+        self.check(self.identity == Identity::Operator, true)
+    }
+
+    /// Fails unless it is a known subject, or may see the cluster without being one, so that a browser asks for a password.
+    pub(crate) fn require_login(&self) -> Result<(), Problem> {
+        self.check(matches!(self.identity, Identity::Subject(_)) || self.may(Right::Monitor, ALL), false)
+    }
+
+    /// Fails unless it is a known subject, or may read something without being one.
+    pub(crate) fn require_any_access(&self) -> Result<(), Problem> {
+        let may = match &self.identity {
+            Identity::Operator | Identity::Subject(_) => true,
+            Identity::Anonymous => !self.visible_prefixes("").is_empty(),
+            Identity::Unknown => self.rights.is_none(),
+        };
+        self.check(may, false)
+    }
+
+    fn check(&self, may: bool, changes: bool) -> Result<(), Problem> {
+        if !may {
+            return Err(self.denial());
+        }
+        if changes && self.is_cross_site {
+            return Err(forbidden("a page of another site may not use what this browser remembers"));
+        }
+        Ok(())
+    }
+
+    /// The same whatever the request was about, so that it tells nothing of what there is.
+    fn denial(&self) -> Problem {
+        let (title, detail) = match (&self.identity, &self.rights) {
+            (Identity::Subject(subject), _) => return forbidden(format!("{} has no right to this", subject.name)),
+            (_, None) if !self.has_admin_token => {
+                return forbidden("no admin token is configured, so changes are accepted over a Unix socket only");
+            }
+            (_, None) => (
+                "The admin token is needed",
+                "send the admin token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication; or \
+                 ask over the node's Unix socket",
+            ),
+            (_, Some(_)) => (
+                "A valid token is needed",
+                "send your token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication",
+            ),
+        };
+        unauthorized(title, detail)
+    }
+
+    /// The parts of the list of keys that it may see: keys that begin with one of these, and with `prefix`. In order, and
+    /// none twice.
+    pub(crate) fn visible_prefixes(&self, prefix: &str) -> Vec<String> {
+        let subject = match &self.identity {
+            _ if self.may(Right::Monitor, ALL) => return vec![prefix.to_owned()],
+            Identity::Subject(subject) => Some(&**subject),
+            Identity::Operator | Identity::Anonymous | Identity::Unknown => None,
+        };
+        let readable = self.rights.iter().flat_map(|policy| policy.rules.readable_prefixes(subject));
+        let narrowed = readable.filter_map(|own| match prefix.starts_with(&own) {
+            true => Some(prefix.to_owned()),
+            false => own.starts_with(prefix).then_some(own),
+        });
+        narrowed.collect()
+    }
+
+    /// An event as it may learn of it, if it may. The words of a cause can name other keys.
+    pub(crate) fn visible_event<'e>(&self, event: &'e Event) -> Option<Cow<'e, Event>> {
+        if self.may(Right::Monitor, ALL) {
+            return Some(Cow::Borrowed(event));
+        }
+        event.key.as_ref().filter(|key| self.may_see(key.as_str()))?;
+        Some(Cow::Owned(Event { because: None, ..event.clone() }))
+    }
+}
+
+/// Has a client ask its user for a credential.
+pub(super) fn unauthorized(title: &'static str, detail: &str) -> Problem {
+    let problem = Problem::new(StatusCode::UNAUTHORIZED, "no-token", title, detail);
+    // Each in a field of its own, as browsers want it.
+    let problem = problem.with_header(header::WWW_AUTHENTICATE, "Basic realm=\"datad-gossip\", charset=\"UTF-8\"");
+    problem.with_header(header::WWW_AUTHENTICATE, "Bearer")
+}
+
+pub(super) fn forbidden(why: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "not-allowed", "Not allowed", why)
+}

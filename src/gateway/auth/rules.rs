@@ -1,0 +1,293 @@
+//! Which subjects may do what with which keys: the operator's file, and the one function that decides by it. Pure.
+//!
+//! ```text
+//! # who        may           with these keys
+//! alice        read          github.com/our-org/* docs/*
+//! @builders    read,update   github.com/our-org/*
+//! @builders  = ci-1 ci-2 repo:our-org/*
+//! anyone       read          public/*
+//! prometheus   monitor       *
+//! ```
+//!
+//! A line only gives rights, so the order of lines does not matter, and a key that no line names is closed to all.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use wildmatch::WildMatch;
+
+use super::lines::{ParseError, Word, lines};
+use crate::key::Key;
+
+/// Everybody, also without a credential.
+const ANYONE: &str = "anyone";
+/// The pattern of all keys.
+const ALL: &str = "*";
+
+/// What a subject may be allowed to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Right {
+    /// To get the data, and to know of the key.
+    Read,
+    /// To have a key brought up to date.
+    Update,
+    /// To pin and unpin keys, or patterns of them.
+    Pin,
+    /// To take nodes out of service.
+    Drain,
+    /// To see the state of the whole cluster, with the names of all keys and without their data.
+    Monitor,
+}
+
+impl Right {
+    /// All of them.
+    pub const ALL: [Self; 5] = [Self::Read, Self::Update, Self::Pin, Self::Drain, Self::Monitor];
+
+    /// The word for it in a file.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Update => "update",
+            Self::Pin => "pin",
+            Self::Drain => "drain",
+            Self::Monitor => "monitor",
+        }
+    }
+
+    fn is_about_the_cluster(self) -> bool {
+        matches!(self, Self::Drain | Self::Monitor)
+    }
+}
+
+/// Who asks, after the credential was verified.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subject {
+    pub(crate) name: Arc<str>,
+    /// Those that the credential itself names.
+    pub(super) groups: Vec<String>,
+}
+
+impl Subject {
+    /// The subject with this name, which its credential puts into these groups, beside those of the rules.
+    pub fn new(name: impl Into<Arc<str>>, groups: impl IntoIterator<Item = String>) -> Self {
+        Self { name: name.into(), groups: groups.into_iter().collect() }
+    }
+}
+
+/// The rules of a file.
+#[derive(Debug, Default)]
+pub struct Rules {
+    lines: Vec<Line>,
+    /// The members of each group.
+    groups: BTreeMap<String, Vec<WildMatch>>,
+}
+
+#[derive(Debug)]
+struct Line {
+    number: usize,
+    who: Grantee,
+    rights: Vec<Right>,
+    keys: Vec<WildMatch>,
+}
+
+#[derive(Debug)]
+enum Grantee {
+    Anyone,
+    Group(String),
+    Named(WildMatch),
+}
+
+impl Rules {
+    /// Reads the text of a file.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
+        let mut rules = Self::default();
+        for words in lines(text) {
+            match words.as_slice() {
+                [group, equals, members @ ..] if equals.text == "=" => {
+                    let name = group.text.strip_prefix('@').filter(|name| !name.is_empty());
+                    let name = name.ok_or_else(|| group.error("the name of a group begins with @"))?;
+                    let members = members.iter().map(|member| WildMatch::new(member.text));
+                    rules.groups.entry(name.to_owned()).or_default().extend(members);
+                }
+                [who, rights, keys @ ..] if !keys.is_empty() => rules.lines.push(line(who, rights, keys)?),
+                [.., last] => return Err(last.error("a line is WHO RIGHTS KEYS, such as `alice read docs/*`")),
+                [] => {}
+            }
+        }
+        Ok(rules)
+    }
+
+    /// The line by which `subject` may do this with `what`: a key, or all keys that match a pattern. `None`: it may
+    /// not. Without a subject, it is for a request without a credential.
+    #[must_use]
+    pub fn decide(&self, subject: Option<&Subject>, right: Right, what: &str) -> Option<usize> {
+        let granted = |line: &&Line| line.keys.iter().any(|keys| covers(keys, what));
+        self.lines_for(subject, right).find(granted).map(|line| line.number)
+    }
+
+    /// Texts with one of which every key begins that `subject` may read, in order; none begins with another one.
+    pub(super) fn readable_prefixes(&self, subject: Option<&Subject>) -> Vec<String> {
+        let patterns = self.lines_for(subject, Right::Read).flat_map(|line| &line.keys).map(WildMatch::pattern);
+        let mut prefixes: Vec<String> =
+            patterns.map(|text| text.split(['*', '?']).next().unwrap_or_default().to_owned()).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
+        prefixes
+    }
+
+    fn lines_for(&self, subject: Option<&Subject>, right: Right) -> impl Iterator<Item = &Line> {
+        self.lines.iter().filter(move |line| line.rights.contains(&right) && self.is_for(&line.who, subject))
+    }
+
+    fn is_for(&self, who: &Grantee, subject: Option<&Subject>) -> bool {
+        match (who, subject) {
+            (Grantee::Anyone, _) => true,
+            (_, None) => false,
+            (Grantee::Named(name), Some(subject)) => name.matches(&subject.name),
+            (Grantee::Group(group), Some(subject)) => {
+                let members = self.groups.get(group);
+                subject.groups.contains(group)
+                    || members.is_some_and(|members| members.iter().any(|name| name.matches(&subject.name)))
+            }
+        }
+    }
+}
+
+fn line(who: &Word<'_>, rights: &Word<'_>, keys: &[Word<'_>]) -> Result<Line, ParseError> {
+    let known = Right::ALL.map(Right::name).join(", ");
+    let read = |name: &str| Right::ALL.into_iter().find(|right| right.name() == name);
+    let unknown = |name: &str| rights.error(format!("`{name}` is not a right; these are: {known}"));
+    let found: Vec<Right> =
+        rights.text.split(',').map(|name| read(name).ok_or_else(|| unknown(name))).collect::<Result<_, _>>()?;
+    let of_cluster = found.iter().find(|right| right.is_about_the_cluster());
+    for key in keys {
+        if let Some(right) = of_cluster.filter(|_| key.text != ALL) {
+            let what =
+                format!("`{}` is about the whole cluster, so the only keys in its line are `{ALL}`", right.name());
+            return Err(key.error(what));
+        }
+        if let Some(key_of_a_folder) = key.text.strip_suffix('/') {
+            return Err(
+                key.error(format!("no key ends with a slash; for all keys below it, write {key_of_a_folder}/*"))
+            );
+        }
+        Key::new(key.text).map_err(|error| key.error(error.to_string()))?;
+    }
+    let who = match (who.text, who.text.strip_prefix('@')) {
+        (ANYONE, _) => Grantee::Anyone,
+        (_, Some(group)) => Grantee::Group(group.to_owned()),
+        (name, None) => Grantee::Named(WildMatch::new(name)),
+    };
+    let keys = keys.iter().map(|key| WildMatch::new(key.text)).collect();
+    Ok(Line { number: rights.line(), who, rights: found, keys })
+}
+
+/// Whether `rule` matches everything that `wanted` matches. A star in `wanted` is matched by a star alone, because a
+/// question mark stands for one character, and a star for any number.
+fn covers(rule: &WildMatch, wanted: &str) -> bool {
+    rule.matches(wanted) && !(wanted.contains('*') && rule.pattern().contains('?'))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const FILE: &str = "\
+# who        may           with these keys
+alice        read          org/* docs/*
+@builders    read,update   org/a?c
+@builders  = ci-* bob
+anyone       read          public/*
+ops          drain,monitor *
+";
+
+    /// `@NAME` is a member of that group.
+    fn subject(who: &str) -> Subject {
+        Subject::new(who, who.strip_prefix('@').map(str::to_owned))
+    }
+
+    fn decide(who: &str, right: Right, key: &str) -> Option<usize> {
+        let subject = Some(subject(who)).filter(|_| !who.is_empty());
+        Rules::parse(FILE).unwrap().decide(subject.as_ref(), right, key)
+    }
+
+    #[test]
+    fn a_subject_has_the_rights_of_its_lines_and_no_others() {
+        for (who, right, key, line) in [
+            ("alice", Right::Read, "org/x/y", Some(2)),
+            ("alice", Right::Read, "organic", None),
+            ("alice", Right::Read, "*", None),
+            ("alice", Right::Update, "org/x", None),
+            ("ci-7", Right::Update, "org/abc", Some(3)),
+            ("@builders", Right::Read, "org/abc", Some(3)),
+            ("bobby", Right::Read, "org/abc", None),
+            ("", Right::Read, "org/abc", None),
+            ("", Right::Read, "public/x", Some(5)),
+            ("bobby", Right::Read, "public/x", Some(5)),
+            ("ops", Right::Monitor, "*", Some(6)),
+            ("ops", Right::Read, "org/abc", None),
+        ] {
+            assert_eq!(decide(who, right, key), line, "{who} {right:?} {key}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_has_its_line_and_column() {
+        for (text, place, what) in [
+            ("alice raed x", "1:7", "`raed` is not a right; these are: read"),
+            ("\nalice read, x", "2:7", "`` is not"),
+            ("alice read", "1:7", "WHO RIGHTS KEYS"),
+            ("alice read a/", "1:12", "a/*"),
+            ("alice read a//b", "1:12", "empty"),
+            ("alice read,drain a *", "1:18", "whole cluster"),
+            ("builders = a", "1:1", "begins with @"),
+        ] {
+            let error = Rules::parse(text).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{place}: ")) && error.contains(what), "{text}: {error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_read_or_refused(text in "[a-z@=*,#/ \\n\\t\\PC]{0,60}") {
+            if let Err(error) = Rules::parse(&text) {
+                prop_assert!((1..=text.lines().count()).contains(&error.line) && error.column >= 1);
+            }
+        }
+
+        /// Who may pin a pattern may pin each key that matches it.
+        #[test]
+        fn a_right_to_a_pattern_is_one_to_all_of_its_keys(rule in "[ab*?]{1,6}", wanted in "[ab*?]{1,5}", key in "[ab]{1,7}") {
+            let (rule, pattern) = (WildMatch::new(&rule), WildMatch::new(&wanted));
+            prop_assert!(!covers(&rule, &wanted) || !pattern.matches(&key) || rule.matches(&key));
+        }
+
+        /// A line more takes nothing away, and each grant comes from a line that alone grants it.
+        #[test]
+        fn rules_only_add_rights(
+            lines in prop::collection::vec(("(alice|bob|@g|anyone|[a*]{1,2})", "(read|pin|read,update)", "[ab*?]{1,4}"), 0..6),
+            key in "[ab]{1,4}",
+        ) {
+            let text = |lines: &[(String, String, String)]| -> String {
+                lines.iter().map(|(who, rights, keys)| format!("{who} {rights} {keys}\n")).collect()
+            };
+            let allows = |text: String, subject: Option<&Subject>, right| Rules::parse(&text).unwrap().decide(subject, right, &key).is_some();
+            for subject in [None, Some(subject("alice")), Some(subject("@g"))] {
+                for right in Right::ALL {
+                    let alone = lines.iter().any(|line| allows(text(std::slice::from_ref(line)), subject.as_ref(), right));
+                    prop_assert_eq!(allows(text(&lines), subject.as_ref(), right), alone);
+                }
+                let rules = Rules::parse(&text(&lines)).unwrap();
+                let listed = rules.readable_prefixes(subject.as_ref());
+                let within = listed.iter().filter(|prefix| key.starts_with(prefix.as_str())).count();
+                prop_assert!(within <= 1, "a key would be listed twice");
+                prop_assert!(within == 1 || rules.decide(subject.as_ref(), Right::Read, &key).is_none());
+            }
+        }
+    }
+}

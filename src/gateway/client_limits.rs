@@ -1,0 +1,172 @@
+//! What one client may cost: how many requests for data at once, how many keys a minute that no node has yet, and how
+//! many bytes a second.
+//!
+//! A client is a subject, wherever it comes from, or an address without a subject. What it may not do now is refused at
+//! once, so that it takes nothing from others while it waits; only bytes come later.
+
+use std::{
+    fmt,
+    hash::Hasher,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use http::HeaderValue;
+use siphasher::sip::SipHasher13;
+use tokio::time::Instant;
+
+use crate::util::rate_limiter::KeyedRateLimiter;
+
+/// The time for which the number of new keys is limited.
+const MINUTE: Duration = Duration::from_secs(60);
+/// How many bytes may come at once after a rest, as a time at the limited rate.
+const BURST: Duration = Duration::from_millis(250);
+
+/// Who pays for a request.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Caller {
+    /// The operator, whom only the limits for all together concern.
+    Operator,
+    Subject(Arc<str>),
+    /// For IPv6, the network of one subscriber.
+    Address(IpAddr),
+    /// All that are not counted one by one.
+    Others,
+}
+
+impl Caller {
+    /// The value of [`CLIENT`](crate::provider::CLIENT). It is the same at all nodes.
+    pub(crate) fn header_value(&self) -> HeaderValue {
+        let mut hash = SipHasher13::new();
+        match self {
+            Self::Subject(name) => hash.write(name.as_bytes()),
+            // No subject has the hash of an address.
+            Self::Address(IpAddr::V4(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
+            Self::Address(IpAddr::V6(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
+            Self::Operator | Self::Others => {}
+        }
+        HeaderValue::from(hash.finish())
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Operator => f.write_str("operator"),
+            Self::Subject(name) => f.write_str(name),
+            Self::Address(address) => address.fmt(f),
+            Self::Others => f.write_str("others"),
+        }
+    }
+}
+
+/// The limits of each client; 0 is none.
+#[derive(Debug, Default)]
+pub(crate) struct ClientLimits {
+    pub(crate) requests: AtomicUsize,
+    pub(crate) new_keys_per_minute: AtomicUsize,
+    pub(crate) bytes_per_second: AtomicU64,
+    new_keys: Mutex<KeyedRateLimiter<Caller>>,
+    bytes: Mutex<KeyedRateLimiter<Caller>>,
+}
+
+impl ClientLimits {
+    /// The most requests at once that this client may have.
+    pub(crate) fn requests_of(&self, caller: &Caller) -> usize {
+        match self.requests.load(Ordering::Relaxed) {
+            0 => usize::MAX,
+            _ if *caller == Caller::Operator => usize::MAX,
+            most => most,
+        }
+    }
+
+    /// Whether new keys are limited.
+    pub(crate) fn limits_new_keys(&self) -> bool {
+        self.new_keys_per_minute.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts a key that no node has.
+    ///
+    /// # Errors
+    /// It is one too many; the time until this client may ask for the next one.
+    pub(crate) fn new_key(&self, caller: &Caller) -> Result<(), Duration> {
+        let per_minute = self.new_keys_per_minute.load(Ordering::Relaxed);
+        if per_minute == 0 || *caller == Caller::Operator {
+            return Ok(());
+        }
+        let (now, cost) = (Instant::now(), MINUTE.div_f64(per_minute as f64));
+        let mut accounts = self.new_keys.lock().expect("no panic under this lock");
+        // After a rest, a whole minute's keys may come at once.
+        let wait = (accounts.delay(caller, now) + cost).saturating_sub(MINUTE);
+        if wait.is_zero() {
+            accounts.acquire(caller, cost, now);
+        }
+        if wait.is_zero() { Ok(()) } else { Err(wait) }
+    }
+
+    /// Whether the bytes of this client are limited.
+    pub(crate) fn limits_bytes(&self, caller: &Caller) -> bool {
+        self.bytes_per_second.load(Ordering::Relaxed) > 0 && *caller != Caller::Operator
+    }
+
+    /// Counts bytes that a client gets. Returns how long it has to wait for the next ones.
+    pub(crate) fn sent(&self, caller: &Caller, bytes: usize) -> Duration {
+        let per_second = self.bytes_per_second.load(Ordering::Relaxed);
+        if per_second == 0 {
+            return Duration::ZERO;
+        }
+        let cost = Duration::from_secs_f64(bytes as f64 / per_second as f64);
+        let mut accounts = self.bytes.lock().expect("no panic under this lock");
+        accounts.acquire(caller, cost, Instant::now()).saturating_sub(BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(new_keys: usize) -> ClientLimits {
+        ClientLimits { new_keys_per_minute: new_keys.into(), ..ClientLimits::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_its_keys_of_a_minute_at_once_and_then_one_by_one() {
+        let (limits, alice) = (limits(3), Caller::Subject("alice".into()));
+        let granted = |caller: &Caller| (0..10).take_while(|_| limits.new_key(caller).is_ok()).count();
+        assert_eq!(granted(&alice), 3);
+        assert_eq!(granted(&Caller::Subject("bob".into())), 3, "each has its own");
+        let wait = limits.new_key(&alice).unwrap_err();
+        assert_eq!(wait, Duration::from_secs(20));
+        tokio::time::advance(wait - Duration::from_millis(1)).await;
+        assert_eq!(granted(&alice), 0);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert_eq!(granted(&alice), 1, "the time that it was told is true");
+        tokio::time::advance(Duration::from_secs(3_600)).await;
+        assert_eq!(granted(&alice), 3, "an hour of rest is worth a minute");
+        assert_eq!(granted(&Caller::Operator), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_responses_to_a_client_share_its_rate() {
+        let limits = ClientLimits { bytes_per_second: 1_000.into(), ..ClientLimits::default() };
+        let [alice, bob] = ["alice", "bob"].map(|name| Caller::Subject(name.into()));
+        assert_eq!(limits.sent(&alice, 250), Duration::ZERO, "a burst is free");
+        assert_eq!(limits.sent(&alice, 500), Duration::from_millis(500));
+        assert_eq!(limits.sent(&alice, 500), Duration::from_secs(1), "another response waits for both");
+        assert_eq!(limits.sent(&bob, 250), Duration::ZERO);
+        tokio::time::advance(Duration::from_secs(3_600)).await;
+        assert_eq!(limits.sent(&alice, 500), Duration::from_millis(250), "an hour of rest is worth one burst");
+        assert!(limits.limits_bytes(&alice) && !limits.limits_bytes(&Caller::Operator));
+    }
+
+    #[test]
+    fn nodes_tell_each_other_the_same_of_a_client_and_not_its_name() {
+        let address = Caller::Address(IpAddr::from([10, 0, 0, 1]));
+        assert_eq!(address.header_value(), "7232008724577136130");
+        assert_ne!(Caller::Subject("10.0.0.1".into()).header_value(), address.header_value());
+    }
+}

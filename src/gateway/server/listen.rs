@@ -1,0 +1,267 @@
+//! Connections: how many there may be, how slow their clients may be, and how they end.
+//!
+//! Every wait for a client has a limit: for the head of a request, for the next part of its body
+//! (`data`), for space to write (the kernel's user timeout), and for the end of the last response
+//! when the gateway stops.
+
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::body::Body;
+use http::Request;
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    sync::{Semaphore, mpsc},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{debug, warn};
+
+use super::idle_connections::{Activity, IdleConnections, slot};
+use crate::gateway::{auth::access::Peer, service::Service, state::Closing};
+
+/// From the start of a connection, or the end of a response, to the end of the next request's head.
+/// Also how long an idle connection is kept: as long as other servers do, so that load balancers do
+/// not race against it.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// From the start of a connection to its first request.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may read or acknowledge nothing before its connection is closed.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes of responses from which on the kernel takes no more for a connection until it has sent some. By itself, it would
+/// take megabytes for each client that does not read.
+const UNSENT_BYTES: u32 = 256 << 10;
+/// The time between two pings to an HTTP/2 client, and how long it has to answer one.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// All fields of a request together.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Requests at once on one HTTP/2 connection.
+const STREAMS_MAX: u32 = 256;
+/// Bytes of a response that an HTTP/2 stream may hold here while its client does not read.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// Bytes by which the body of one HTTP/2 request may be ahead of its reader, and all those of one
+/// connection together.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// Pause after a connection could not be accepted, usually for want of file descriptors.
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// What a listener allows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// Open connections.
+    pub(crate) connections_max: usize,
+    /// How long requests in progress may take to end once the listener has to stop.
+    pub(crate) shutdown_timeout: Duration,
+}
+
+/// What connections come from.
+pub(crate) trait Listen: Send {
+    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
+
+    /// Where it listens, for the log.
+    fn address(&self) -> io::Result<String>;
+
+    /// The next connection. Cancel safe.
+    fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Peer)>> + Send;
+}
+
+impl Listen for TcpListener {
+    type Stream = TcpStream;
+
+    fn address(&self) -> io::Result<String> {
+        Ok(self.local_addr()?.to_string())
+    }
+
+    async fn next(&mut self) -> io::Result<(TcpStream, Peer)> {
+        let (stream, from) = self.accept().await?;
+        tune(&stream);
+        let to = stream.local_addr().ok().map(|address| address.ip());
+        let is_local = self.local_addr()?.ip().to_canonical().is_loopback();
+        Ok((stream, Peer::Tcp { from, to, is_local, is_encrypted: false, certified: None }))
+    }
+}
+
+impl Listen for UnixListener {
+    type Stream = UnixStream;
+
+    fn address(&self) -> io::Result<String> {
+        Ok(format!("{:?}", self.local_addr()?))
+    }
+
+    async fn next(&mut self) -> io::Result<(UnixStream, Peer)> {
+        Ok((self.accept().await?.0, Peer::Unix))
+    }
+}
+
+/// Connections that the program accepts itself. When it drops the sender, no more come.
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Listen for mpsc::Receiver<(S, SocketAddr)> {
+    type Stream = S;
+
+    fn address(&self) -> io::Result<String> {
+        Ok("connections of the program".into())
+    }
+
+    async fn next(&mut self) -> io::Result<(S, Peer)> {
+        match self.recv().await {
+            Some((stream, from)) => {
+                Ok((stream, Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None }))
+            }
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Accepts and serves until `shutdown`, then drains.
+pub(crate) async fn serve(
+    mut service: Service,
+    limits: Limits,
+    mut listener: impl Listen,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let address = listener.address()?;
+    let slots = Arc::new(Semaphore::new(limits.connections_max));
+    let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
+    service.closing = Closing(stop.clone());
+    // When this future ends for any reason, the connections end.
+    let abort = CancellationToken::new();
+    let _guard = abort.clone().drop_guard();
+    let mut shutdown = pin!(shutdown);
+    let idle = IdleConnections::default();
+    let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
+    debug!(%address, "gateway is open");
+    loop {
+        let accepted = async {
+            let (stream, peer) = listener.next().await?;
+            Ok::<_, io::Error>((stream, peer, slot(&slots, &idle).await))
+        };
+        tokio::select! {
+            () = &mut shutdown => break,
+            () = &mut sweep => {}
+            accepted = accepted => match accepted {
+                Ok((stream, peer, slot)) => {
+                    let connection = serve_connection(service.clone(), stream, peer, stop.clone(), idle.clone());
+                    let abort = abort.clone();
+                    connections.spawn(async move {
+                        tokio::select! {
+                            () = connection => {}
+                            () = abort.cancelled() => {}
+                        }
+                        drop(slot);
+                    });
+                }
+                Err(error) => {
+                    warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            },
+        }
+    }
+    drop(listener);
+    stop.cancel();
+    connections.close();
+    if tokio::time::timeout(limits.shutdown_timeout, connections.wait()).await.is_err() {
+        warn!(connections = connections.len(), "closing connections whose requests did not end in time");
+        abort.cancel();
+        connections.wait().await;
+    }
+    debug!(%address, "gateway is closed");
+    Ok(())
+}
+
+async fn serve_connection(
+    service: Service,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: Peer,
+    stop: CancellationToken,
+    idle: IdleConnections,
+) {
+    let has_request = AtomicBool::new(false);
+    let activity = Activity::new(idle);
+    let handle = service_fn(|request: Request<Incoming>| {
+        has_request.store(true, Ordering::Relaxed);
+        let (service, peer, active) = (service.clone(), peer.clone(), activity.begin_request());
+        async move { Ok::<_, Infallible>(service.handle(&peer, request.map(Body::new), active).await) }
+    });
+    let server = server();
+    let mut connection = pin!(server.serve_connection(TokioIo::new(stream), handle));
+    let mut first_request = pin!(tokio::time::sleep(FIRST_REQUEST_TIMEOUT));
+    let (mut watching, mut stopping) = (true, false);
+    loop {
+        tokio::select! {
+            ended = connection.as_mut() => {
+                if let Err(error) = ended {
+                    debug!(%peer, %error, "connection broke off");
+                }
+                return;
+            }
+            () = first_request.as_mut(), if watching => {
+                if !has_request.load(Ordering::Relaxed) {
+                    debug!(%peer, "connection without a request");
+                    return;
+                }
+                watching = false;
+            }
+            () = activity.stalled.cancelled() => {
+                debug!(%peer, "the client reads nothing; its connection is closed");
+                return;
+            }
+            () = activity.evicted.cancelled(), if !stopping => {
+                debug!(%peer, "an idle connection gives up its slot to a new one");
+                connection.as_mut().graceful_shutdown();
+                stopping = true;
+            }
+            () = stop.cancelled(), if !stopping => {
+                connection.as_mut().graceful_shutdown();
+                stopping = true;
+            }
+        }
+    }
+}
+
+fn server() -> auto::Builder<TokioExecutor> {
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .half_close(false);
+    server
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_MAX);
+    server
+}
+
+/// Best effort: a connection without these options still works.
+fn tune(stream: &TcpStream) {
+    let _ = stream.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    {
+        let socket = socket2::SockRef::from(stream);
+        let _ = socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES);
+    }
+}

@@ -1,0 +1,16 @@
+//! The HTTP server: connections, TLS, and protection from slow clients.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `listen` | the accept loop, connection timeouts and graceful shutdown |
+//! | `tls` | HTTPS, with certificates that reload |
+//! | `embedded` | the gateway as a `tower` service in the program's own server |
+//! | `idle_connections` | evicts idle connections at the connection limit |
+//! | `slow_readers`, `slow_senders` | idle timeouts for response and request bodies |
+
+pub(super) mod embedded;
+pub(super) mod idle_connections;
+pub(super) mod listen;
+pub(super) mod slow_readers;
+pub(super) mod slow_senders;
+pub(super) mod tls;

@@ -1,0 +1,240 @@
+//! Responses whose clients have to read them: one that stands still releases what it holds.
+//!
+//! A body is not polled while its client does not read, so it cannot notice that by itself. A sweep
+//! checks all bodies now and then. If a client has read less than [`BYTES_MIN`] within the limit,
+//! the sweep drops the inner body, and with it the place among the requests, the stream to the
+//! holder and the holder's work. Time in which the body itself has no data, because its source is
+//! slow, does not count. A connection ends when all of its responses have stalled.
+
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::idle_connections::ActiveRequest;
+
+/// The least that a client has to read, or send, within the time limit, in bytes. A slow link
+/// carries more in a minute.
+pub(crate) const BYTES_MIN: u64 = 16 << 10;
+/// Data goes to a slow client in pieces of this size, in bytes: the next one is polled when the client has read the one
+/// before, which has to take less than the limit.
+const CHUNK_BYTES: usize = BYTES_MIN as usize / 4;
+/// A client that has read this much since the last sweep gets larger pieces, of [`FAST_CHUNK_BYTES`].
+const FAST_BYTES: u64 = 256 << 10;
+const FAST_CHUNK_BYTES: usize = 64 << 10;
+/// Sweeps within the time limit.
+const SWEEPS: u32 = 6;
+
+/// All responses that are being sent.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SlowReaders(Arc<Mutex<Registry>>);
+
+#[derive(Debug, Default)]
+struct Registry {
+    next: u64,
+    bodies: BTreeMap<u64, Weak<Mutex<State>>>,
+}
+
+struct State {
+    /// `None` after the client has stalled.
+    body: Option<Body>,
+    /// What is left of the last frame of the body.
+    rest: Bytes,
+    active: Option<ActiveRequest>,
+    /// The bytes that were handed over since `since`.
+    bytes: u64,
+    since: Instant,
+    /// Whether the body had no data when it was last polled, and still has none.
+    waits_for_source: Arc<AtomicBool>,
+}
+
+/// Passes a wake-up on, and records that the body has data again: it may not be polled before its
+/// client has read what is there.
+struct SourceWaker {
+    waits_for_source: Arc<AtomicBool>,
+    task: Waker,
+}
+
+impl Wake for SourceWaker {
+    fn wake(self: Arc<Self>) {
+        self.waits_for_source.store(false, Ordering::Relaxed);
+        self.task.wake_by_ref();
+    }
+}
+
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("State").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+impl SlowReaders {
+    /// The same body, watched until it ends.
+    pub(crate) fn watch(&self, body: Body, active: ActiveRequest) -> MonitoredBody {
+        let state = State {
+            body: Some(body),
+            rest: Bytes::new(),
+            active: Some(active),
+            bytes: 0,
+            since: Instant::now(),
+            waits_for_source: Arc::default(),
+        };
+        let state = Arc::new(Mutex::new(state));
+        let mut registry = lock(&self.0);
+        registry.next += 1;
+        let number = registry.next;
+        registry.bodies.insert(number, Arc::downgrade(&state));
+        MonitoredBody { state, number, responses: self.clone() }
+    }
+
+    /// Sweeps for as long as it is polled.
+    pub(crate) async fn sweep(self, limit: Duration) {
+        loop {
+            tokio::time::sleep(limit / SWEEPS).await;
+            let now = Instant::now();
+            let responses: Vec<_> = lock(&self.0).bodies.values().filter_map(Weak::upgrade).collect();
+            for response in responses {
+                // The drop runs foreign code, which must not happen under a lock.
+                let stalled = lock(&response).take_if_stalled(now, limit);
+                if let Some((body, active)) = stalled {
+                    debug!("a client reads nothing; its response is dropped");
+                    drop(body);
+                    active.stalled();
+                    lock(&response).active = Some(active);
+                }
+            }
+        }
+    }
+}
+
+impl State {
+    /// The next piece of `rest`.
+    fn chunk(&mut self) -> Bytes {
+        let max = if self.bytes < FAST_BYTES { CHUNK_BYTES } else { FAST_CHUNK_BYTES };
+        let chunk = self.rest.split_to(max.min(self.rest.len()));
+        self.bytes += chunk.len() as u64;
+        chunk
+    }
+
+    /// The body, if its client has stalled.
+    fn take_if_stalled(&mut self, now: Instant, limit: Duration) -> Option<(Body, ActiveRequest)> {
+        if self.waits_for_source.load(Ordering::Relaxed) || self.bytes >= BYTES_MIN {
+            (self.since, self.bytes) = (now, 0);
+            return None;
+        }
+        if now.duration_since(self.since) < limit {
+            return None;
+        }
+        self.rest = Bytes::new();
+        Some((self.body.take()?, self.active.take()?))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics while it holds this lock")
+}
+
+/// A response that is watched.
+pub(crate) struct MonitoredBody {
+    state: Arc<Mutex<State>>,
+    number: u64,
+    responses: SlowReaders,
+}
+
+impl Drop for MonitoredBody {
+    fn drop(&mut self) {
+        lock(&self.responses.0).bodies.remove(&self.number);
+    }
+}
+
+impl http_body::Body for MonitoredBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let mut state = lock(&self.state);
+        let state = &mut *state;
+        let Some(body) = &mut state.body else {
+            return Poll::Ready(Some(Err(axum::Error::new("the client read nothing for too long"))));
+        };
+        if !state.rest.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(state.chunk()))));
+        }
+        let waits_for_source = state.waits_for_source.clone();
+        waits_for_source.store(true, Ordering::Relaxed);
+        let waker = SourceWaker { waits_for_source: waits_for_source.clone(), task: context.waker().clone() };
+        let polled = Pin::new(body).poll_frame(&mut Context::from_waker(&Arc::new(waker).into()));
+        if polled.is_ready() {
+            waits_for_source.store(false, Ordering::Relaxed);
+        }
+        polled.map_ok(|frame| match frame.into_data() {
+            Ok(data) => {
+                state.rest = data;
+                Frame::data(state.chunk())
+            }
+            Err(other) => other,
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let state = lock(&self.state);
+        state.rest.is_empty() && state.body.as_ref().is_some_and(http_body::Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let state = lock(&self.state);
+        let (rest, after) = (state.rest.len() as u64, state.body.as_ref().map(http_body::Body::size_hint));
+        let mut hint = SizeHint::default();
+        if let Some(after) = after {
+            hint.set_lower(after.lower() + rest);
+            after.upper().into_iter().for_each(|upper| hint.set_upper(upper + rest));
+        }
+        hint
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::{
+        super::idle_connections::{Activity, IdleConnections},
+        *,
+    };
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// Reads 1 MiB, which is there at once, at this many bytes a minute. Returns how much has arrived.
+    async fn read_at(rate: u64) -> usize {
+        let responses = SlowReaders::default();
+        let sweeping = tokio::spawn(responses.clone().sweep(LIMIT));
+        let mut body =
+            responses.watch(Body::from(vec![7; 1 << 20]), Activity::new(IdleConnections::default()).begin_request());
+        let mut arrived = 0;
+        while let Some(Ok(frame)) = body.frame().await {
+            let length = frame.into_data().unwrap().len();
+            arrived += length;
+            tokio::time::sleep(LIMIT.mul_f64(length as f64 / rate as f64)).await;
+        }
+        sweeping.abort();
+        arrived
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_everything_if_it_reads_a_little_more_than_the_least() {
+        assert_eq!(read_at(BYTES_MIN + BYTES_MIN / 4).await, 1 << 20);
+        assert!(read_at(BYTES_MIN / 2).await < 64 << 10);
+    }
+}

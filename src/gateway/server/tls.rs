@@ -1,0 +1,278 @@
+//! HTTPS, and its certificate, which may change while the gateway serves.
+//!
+//! ```text
+//!   TCP --first byte--> a handshake: TLS --> requests          anything else: a redirect to https, and the end
+//! ```
+
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use http::{Request, Response, StatusCode, header};
+use http_body_util::Empty;
+use hyper::{
+    body::{Bytes, Incoming},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::{
+    ContentType, RootCertStore, ServerConfig,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    task::{AbortHandle, JoinSet},
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
+
+use super::listen::{ACCEPT_BACKOFF, Listen};
+use crate::gateway::{
+    auth::{access::Peer, certificate::subject_of},
+    reloadable::{Reloadable, file_error},
+};
+
+/// Connections in their handshake. A further one takes the place of the oldest, so that silent clients keep no others out.
+const HANDSHAKES_MAX: usize = 1_024;
+/// How long a client may take for it, or for the head of its request if it speaks plain HTTP.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The certificate of a gateway, from PEM files. A handle; clones share it.
+#[derive(Debug, Clone)]
+pub struct Certificate(Arc<Reloadable<ServerConfig>>);
+
+/// What clients have to show.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClientCertificate {
+    /// Nothing.
+    NotAsked,
+    /// A certificate of the authorities in this file, if they have one. It names the subject whose
+    /// [`Rights`](crate::gateway::Rights) count.
+    Accepted(PathBuf),
+    /// Such a certificate; others are not served.
+    Demanded(PathBuf),
+}
+
+impl ClientCertificate {
+    fn authorities(&self) -> Option<&PathBuf> {
+        match self {
+            Self::NotAsked => None,
+            Self::Accepted(file) | Self::Demanded(file) => Some(file),
+        }
+    }
+}
+
+impl Certificate {
+    /// Reads the certificate with the chain up to its authority, and its private key.
+    ///
+    /// # Errors
+    /// A file cannot be read or has no such thing, or the key belongs to another certificate.
+    pub fn read(chain: &Path, key: &Path, clients: ClientCertificate) -> io::Result<Self> {
+        let (chain, key) = (chain.to_owned(), key.to_owned());
+        let files =
+            [Some(&chain), Some(&key), clients.authorities()].into_iter().flatten().cloned().collect::<Vec<_>>();
+        let read = Reloadable::new(files, move || config(&chain, &key, &clients));
+        read.map(|read| Self(Arc::new(read)))
+    }
+
+    /// Reads the files again whenever they change, for as long as it is polled. Connections that are open go on. Files
+    /// that cannot be used change nothing, and are logged.
+    pub async fn follow(&self) {
+        self.0.follow().await;
+    }
+}
+
+fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Result<ServerConfig> {
+    let chain = certificates(chain_file)?;
+    let key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error))?;
+    let crypto = Arc::new(ring::default_provider());
+    let config = ServerConfig::builder_with_provider(crypto.clone()).with_safe_default_protocol_versions();
+    let config = config.map_err(io::Error::other)?;
+    let config = match clients.authorities() {
+        None => config.with_no_client_auth(),
+        Some(file) => {
+            let mut authorities = RootCertStore::empty();
+            authorities.add_parsable_certificates(certificates(file)?);
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), crypto);
+            if matches!(clients, ClientCertificate::Accepted(_)) {
+                verifier = verifier.allow_unauthenticated();
+            }
+            config.with_client_cert_verifier(verifier.build().map_err(|error| file_error(file, error))?)
+        }
+    };
+    let mut config = config.with_single_cert(chain, key).map_err(|error| file_error(chain_file, error))?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    let read: Vec<_> = read.map_err(|error| file_error(file, error))?;
+    if read.is_empty() { Err(file_error(file, "it has no certificate")) } else { Ok(read) }
+}
+
+/// A listener whose connections have finished their handshakes.
+pub(crate) struct TlsListener {
+    address: String,
+    opened: mpsc::Receiver<(TlsStream<TcpStream>, Peer)>,
+    _accepting: AbortOnDropHandle<()>,
+}
+
+impl TlsListener {
+    pub(crate) fn new(listener: TcpListener, certificate: Certificate) -> io::Result<Self> {
+        Self::with_handshake_limit(listener, certificate, HANDSHAKES_MAX)
+    }
+
+    fn with_handshake_limit(
+        listener: TcpListener,
+        certificate: Certificate,
+        handshakes_max: usize,
+    ) -> io::Result<Self> {
+        let address = listener.address()?;
+        let (sender, opened) = mpsc::channel(1);
+        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, certificate, handshakes_max, sender)));
+        Ok(Self { address, opened, _accepting })
+    }
+}
+
+impl Listen for TlsListener {
+    type Stream = TlsStream<TcpStream>;
+
+    fn address(&self) -> io::Result<String> {
+        Ok(self.address.clone())
+    }
+
+    async fn next(&mut self) -> io::Result<(Self::Stream, Peer)> {
+        match self.opened.recv().await {
+            Some(opened) => Ok(opened),
+            None => std::future::pending().await,
+        }
+    }
+}
+
+async fn accept(
+    mut listener: TcpListener,
+    certificate: Certificate,
+    handshakes_max: usize,
+    opened: mpsc::Sender<(TlsStream<TcpStream>, Peer)>,
+) {
+    let (mut handshakes, mut by_age) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    loop {
+        while handshakes.try_join_next().is_some() {}
+        by_age.retain(|handshake| !handshake.is_finished());
+        let (stream, peer) = match listener.next().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            }
+        };
+        let (config, opened) = (certificate.0.current.load_full(), opened.clone());
+        if by_age.len() >= handshakes_max
+            && let Some(oldest) = by_age.pop_front()
+        {
+            oldest.abort();
+        }
+        by_age.push_back(handshakes.spawn(async move {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, open(stream, config)).await {
+                Ok(Ok(Some(stream))) => {
+                    let peer = certified(peer, &stream);
+                    drop(opened.send((stream, peer)).await);
+                }
+                Ok(Ok(None)) => {}
+                Ok(Err(error)) => debug!(%peer, %error, "no TLS with this client"),
+                Err(_) => debug!(%peer, "the client does not finish its handshake"),
+            }
+        }));
+    }
+}
+
+/// `peer` with TLS, and the name in the certificate that it has shown.
+fn certified(mut peer: Peer, stream: &TlsStream<TcpStream>) -> Peer {
+    if let Peer::Tcp { is_encrypted, certified, .. } = &mut peer {
+        *is_encrypted = true;
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        *certified = presented.and_then(subject_of);
+    }
+    peer
+}
+
+/// The connection once it is encrypted; `None`: the client speaks plain HTTP, and was sent to https.
+async fn open(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Option<TlsStream<TcpStream>>> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 1 && first[0] != u8::from(ContentType::Handshake) {
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT).keep_alive(false);
+        server.serve_connection(TokioIo::new(stream), service_fn(redirect)).await.map_err(io::Error::other)?;
+        return Ok(None);
+    }
+    TlsAcceptor::from(config).accept(stream).await.map(Some)
+}
+
+/// The same place over https, at the host and port that the client has named.
+async fn redirect(request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infallible> {
+    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+    let moved = host.and_then(|host| {
+        let to = Response::builder().status(StatusCode::PERMANENT_REDIRECT);
+        to.header(header::LOCATION, format!("https://{host}{path}")).body(Empty::new()).ok()
+    });
+    Ok(moved.unwrap_or_else(|| {
+        let mut refusal = Response::new(Empty::new());
+        *refusal.status_mut() = StatusCode::BAD_REQUEST;
+        refusal
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConfig, pki_types::ServerName};
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_clients_keep_no_others_out() {
+        let folder = tempfile::tempdir().unwrap();
+        let (chain, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let own = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+        std::fs::write(&chain, own.cert.pem()).unwrap();
+        std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut encrypted = TlsListener::with_handshake_limit(
+            listener,
+            Certificate::read(&chain, &key, ClientCertificate::NotAsked).unwrap(),
+            2,
+        )
+        .unwrap();
+        let mut silent = Vec::new();
+        for _ in 0..5 {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
+        let mut known = RootCertStore::empty();
+        known.add(own.cert.der().clone()).unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let connector = TlsConnector::from(Arc::new(config.with_root_certificates(known).with_no_client_auth()));
+        let client = TcpStream::connect(address).await.unwrap();
+        let both = async {
+            let shaken = connector.connect(ServerName::try_from("localhost").unwrap(), client);
+            tokio::join!(shaken, encrypted.next())
+        };
+        // The silent ones would go by themselves after twice that time.
+        let (client, served) = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, both).await.unwrap();
+        assert!(client.is_ok() && served.is_ok());
+    }
+}
