@@ -66,11 +66,12 @@ use crate::key::{Key, KeyError};
 /// - **Required**: [`has`](Self::has), [`keys`](Self::keys), [`update`](Self::update), [`remove`](Self::remove),
 ///   [`serve`](Self::serve)
 /// - **Naming keys**: [`key_of`](Self::key_of), [`key_of_request`](Self::key_of_request),
-///   [`key_of_repository`](Self::key_of_repository), [`origin_of`](Self::origin_of), [`kind`](Self::kind)
+///   [`key_of_repository`](Self::key_of_repository), [`parent_of`](Self::parent_of), [`origin_of`](Self::origin_of),
+///   [`kind`](Self::kind)
 /// - **Access**: [`may_fetch`](Self::may_fetch), [`may_fetch_some`](Self::may_fetch_some), [`acl_key`](Self::acl_key),
 ///   [`authorize`](Self::authorize)
-/// - **Routing**: [`refuse`](Self::refuse), [`is_idempotent`](Self::is_idempotent),
-///   [`is_cacheable`](Self::is_cacheable)
+/// - **Routing**: [`redirect_write`](Self::redirect_write), [`refuse`](Self::refuse),
+///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable)
 /// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
 ///   [`has_part`](Self::has_part)
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
@@ -146,6 +147,14 @@ pub trait Provider: Send + Sync + 'static {
         None
     }
 
+    /// Returns the key that `key` belongs to, such as the repository of an LFS object. A child is placed and replicated
+    /// by itself, but rights, pins, forgets and reported sizes follow its parent. Its key must start with the parent's
+    /// key and a slash, and a parent has no parent. This is called often, so it must be cheap. The default is `None`.
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        let _ = key;
+        None
+    }
+
     /// Names the origin of `key`, usually a host. Fair scheduling, backoff and circuit breakers apply by origin, so
     /// that one failing origin does not affect the others. The default is the first component of the key. A provider
     /// with a single origin returns a constant.
@@ -182,7 +191,7 @@ pub trait Provider: Send + Sync + 'static {
     }
 
     /// Returns the key whose read permission also covers `key`, such as the document for one of its attachments. The
-    /// default is `key` itself.
+    /// default is the [parent](Provider::parent_of), or `key` itself.
     fn acl_key(&self, key: &Key) -> Key {
         self.read_as(key)
     }
@@ -198,6 +207,23 @@ pub trait Provider: Send + Sync + 'static {
     }
 
     // Routing
+
+    /// Responds to a request that only the origin can handle, such as a git push, with a redirect or a refusal. Returns
+    /// `None`, the default, for other requests.
+    ///
+    /// The gateway calls this before authorization, so the response must not depend on cached data. `body` is the
+    /// whole body of a `+json` POST of at most 256 KiB, and empty otherwise. Do not redirect if `has_cluster_token`
+    /// is set: the client may send its token to the target.
+    fn redirect_write(
+        &self,
+        key: &Key,
+        request: &http::request::Parts,
+        body: &[u8],
+        has_cluster_token: bool,
+    ) -> Option<Response<Body>> {
+        let _ = (key, request, body, has_cluster_token);
+        None
+    }
 
     /// Returns a response that does not depend on the data, such as 405 Method Not Allowed. The node calls this first,
     /// so such a request causes no fetch. The default is `None`.
@@ -431,7 +457,7 @@ pub trait Provider: Send + Sync + 'static {
 
     /// The former name of [`Provider::acl_key`], whose default calls it.
     fn read_as(&self, key: &Key) -> Key {
-        key.clone()
+        self.parent_of(key).unwrap_or_else(|| key.clone())
     }
 
     /// The former name of [`Provider::metrics`], whose default calls it.

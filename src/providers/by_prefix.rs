@@ -90,6 +90,10 @@ impl Provider for ByPrefix {
         self.all().find_map(|provider| provider.key_of_repository(urls, path))
     }
 
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        self.of(key).parent_of(key)
+    }
+
     fn origin_of(&self, key: &Key) -> String {
         self.of(key).origin_of(key)
     }
@@ -118,6 +122,16 @@ impl Provider for ByPrefix {
 
     fn read_as(&self, key: &Key) -> Key {
         self.of(key).acl_key(key)
+    }
+
+    fn redirect_write(
+        &self,
+        key: &Key,
+        request: &Parts,
+        body: &[u8],
+        has_cluster_token: bool,
+    ) -> Option<Response<Body>> {
+        self.of(key).redirect_write(key, request, body, has_cluster_token)
     }
 
     fn refuse(&self, key: &Key, request: &Parts) -> Option<Response<Body>> {

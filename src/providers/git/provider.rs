@@ -64,9 +64,9 @@ impl Provider for Git {
         self.origin.allow.check_pattern(pattern)
     }
 
-    /// Objects of Git LFS are read by those who read their repository.
-    fn read_as(&self, key: &Key) -> Key {
-        Pointer::of(key).map_or_else(|| key.clone(), |(repository, _)| repository)
+    /// An LFS object belongs to its repository.
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        Pointer::of(key).map(|(repository, _)| repository)
     }
 
     /// Refuses all requests but fetches by smart HTTP and of Git LFS, so that neither a crawler nor a push makes a
