@@ -2,28 +2,43 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-/// How long connecting to an origin may take.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an origin may send nothing.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
+use http::HeaderValue;
 
-/// An HTTP client cannot even be built without a crypto provider. If the process has chosen one, it
-/// stays.
+use super::origin_ca::OriginCa;
+
+/// The timeout for connecting to an origin.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for each read. A whole download has none.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Many servers reject requests without a `User-Agent`.
+pub(super) const USER_AGENT: HeaderValue =
+    HeaderValue::from_static(concat!("datad-gossip/", env!("CARGO_PKG_VERSION")));
+
+/// Returns a client builder with the timeouts, the user agent and the trusted CAs.
+pub(super) fn builder(ca: &OriginCa) -> reqwest::ClientBuilder {
+    choose_crypto();
+    let builder =
+        reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).user_agent(USER_AGENT);
+    let private = ca.certificates().iter().filter_map(|der| reqwest::Certificate::from_der(der).ok());
+    if lacks_authorities() { builder.tls_certs_only(private) } else { builder.tls_certs_merge(private) }
+}
+
+/// Installs ring as the process's rustls provider, unless it has one. Building a client requires it.
 pub(super) fn choose_crypto() {
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         let _ = rustls::crypto::ring::default_provider().install_default();
     }
 }
 
-/// Whether the system has no certificate authorities, as in many containers. A client that is to trust them cannot be built
-/// then, not even for plain HTTP.
+/// Returns whether the system has no CA certificates, as in many containers. A client that relies on them then fails to build,
+/// even for plain HTTP.
 pub(super) fn lacks_authorities() -> bool {
     static LACKS: LazyLock<bool> = LazyLock::new(|| {
         choose_crypto();
         let lacks = reqwest::Client::builder().build().is_err();
         if lacks {
             tracing::warn!(
-                "origins with HTTPS need certificate authorities: install ca-certificates, or set SSL_CERT_FILE"
+                "no system CA certificates found; for HTTPS origins, install ca-certificates or set --origin-ca"
             );
         }
         lacks
@@ -31,9 +46,6 @@ pub(super) fn lacks_authorities() -> bool {
     *LACKS
 }
 
-/// A client with these limits, for its user to set up further.
 pub(super) fn client() -> reqwest::ClientBuilder {
-    choose_crypto();
-    let client = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
-    if lacks_authorities() { client.tls_certs_only([]) } else { client }
+    builder(&OriginCa::default())
 }

@@ -12,7 +12,7 @@ use http::HeaderValue;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use super::app_key::AppKey;
+use super::{app_key::AppKey, origin_ca::OriginCa};
 
 /// Users and passwords of origins, by host. None by default.
 ///
@@ -26,6 +26,7 @@ use super::app_key::AppKey;
 #[derive(Clone, Default)]
 pub struct OriginCredentials {
     entries: Arc<ArcSwap<Vec<Entry>>>,
+    ca: OriginCa,
 }
 
 #[derive(Clone)]
@@ -69,7 +70,20 @@ impl OriginCredentials {
             .collect();
         let is_netrc = lines.first().is_some_and(|(_, line)| line.split_whitespace().next() == Some("machine"));
         let entries = if is_netrc { netrc(&lines)? } else { lines.iter().map(line).collect::<Result<_, _>>()? };
-        Ok(Self { entries: Arc::new(ArcSwap::from_pointee(entries)) })
+        Ok(Self { entries: Arc::new(ArcSwap::from_pointee(entries)), ca: OriginCa::default() })
+    }
+
+    /// Trusts these PEM certificates for HTTPS origins, in addition to the system's CAs. They apply to git, Git LFS, web servers
+    /// and S3. A provider reads them once, when it is opened.
+    ///
+    /// # Errors
+    /// `pem` contains no certificate, or a malformed one.
+    pub fn with_ca(self, pem: &[u8]) -> Result<Self, CredentialsError> {
+        Ok(Self { ca: OriginCa::parse(pem).map_err(CredentialsError)?, ..self })
+    }
+
+    pub(crate) fn ca(&self) -> &OriginCa {
+        &self.ca
     }
 
     /// Takes over the credentials of `other`, also in all clones.

@@ -83,7 +83,7 @@ impl KeyStore {
     }
 
     /// Where `key` is, or would be.
-    pub(crate) fn slot(&self, key: &Key) -> PathBuf {
+    pub(crate) fn key_dir(&self, key: &Key) -> PathBuf {
         let name = hex::encode(Sha256::digest(key.as_str()));
         self.root.join("held").join(&name[..2]).join(name)
     }
@@ -111,7 +111,7 @@ impl KeyStore {
     }
 
     /// Writes the name of `key` into its slot again if it is damaged there.
-    pub(crate) async fn mend_name(&self, key: &Key) -> io::Result<()> {
+    pub(crate) async fn repair_name(&self, key: &Key) -> io::Result<()> {
         let (path, name) = (self.slot(key).join(KEY_FILE), key.clone());
         let mended = self.durable.run(move |durable| {
             if durable.read(&path)? != name.as_str().as_bytes() {
@@ -130,12 +130,12 @@ impl KeyStore {
     }
 
     /// The directory for what does not last; it is swept at start.
-    pub(crate) fn scratches(&self) -> PathBuf {
+    pub(crate) fn staging_area(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
     /// A fresh directory to build something in.
-    pub(crate) fn scratch(&self) -> io::Result<StagingDir> {
+    pub(crate) fn staging(&self) -> io::Result<StagingDir> {
         let path = self.unused("tmp");
         self.durable.system().create_folder(&path)?;
         Ok(StagingDir { path, durable: self.durable.clone() })
@@ -209,6 +209,21 @@ impl KeyStore {
     fn unused(&self, place: &str) -> PathBuf {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(place).join(format!("{}-{number}", self.run))
+    }
+}
+
+impl KeyStore {
+    pub(crate) fn slot(&self, key: &Key) -> PathBuf {
+        self.key_dir(key)
+    }
+    pub(crate) fn scratch(&self) -> io::Result<StagingDir> {
+        self.staging()
+    }
+    pub(crate) fn scratches(&self) -> PathBuf {
+        self.staging_area()
+    }
+    pub(crate) async fn mend_name(&self, key: &Key) -> io::Result<()> {
+        self.repair_name(key).await
     }
 }
 

@@ -24,6 +24,8 @@ mod by_prefix;
 mod client;
 #[cfg(any(feature = "files", feature = "git"))]
 mod credentials;
+#[cfg(any(feature = "files", feature = "git"))]
+mod egress_policy;
 #[cfg(feature = "exec")]
 pub mod exec;
 #[cfg(feature = "files")]
@@ -36,16 +38,20 @@ mod key_store;
 mod later;
 mod memory;
 #[cfg(any(feature = "files", feature = "git"))]
+mod origin_ca;
+#[cfg(any(feature = "files", feature = "git"))]
+mod origin_error;
+#[cfg(any(feature = "files", feature = "git"))]
 mod parts;
 #[cfg(any(feature = "exec", feature = "git"))]
 mod programs;
-#[cfg(any(feature = "files", feature = "git"))]
-mod reach;
 #[cfg(test)]
 mod testing;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod versions;
 
+#[cfg(any(feature = "files", feature = "git"))]
+use self::{egress_policy as reach, exists_at_origin as there_is};
 use sha2::{Digest, Sha256};
 
 use crate::provider::UpdateError;
@@ -67,7 +73,7 @@ pub use memory::{Memory, Origin};
 ///
 /// # Errors
 /// The answer does not tell.
-fn there_is<T>(answer: Result<T, UpdateError>) -> Result<Option<bool>, UpdateError> {
+fn exists_at_origin<T>(answer: Result<T, UpdateError>) -> Result<Option<bool>, UpdateError> {
     match answer {
         Ok(_) => Ok(Some(true)),
         Err(UpdateError::NotFound) => Ok(Some(false)),

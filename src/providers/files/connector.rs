@@ -25,7 +25,7 @@ use crate::{
         client::client,
         credentials::{OriginCredentials, Secret},
         later::asks_for_patience,
-        reach::{GuardedBody, REDIRECTS_MAX, is_same_host, is_sign_in, redirect_refusal},
+        reach::{GuardedResolver, REDIRECTS_MAX, is_same_host, is_sign_in, redirect_refusal},
     },
     util::trace,
 };
@@ -81,7 +81,7 @@ impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         let mut client = client().redirect(Policy::none());
         if !self.private_origins {
-            client = client.dns_resolver(Arc::new(GuardedBody::new(self.origin.host_str().unwrap_or_default())));
+            client = client.dns_resolver(Arc::new(GuardedResolver::new(self.origin.host_str().unwrap_or_default())));
         }
         let client =
             client.build().map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;

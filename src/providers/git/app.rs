@@ -1,18 +1,17 @@
-//! Tokens of a GitHub App, with which a node reads the repositories of those who have installed the app.
+//! Installation tokens of a GitHub App.
 //!
 //! ```text
-//! node -- signed statement --> GET  /repos/OWNER/REPO/installation          number of the installation
-//!      -- signed statement --> POST /app/installations/N/access_tokens      a token, for an hour
+//! node -- JWT --> GET  /repos/OWNER/REPO/installation          the installation's id
+//!      -- JWT --> POST /app/installations/ID/access_tokens     a token, valid for an hour
 //! ```
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderValue, Method, Request, header};
 use http_body_util::{BodyExt, Limited};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -21,17 +20,37 @@ use url::{Position, Url};
 use super::process::tools::Tools;
 use crate::{
     provider::UpdateError,
-    providers::{app_key::AppKey, credentials::basic},
+    providers::{app_key::AppKey, credentials::basic, origin_error::OriginError},
+    util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
-/// How long a token is used. It holds for an hour, and a long fetch may need it again.
-const USED: Duration = Duration::from_secs(40 * 60);
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// How long a token is reused. The rest of its hour is left for a long fetch.
+const TOKEN_TTL: Duration = Duration::from_secs(40 * 60);
+/// The number of accounts whose tokens are cached.
+const ACCOUNTS_MAX: usize = 10_000;
+/// The size limit of an API response.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// The tokens that a node has, by the app, the host and the owner of the repositories.
-#[derive(Debug, Default)]
-pub(super) struct Tokens(Mutex<BTreeMap<String, (HeaderValue, Instant)>>);
+/// A cache of installation tokens.
+#[derive(Debug)]
+pub(super) struct Tokens {
+    cache: Mutex<TtlMap<Account, CachedToken, Instant>>,
+    /// Keyed by app and repository, because an app may be installed for only some repositories of an account.
+    requests: SingleFlight<(String, Url), Result<HeaderValue, OriginError>>,
+}
+
+/// A user or organization on one server.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Account {
+    server: String,
+    owner: String,
+}
+
+#[derive(Debug)]
+struct CachedToken {
+    app_id: String,
+    authorization: HeaderValue,
+}
 
 #[derive(Deserialize)]
 struct Installation {
@@ -43,67 +62,125 @@ struct Token {
     token: String,
 }
 
+impl Default for Tokens {
+    fn default() -> Self {
+        Self { cache: Mutex::new(TtlMap::new(ACCOUNTS_MAX)), requests: SingleFlight::default() }
+    }
+}
+
 impl Tokens {
-    /// What `app` sends to fetch the repository at `url`.
+    /// Returns the `Authorization` header with which `app` fetches the repository at `url`.
     ///
     /// # Errors
-    /// The app is not installed for it, or the host does not answer.
+    /// The app is not installed for the repository, or the API request fails.
     pub(super) async fn of(&self, tools: &Arc<dyn Tools>, app: &AppKey, url: &Url) -> Result<HeaderValue, UpdateError> {
-        let mut names = url.path().rsplit('/');
-        let (Some(name), Some(owner)) = (names.next(), names.next()) else {
-            return Err(UpdateError::Forbidden("a GitHub App reads repositories named OWNER/NAME".to_owned()));
+        let Some((account, repository)) = Account::of(url) else {
+            return Err(UpdateError::Forbidden("a GitHub App needs repositories named OWNER/NAME".to_owned()));
         };
-        let account = format!("{} {}{owner}", app.id, &url[..Position::BeforePath]);
-        let known = self.0.lock().expect("no panic under this lock").get(&account).cloned();
-        if let Some((token, _)) = known.filter(|(_, until)| Instant::now() < *until) {
-            return Ok(token);
+        let app_id = app.id.to_string();
+        if let Some(cached) = self.cache().get(&account, Instant::now()).filter(|cached| cached.app_id == app_id) {
+            return Ok(cached.authorization.clone());
         }
-        let (api, name) = (api(url), name.trim_end_matches(".git"));
-        let Installation { id } =
-            ask(tools, app, Method::GET, format!("{api}/repos/{owner}/{name}/installation")).await?;
-        let path = format!("{api}/app/installations/{id}/access_tokens");
-        let Token { token } = ask(tools, app, Method::POST, path).await?;
-        let token = basic("x-access-token", &token).map_err(|reason| UpdateError::Failed(reason.to_owned()))?;
-        let entry = (token.clone(), Instant::now() + USED);
-        self.0.lock().expect("no panic under this lock").insert(account, entry);
-        Ok(token)
+        let request = request_token(tools.as_ref(), app, &account, repository);
+        let authorization =
+            self.requests.join_running(&(app_id.clone(), url.clone()), request).await.map_err(explain)?;
+        let cached = CachedToken { app_id, authorization: authorization.clone() };
+        self.cache().insert(account, cached, Instant::now(), TOKEN_TTL);
+        Ok(authorization)
+    }
+
+    /// Drops the token for the repository at `url`, after the origin has rejected it.
+    pub(super) fn invalidate(&self, url: &Url) {
+        if let Some((account, _)) = Account::of(url) {
+            self.cache().remove(&account);
+        }
+    }
+
+    fn cache(&self) -> MutexGuard<'_, TtlMap<Account, CachedToken, Instant>> {
+        self.cache.lock().expect("no panic under this lock")
     }
 }
 
-/// Where the host of `url` answers apps: github.com, or a GitHub of its own.
-fn api(url: &Url) -> String {
-    match url.host_str() {
-        Some("github.com") => "https://api.github.com".to_owned(),
-        _ => format!("{}/api/v3", &url[..Position::BeforePath]),
+impl Account {
+    /// Splits the URL of a repository into its account and its name.
+    fn of(url: &Url) -> Option<(Self, &str)> {
+        let mut names = url.path().rsplit('/').filter(|name| !name.is_empty());
+        let (repository, owner) = (names.next()?.trim_end_matches(".git"), names.next()?.to_owned());
+        Some((Self { server: url[..Position::BeforePath].to_owned(), owner }, repository))
+    }
+
+    /// Returns the base URL of the API of github.com or of a GitHub Enterprise Server.
+    fn api(&self) -> String {
+        match self.server.split_once("://") {
+            Some((_, "github.com")) => "https://api.github.com".to_owned(),
+            _ => format!("{}/api/v3", self.server),
+        }
     }
 }
 
-async fn ask<T: DeserializeOwned>(
-    tools: &Arc<dyn Tools>,
+fn explain(error: OriginError) -> UpdateError {
+    let reason = format!("cannot get a token for the GitHub App: {error}");
+    match error {
+        OriginError::NotFound => {
+            UpdateError::Forbidden("the GitHub App is not installed for this repository".to_owned())
+        }
+        OriginError::Denied(_) => UpdateError::Denied(reason),
+        OriginError::RateLimited { after, .. } => UpdateError::Later { reason, after },
+        OriginError::Unavailable(_) => UpdateError::Unavailable(reason),
+    }
+}
+
+async fn request_token(
+    tools: &dyn Tools,
+    app: &AppKey,
+    account: &Account,
+    repository: &str,
+) -> Result<HeaderValue, OriginError> {
+    let api = account.api();
+    let url = format!("{api}/repos/{}/{repository}/installation", account.owner);
+    let Installation { id } = call(tools, app, Method::GET, &url).await?;
+    let url = format!("{api}/app/installations/{id}/access_tokens");
+    let Token { token } = call(tools, app, Method::POST, &url).await?;
+    basic("x-access-token", &token).map_err(unavailable)
+}
+
+async fn call<T: DeserializeOwned>(
+    tools: &dyn Tools,
     app: &AppKey,
     method: Method,
-    url: String,
-) -> Result<T, UpdateError> {
-    #[expect(clippy::disallowed_methods, reason = "the host compares it with its own clock")]
-    let statement = app.statement(SystemTime::now());
-    let failed = |reason: String| UpdateError::Unavailable(format!("no token for the GitHub App: {reason}"));
+    url: &str,
+) -> Result<T, OriginError> {
+    #[expect(clippy::disallowed_methods, reason = "the server compares the time with its own clock")]
+    let jwt = app.statement(SystemTime::now());
     let request = Request::builder()
         .method(method)
         .uri(url)
         .header(header::ACCEPT, "application/vnd.github+json")
-        .header(header::AUTHORIZATION, format!("Bearer {statement}"))
+        .header(header::AUTHORIZATION, format!("Bearer {jwt}"))
         .body(Bytes::new())
-        .map_err(|error| failed(error.to_string()))?;
-    let answer = tools.ask(request, &[]).await.map_err(failed)?;
-    match answer.status() {
-        StatusCode::NOT_FOUND => {
-            Err(UpdateError::Forbidden("the GitHub App is not installed for this repository".to_owned()))
-        }
-        status if !status.is_success() => Err(failed(format!("the host answers {status}"))),
-        _ => {
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
-            serde_json::from_slice(&body).map_err(|error| failed(error.to_string()))
-        }
+        .map_err(unavailable)?;
+    let (head, body) = tools.ask(request, &[]).await.map_err(unavailable)?.into_parts();
+    if !head.status.is_success() {
+        return Err(OriginError::from_response(&Url::parse(url).map_err(unavailable)?, head.status, &head.headers));
+    }
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(unavailable)?.to_bytes();
+    // The parser's message could quote the token.
+    serde_json::from_slice(&body).map_err(|_| unavailable("the response is not the expected JSON"))
+}
+
+fn unavailable(reason: impl ToString) -> OriginError {
+    OriginError::Unavailable(reason.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_shared_within_one_account_of_one_server() {
+        let account = |url: &str| Account::of(&url.parse().unwrap()).unwrap().0;
+        assert_eq!(account("https://git.example/org/a.git"), account("https://git.example/org/b"));
+        assert_ne!(account("https://git.example/org/a"), account("https://git.example/other/a"));
+        assert_ne!(account("https://git.example:81/1org/a"), account("https://git.example:811/org/a"));
     }
 }

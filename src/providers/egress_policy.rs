@@ -152,11 +152,11 @@ pub(crate) fn redirect_refusal(from: &Url, to: &Url, origin: &Url, private: bool
 }
 
 /// Resolves the operator's hosts to any address, and other hosts to public addresses only.
-pub(crate) struct GuardedBody {
+pub(crate) struct GuardedResolver {
     trusted: Vec<String>,
 }
 
-impl GuardedBody {
+impl GuardedResolver {
     /// Trusts `host`, and the proxies of the environment.
     pub(crate) fn new(host: &str) -> Self {
         let proxies = ["http_proxy", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
@@ -170,7 +170,7 @@ impl GuardedBody {
     }
 }
 
-impl Resolve for GuardedBody {
+impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let trusted = self.trusted.iter().any(|host| host.eq_ignore_ascii_case(name.as_str()));
         Box::pin(async move {
@@ -248,9 +248,9 @@ mod tests {
     async fn a_name_is_checked_by_the_addresses_that_it_resolves_to() {
         let refused = public_addresses("localhost", 80).await.unwrap_err();
         assert_eq!((refused.kind(), refused.to_string().as_str()), (io::ErrorKind::PermissionDenied, REFUSED));
-        let guarded = GuardedBody::new("localhost");
+        let guarded = GuardedResolver::new("localhost");
         assert!(guarded.resolve("LocalHost".parse().unwrap()).await.is_ok());
-        let guarded = GuardedBody::new("other.example");
+        let guarded = GuardedResolver::new("other.example");
         assert!(guarded.resolve("localhost".parse().unwrap()).await.is_err());
     }
 

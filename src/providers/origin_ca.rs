@@ -1,0 +1,48 @@
+//! Private certificate authorities that the node trusts for origins, in addition to those of the system.
+
+use rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+/// Validated CA certificates. Empty by default.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OriginCa(Vec<CertificateDer<'static>>);
+
+impl OriginCa {
+    /// Parses one or more PEM certificates.
+    pub(super) fn parse(pem: &[u8]) -> Result<Self, String> {
+        let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+        let certificates = certificates.map_err(|_| "the CA file is not valid PEM")?;
+        if certificates.is_empty() {
+            return Err("the CA file contains no PEM certificate".to_owned());
+        }
+        for (number, certificate) in (1..).zip(&certificates) {
+            let added = RootCertStore::empty().add(certificate.clone());
+            added.map_err(|_| format!("certificate {number} of the CA file is malformed"))?;
+        }
+        Ok(Self(certificates))
+    }
+
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.0
+    }
+
+    /// Returns these certificates and the system's as PEM, or `None` without a private CA. git needs both in one file, because
+    /// its CA setting replaces the default. Blocks.
+    #[cfg(feature = "git")]
+    pub(crate) fn bundle(&self) -> Option<String> {
+        use base64::{Engine, prelude::BASE64_STANDARD};
+        /// Encodes to the 64 characters of a PEM line.
+        const LINE_BYTES: usize = 48;
+        let to_pem = |certificate: &CertificateDer<'_>| {
+            let lines: Vec<_> = certificate.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line)).collect();
+            format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+        };
+        if self.0.is_empty() {
+            return None;
+        }
+        let system = rustls_native_certs::load_native_certs().certs;
+        Some(self.0.iter().chain(&system).map(to_pem).collect())
+    }
+}
