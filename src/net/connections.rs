@@ -170,9 +170,9 @@ impl Net {
             connection.close(code::REFUSED, b"the certificate does not carry the name");
             return Err(DialError::WrongName { address, expected: theirs.name, found: names });
         }
-        if let Some(refusal) = self.outdated(&theirs) {
-            connection.close(code::REFUSED, refusal.to_string().as_bytes());
-            return Err(unreachable(refusal.to_string()));
+        if let Some(reason) = theirs.check_revision().err().or_else(|| Some(self.outdated(&theirs)?.to_string())) {
+            connection.close(code::REFUSED, reason.as_bytes());
+            return Err(unreachable(reason));
         }
         Ok(Arc::new(Peer::new(theirs, self.revision, connection)))
     }

@@ -187,7 +187,7 @@ pub(super) async fn answer(
             send_body(send, body).await.map_err(|error| CodecError::Broken(error.to_string()))
         }
         Err(refusal) => {
-            codec::write_frame(&mut send, &ResponseHead::Refused(refusal.for_revision(from.revision))).await?;
+            codec::write_frame(&mut send, &ResponseHead::Refused(refusal)).await?;
             let _ = send.finish();
             Ok(())
         }

@@ -131,6 +131,7 @@ impl Net {
             Ok(_) => return Err(refuse("a connection begins with a hello".into())),
             Err(error) => return Err(refuse(error.to_string())),
         };
+        hello.check_revision().map_err(refuse)?;
         if let Err(refusal) = self.check(&hello, &connection) {
             let reason = format!("{} at {}: {refusal}", hello.name, hello.advertise);
             // The reply has to arrive before the close does.

@@ -10,6 +10,9 @@ use super::version::DataVersion;
 /// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
 pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
 
+/// The value of [`VALIDATION`] after a successful validation.
+pub(crate) const FRESH: &str = "fresh";
+
 /// How fresh the data for a request must be; see [`Provider::freshness`](super::Provider::freshness).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -20,7 +20,7 @@ use futures::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use http::{Extensions, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use serde::{Serialize, de::DeserializeOwned};
@@ -73,13 +73,6 @@ const fn is_name(name: &[u8]) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ToHandler {
     pub(crate) may_repeat: bool,
-}
-
-impl ToHandler {
-    /// Whether a request with these extensions is a message.
-    pub(crate) fn is_in(extensions: &Extensions) -> bool {
-        extensions.get::<Self>().is_some()
-    }
 }
 
 /// The lines of replies to the text of a message.

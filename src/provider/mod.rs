@@ -47,6 +47,7 @@ pub use self::{
 };
 pub(crate) use self::{
     errors::is_shortage,
+    freshness::FRESH,
     messages::{ToHandler, path_of, refusal, replies},
     update::Progress,
     version::AskedAt,
@@ -258,7 +259,7 @@ pub trait Provider: Send + Sync + 'static {
     /// Compares the local copy with the origin by a cheap request, and changes nothing.
     ///
     /// The node calls this when a request exceeds its [maximum age](Freshness::MaxAge), and runs [`Provider::update`]
-    /// if the data has changed. Validations of one key never overlap, but one may overlap with an update. The future is
+    /// if the data has changed. A validation may overlap with an update. The future is
     /// dropped after [`validation_timeout`](crate::config::NodeConfig::validation_timeout). The default always reports
     /// a change.
     ///

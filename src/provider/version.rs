@@ -83,6 +83,14 @@ impl DataVersion {
         self != Self::UNKNOWN
     }
 
+    /// Returns the time since the origin was asked, unless that is unknown or in the future.
+    pub(crate) fn age(self, unix_ms: u64) -> Option<std::time::Duration> {
+        unix_ms
+            .checked_sub(self.asked_at().0 >> COUNT_BITS)
+            .filter(|_| self.has_age())
+            .map(std::time::Duration::from_millis)
+    }
+
     fn has_age(self) -> bool {
         self.asked_at() > AskedAt::default()
     }

@@ -8,40 +8,50 @@ use std::sync::{
 use http::{Request, Response};
 use tokio::time::Instant;
 
-use super::{correct_claim::correct_claim, failure::Failure, local::serve_local, relay::relay, stall_probe::probing};
+use super::{
+    correct_claim::correct_claim, failure::Failure, local::serve_local, policy::Target, relay::relay,
+    stall_probe::probing,
+};
 use crate::{
     core::router::PeerHealth,
     key::{Key, NodeName},
-    net::wire::Purpose,
-    provider::{self, Body, ToHandler},
+    provider::{self, Body},
     route_error::AttemptError,
     runtime::Shared,
 };
 
 pub(super) type AttemptResult = Result<Response<Body>, Failure>;
 
-/// One attempt at one node. `may_repeat`: the request may be sent again, so it may go through
-/// another member, and is given up as soon as the node is known to be dead.
+/// Sends a request to the local provider, and corrects this node's claim if the data is missing or damaged.
+pub(super) async fn attempt_here(
+    shared: &Arc<Shared>,
+    key: &Key,
+    target: Target,
+    request: Request<Body>,
+) -> AttemptResult {
+    let outcome = serve_local(shared, key, &target.purpose(), request).await;
+    if let Err(rejection) = &outcome {
+        correct_claim(shared, key, rejection).await;
+    }
+    outcome.map_err(Failure::from)
+}
+
+/// Sends a request to `node`. With `may_repeat`, it may be relayed, and is abandoned as soon as the node is known to be dead.
 pub(super) async fn attempt_at(
     shared: &Arc<Shared>,
     node: &NodeName,
     key: &Key,
+    target: Target,
     request: Request<Body>,
     may_repeat: bool,
 ) -> AttemptResult {
-    let is_message = ToHandler::is_in(request.extensions());
-    let purpose = if is_message { Purpose::Message { to: None } } else { Purpose::Serve };
     if *node == shared.context.name {
-        let outcome = serve_local(shared, key, &purpose, request).await;
-        if let Err(refusal) = &outcome {
-            correct_claim(shared, key, refusal).await;
-        }
-        return outcome.map_err(Failure::from);
+        return attempt_here(shared, key, target, request).await;
     }
+    let (purpose, is_timed) = (target.purpose(), target == Target::Provider);
     let health = shared.routing.peer_stats.load().health(node).cloned().unwrap_or_default();
     let started = Instant::now();
-    // How long a handler of the program takes says nothing about the peer.
-    let mut guard = Unanswered { shared, health: &health, started, answered: is_message };
+    let mut guard = Unanswered { shared, health: &health, started, answered: !is_timed };
     let in_flight = health.begin();
     let (relayed, reached) = (AtomicBool::new(false), AtomicBool::new(false));
     let asked = async {
@@ -78,7 +88,7 @@ pub(super) async fn attempt_at(
     drop(in_flight);
     match &outcome {
         _ if relayed.into_inner() => {}
-        Ok(_) if is_message => health.answered(),
+        Ok(_) if !is_timed => health.answered(),
         Ok(_) => health.succeeded(started.elapsed()),
         Err(Failure::Node(AttemptError::Unreachable(_)) | Failure::NotSent(..)) => {
             health.failed(shared.context.uptime())

@@ -28,72 +28,72 @@ use super::{
 };
 use crate::{
     key::{Key, NodeName},
-    net::wire::{Purpose, REVISION_RELAY, calls::Progress},
+    net::wire::{Purpose, calls::Progress},
     provider::{self, Body, MissPolicy, PendingResponse},
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
 };
 
 /// How long a request waits before anything else is tried.
-const MOMENT: Duration = Duration::from_millis(500);
+const EARLY_DELAY: Duration = Duration::from_millis(500);
 /// Pause before the request asks the fetching node again, if that node had no answer or cannot be
 /// reached. The pause doubles each time, up to the longest.
-const PAUSE: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long a node has to report how far its update is.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Routed = Result<Response<Body>, RouteError>;
 
-/// The response of `course`, a request for `key`, or an earlier one. `waits` gets a message when
+/// The response of `routing`, a request for `key`, or an earlier one. `waits` gets a message when
 /// the request waits for a fetch.
-pub(super) async fn answer(
+pub(super) async fn respond(
     shared: &Arc<Shared>,
     key: &Key,
-    mut course: BoxFuture<'static, Routed>,
+    mut routing: BoxFuture<'static, Routed>,
     waits: oneshot::Receiver<Waiting>,
 ) -> Routed {
-    let Waiting { meanwhile, request } = tokio::select! {
+    let Waiting { policy, request } = tokio::select! {
         biased;
-        routed = &mut course => return routed,
+        routed = &mut routing => return routed,
         Ok(waiting) = waits => waiting,
     };
     tokio::select! {
         biased;
-        routed = &mut course => return routed,
-        () = tokio::time::sleep(MOMENT) => {}
+        routed = &mut routing => return routed,
+        () = tokio::time::sleep(EARLY_DELAY) => {}
     }
-    match meanwhile {
-        MissPolicy::Wait | MissPolicy::WaitOn => course.await,
+    match policy {
+        MissPolicy::Wait | MissPolicy::WaitOn => routing.await,
         MissPolicy::Part { .. } => tokio::select! {
             biased;
-            routed = &mut course => routed,
+            routed = &mut routing => routed,
             response = part(shared, key, &request) => Ok(response),
         },
-        MissPolicy::Begin => begin(shared, key, &request, course).await,
+        MissPolicy::Begin => begin(shared, key, &request, routing).await,
     }
 }
 
-/// The provider's beginning of a response, which continues with that of `course`.
+/// The provider's beginning of a response, which continues with that of `routing`.
 async fn begin(
     shared: &Arc<Shared>,
     key: &Key,
     request: &Request<Bytes>,
-    course: BoxFuture<'static, Routed>,
+    routing: BoxFuture<'static, Routed>,
 ) -> Routed {
-    let Some(provider) = &shared.context.provider else { return course.await };
+    let Some(provider) = &shared.context.provider else { return routing.await };
     let (asker, asked) = (shared.clone(), key.clone());
-    let awaited = PendingResponse::new(course, move || {
+    let pending = PendingResponse::new(routing, move || {
         let (shared, key) = (asker.clone(), asked.clone());
         async move { progress_at(&shared, &key, &fetching(&shared, &key)?).await }.boxed()
     });
-    match provider.begin_response(key, request, awaited) {
+    match provider.begin_response(key, request, pending) {
         Ok(mut response) => {
             debug!(%key, "the response begins before the key is here");
             response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Fetched });
             Ok(response)
         }
-        Err(mut awaited) => awaited.response().await,
+        Err(mut pending) => pending.response().await,
     }
 }
 
@@ -108,16 +108,16 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
             let refetch = refetch(shared.clone(), key.clone(), node.clone());
             // No other node has it, so the sender is not watched: on a cut link, the response ends
             // after the idle timeout.
-            let mut response = Resumable::wrap(&parts_of(request), response, refetch, None);
+            let mut response = Resumable::wrap(parts_of(request), response, refetch, None);
             response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
             return response;
         }
-        tokio::time::sleep(pauses.next().unwrap_or(PAUSE_MAX)).await;
+        tokio::time::sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
     }
 }
 
 fn pauses() -> impl Iterator<Item = Duration> {
-    std::iter::successors(Some(PAUSE), |pause| Some((*pause * 2).min(PAUSE_MAX)))
+    std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)))
 }
 
 async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {
@@ -125,7 +125,7 @@ async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Req
     if *node == shared.context.name {
         return serve_part(shared, key, request).await.ok();
     }
-    let peer = shared.peers.peer(node).await.ok().filter(|peer| peer.revision >= REVISION_RELAY)?;
+    let peer = shared.peers.peer(node).await.ok()?;
     match peer.exchange(key, Purpose::Part, request).await {
         Ok(response) => prebuffer(response, &shared.context.limits, std::future::ready(false)).await.ok(),
         Err(error) => {

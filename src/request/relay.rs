@@ -21,7 +21,7 @@ use crate::{
     key::{Key, NodeName},
     net::{
         DialError, ExchangeError,
-        wire::{Purpose, REVISION_RELAY, Rejection},
+        wire::{Purpose, Rejection},
     },
     provider::{self, Body},
     runtime::Shared,
@@ -44,9 +44,6 @@ pub(super) async fn relay(
     let body = body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes();
     for name in connected(shared, holder).into_iter().take(RELAYS_MAX) {
         let Ok(peer) = shared.peers.peer(&name).await else { continue };
-        if peer.revision < REVISION_RELAY {
-            continue;
-        }
         let request = Request::from_parts(parts.clone(), provider::full(body.clone()));
         let answer = tokio::select! {
             answer = peer.exchange(key, purpose.through(holder.clone()), request) => answer,

@@ -1,30 +1,16 @@
 //! Request bodies that can be sent twice: those that are short enough to be kept.
 
 use bytes::Bytes;
-use http::request::Parts;
 use http_body::Body as _;
 
 use crate::{
-    provider::{self, Body, BodyError, BoxError, Provider, ToHandler},
+    provider::{self, Body, BodyError, BoxError},
     util::body::buffer_prefix,
 };
 
 /// Longest request body that is kept for a second attempt: ample for what a git client sends while
 /// it negotiates.
 const REPLAY_BYTES_MAX: usize = 256 << 10;
-
-/// Whether a request may be at two nodes, and whether it may go on to another node after one that refuses it: code of the
-/// program that refuses a message has not acted on it.
-pub(super) fn repeats(provider: Option<&dyn Provider>, request: &Parts) -> (bool, bool) {
-    if let Some(message) = request.extensions.get::<ToHandler>() {
-        return (message.may_repeat, true);
-    }
-    let repeatable = match provider {
-        Some(provider) => provider.is_idempotent(request),
-        None => request.method.is_idempotent(),
-    };
-    (repeatable, repeatable)
-}
 
 /// A request body, for one attempt or several.
 pub(super) enum Replay {
@@ -66,6 +52,11 @@ impl Replay {
         if let Self::Once(gone @ None) = self {
             *gone = Some(body);
         }
+    }
+
+    /// Prevents any further attempt.
+    pub(super) fn discard(&mut self) {
+        *self = Self::Once(None);
     }
 
     pub(super) fn can_repeat(&self) -> bool {

@@ -40,14 +40,13 @@ impl Resumable {
     /// Wraps `response` if it can be resumed: GET, a known length, a strong validator, no content
     /// encoding.
     pub(super) fn wrap(
-        request: &Parts,
+        request: Parts,
         response: Response<Body>,
         refetch: Refetch,
         stall_probe: Option<StallProbe>,
     ) -> Response<Body> {
-        let Some((etag, next, end)) = Self::window(request, &response) else { return response };
+        let Some((etag, next, end)) = Self::window(&request, &response) else { return response };
         let (head, body) = response.into_parts();
-        let request = request.clone();
         let (resumes_left, resuming) = (RESUMES_MAX, None);
         let resumable = Self { body, request, etag, next, end, resumes_left, refetch, resuming, stall_probe };
         Response::from_parts(head, provider::body(resumable))
@@ -195,7 +194,7 @@ mod tests {
             async move { answer }.boxed()
         });
         let (request, ()) = Request::get("/x").body(()).unwrap().into_parts();
-        (Resumable::wrap(&request, first, refetch, stall_probe).into_body(), asked)
+        (Resumable::wrap(request.clone(), first, refetch, stall_probe).into_body(), asked)
     }
 
     fn part(etag: &str, range: &str, body: Body) -> Response<Body> {

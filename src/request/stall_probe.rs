@@ -23,7 +23,7 @@ use tokio::time::{Instant, Sleep, timeout, timeout_at};
 use super::holders::holders;
 use crate::{
     key::{Key, NodeName},
-    net::wire::{REVISION_RELAY, calls::Progress},
+    net::wire::calls::Progress,
     runtime::Shared,
 };
 
@@ -104,6 +104,16 @@ pub(super) async fn is_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName, de
     *node != shared.context.name && timeout_at(deadline, misses_two).await.unwrap_or(false)
 }
 
+/// Completes when `node` is declared dead, or misses two probes in a row while another node has `key`.
+pub(super) async fn until_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName) {
+    let mut misses = 0;
+    while misses < 2 {
+        tokio::time::sleep(PROBES).await;
+        let may_give_up = || has_another(shared, key, node) || !shared.lookup.view.load().is_alive(node);
+        misses = if !answers(shared, key, node).await && may_give_up() { misses + 1 } else { 0 };
+    }
+}
+
 /// The result of `waits`, which waits for a response of `node` about `key`. Meanwhile the node gets
 /// short calls, so that neither the request nor the response stays lost once the link is back.
 pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName, waits: impl Future<Output = T>) -> T {
@@ -130,9 +140,6 @@ async fn answers(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> bool {
     let patience = TIMEOUT.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
     let asked = async {
         let Ok(peer) = shared.peers.peer(node).await else { return false };
-        if peer.revision < REVISION_RELAY {
-            return true;
-        }
         // One call serves all requests that wait for this peer.
         if !peer.begin_probe(FIRST_LOOK) {
             while !peer.has_answered_within(FIRST_LOOK) {

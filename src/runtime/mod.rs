@@ -37,6 +37,7 @@ pub(crate) mod routing;
 mod running_updates;
 pub(crate) mod shared;
 pub(crate) mod traffic;
+pub(crate) mod validations;
 pub(crate) mod watches;
 
 pub(crate) use self::{

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{coalescer::RequestCoalescer, counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates};
+use super::{
+    coalescer::RequestCoalescer, counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates,
+    validations::Validations,
+};
 use crate::{
     config::NodeConfig,
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions, Sought},
@@ -36,6 +39,7 @@ pub(crate) struct Routing {
     pub(crate) coalescer: RequestCoalescer,
     /// What happened to requests and fetches, in numbers.
     pub(crate) counts: Counts,
+    pub(crate) validations: Validations,
 }
 
 impl Routing {
@@ -51,6 +55,7 @@ impl Routing {
             sought: Sought::default(),
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
+            validations: Validations::default(),
         }
     }
 }

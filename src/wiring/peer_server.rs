@@ -15,8 +15,8 @@ use crate::{
     net::{
         Peer, PeerService,
         wire::{
-            Call, Delta, Ensured, Hello, HelloRefusal, MemberNews, NodeRequest, Position, Purpose, REVISION_OUTDATED,
-            Record, Rejection, Reply, RequestHead, calls,
+            Call, Delta, Ensured, Hello, HelloRefusal, MemberNews, NodeRequest, Position, Purpose, Record, Rejection,
+            Reply, RequestHead, calls,
         },
     },
     operations::{
@@ -32,8 +32,8 @@ use crate::{
         correct_claim::correct_claim,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
-        local::{serve_local, serve_part},
-        pass_on,
+        local::serve_part,
+        pass_on, serve_peer, validate_here,
     },
     runtime::Shared,
     util::body::GuardedBody,
@@ -56,10 +56,7 @@ impl PeerService for PeerServer {
         }
         if hello.incarnation < known.incarnation {
             let (name, incarnation) = (hello.name.clone(), known.incarnation);
-            return Err(match hello.revision {
-                REVISION_OUTDATED.. => HelloRefusal::Outdated { name, incarnation },
-                _ => HelloRefusal::Stale { name },
-            });
+            return Err(HelloRefusal::Outdated { name, incarnation });
         }
         Ok(())
     }
@@ -93,6 +90,9 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, patience_ms }) => {
                 let patience = Duration::from_millis(patience_ms.into());
                 calls::Renew::respond(renew_here(shared, &key, &at_least, patience).await)
+            }
+            Call::Validate(calls::Validate { key, max_age_ms }) => {
+                calls::Validate::respond(validate_here(shared, &key, Duration::from_millis(max_age_ms)).await)
             }
             Call::Pull(calls::Pull { node, position }) => {
                 let delta = shared.ports.ledgers.delta_since(Some(node), position).await;
@@ -159,28 +159,9 @@ impl PeerService for PeerServer {
         let answer = match (onward, &head.purpose) {
             (Some((to, purpose)), _) => pass_on(&self.0, to, &head.key, purpose, request).await,
             (None, Purpose::Part) => serve_part(&self.0, &head.key, request).await,
-            (None, purpose) => self.serve(&head.key, purpose, request).await,
+            (None, purpose) => serve_peer(&self.0, &head.key, purpose, request).await,
         };
         Ok(answer?.map(|body| provider::body(GuardedBody::new(body, place))))
-    }
-}
-
-impl PeerServer {
-    /// The local provider's answer. Corrects this node's own claim if there is none.
-    async fn serve(&self, key: &Key, purpose: &Purpose, request: Request<Body>) -> Result<Response<Body>, Rejection> {
-        let patience = self.0.context.config.request_patience;
-        let answer = serve_local(&self.0, key, purpose, request);
-        let answer = match purpose {
-            // It has a limit of its own, which says nothing about the data.
-            Purpose::Message { .. } => answer.await,
-            _ => tokio::time::timeout(patience, answer)
-                .await
-                .unwrap_or_else(|_| Err(Rejection::Failed(format!("no answer within {patience:?}")))),
-        };
-        if let Err(refusal) = &answer {
-            correct_claim(&self.0, key, refusal).await;
-        }
-        answer
     }
 }
 

@@ -37,3 +37,4 @@ mod removal;
 mod settings;
 mod silence;
 mod startup;
+mod validation;

@@ -1,20 +1,32 @@
-//! Which node a request goes to next (pure): `attempts` decides what to do about one request,
-//! `choose` in which order nodes are tried, by `peer_stats`, which every request writes; `budget`
-//! bounds second attempts, and `copy_rate` the rate of copies; `versions` keeps responses from going back.
+//! The routing decisions for a request. Pure.
+//!
+//! | file | decision |
+//! | --- | --- |
+//! | `attempts` | the next step: try holders, fetch, wait or give up |
+//! | `choose`, `peer_stats`, `latencies` | the order of the holders, and when to hedge |
+//! | `verdict`, `versions` | whether a response is good enough |
+//! | `validation`, `circuit_breaker` | the outcome of a validation, and whether to wait for one |
+//! | `budget`, `copy_rate` | the rate of retries, and of background copies |
 
 mod attempts;
 mod budget;
 mod choose;
+mod circuit_breaker;
 mod copy_rate;
 mod latencies;
 mod peer_stats;
+mod validation;
+mod verdict;
 mod versions;
 
 pub use self::peer_stats::AvoidedPeer;
 pub(crate) use self::{
     attempts::{Attempts, Nature, Step},
     budget::RetryBudget,
+    circuit_breaker::{CircuitBreaker, Passage},
     copy_rate::CopyRateLimiter,
     peer_stats::{PeerHealth, PeerStats},
+    validation::{StaleReason, Validated},
+    verdict::{Requirement, Selection, Verdict},
     versions::{SeenVersions, Sought},
 };

@@ -86,3 +86,22 @@ async fn a_second_node_of_a_name_is_refused_by_the_first_and_by_others() {
     second.net.peer(other.net.advertise(), None).await.unwrap_err();
     assert_eq!(*second.net.refusals().borrow(), Some(refusal));
 }
+
+#[tokio::test]
+async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
+    use crate::{
+        net::{
+            refusal::in_words,
+            wire::{REVISION_OLDEST, StreamHeader},
+        },
+        util::codec::write_frame,
+    };
+    let secret = ClusterKey::generate();
+    let (a, b) = (node("a", &secret, Echo::default()), node("b", &secret, Echo::default()));
+    let connection = a.net.endpoint.connect_with(a.net.client(), b.net.advertise(), "datad").unwrap().await.unwrap();
+    let (mut send, _recv) = connection.open_bi().await.unwrap();
+    let hello = Hello { revision: REVISION_OLDEST - 1, ..a.net.hello() };
+    write_frame(&mut send, &StreamHeader::Hello(hello)).await.unwrap();
+    let reason = in_words(&connection.closed().await);
+    assert!(reason.contains("upgrade it"), "{reason}");
+}

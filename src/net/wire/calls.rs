@@ -14,13 +14,14 @@ use super::{
     Ensured,
     refusal::Rejection,
     reports::KeyReport,
-    revision::{REVISION_ELSEWHERE, REVISION_PRESUMED, REVISION_RELAY, REVISION_VERSIONS},
+    revision::{REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
 };
 use crate::{
     core::{
         catalog::{HlcTimestamp, Page, Record},
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
+        router::Validated,
     },
     key::{Key, NodeName},
     provider::AtLeast,
@@ -168,6 +169,13 @@ pub(crate) struct Events {
     pub(crate) patience_ms: u32,
 }
 
+/// Asks a holder to make sure that its copy was the origin's at most `max_age_ms` ago.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Validate {
+    pub(crate) key: Key,
+    pub(crate) max_age_ms: u64,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -186,15 +194,13 @@ pub(crate) enum Call {
     Renew(Renew),
     Events(Events),
     PullPresumed(PullPresumed),
+    Validate(Validate),
 }
 
 impl Call {
     /// The call as a peer of this revision understands it; `None` if it does not.
     pub(crate) fn for_revision(self, revision: u16) -> Option<Self> {
         match self {
-            Self::Create(Create { key, patience_ms, hops, ring }) if revision < REVISION_RELAY => {
-                Some(Self::Ensure(Ensure { key, patience_ms, hops, ring }))
-            }
             Self::Renew(Renew { key, patience_ms, .. }) if revision < REVISION_VERSIONS => {
                 Some(Self::Refresh(Refresh { key, from: Vec::new(), patience_ms }))
             }
@@ -205,10 +211,9 @@ impl Call {
     /// The first revision that knows it.
     pub(super) fn since(&self) -> u16 {
         match self {
-            Self::Create(_) | Self::PullGone(_) | Self::Copy(_) | Self::Progress(_) => REVISION_RELAY,
-            Self::Explain(_) => REVISION_ELSEWHERE,
             Self::Renew(_) | Self::Events(_) => REVISION_VERSIONS,
             Self::PullPresumed(_) => REVISION_PRESUMED,
+            Self::Validate(_) => REVISION_VALIDATE,
             _ => 0,
         }
     }
@@ -232,18 +237,16 @@ pub(crate) enum Reply {
     Progress(Option<u64>),
     Events(Vec<String>),
     Presumed(Presumed),
+    Validated(Validated),
 }
 
 impl Reply {
     /// The answer as a peer of this revision understands it.
     pub(crate) fn for_revision(self, revision: u16) -> Self {
         match self {
-            Self::Ensured(ensured) => Self::Ensured(for_revision(ensured, revision)),
-            Self::Refused(refusal) => Self::Refused(refusal.for_revision(revision)),
             Self::Delta(delta) if revision < REVISION_VERSIONS => {
                 Self::Delta(delta.map(|delta| Box::new(delta.without_versions())))
             }
-            Self::Superseded(_) if revision < REVISION_ELSEWHERE => Self::Intended,
             other => other,
         }
     }
@@ -283,6 +286,7 @@ requests! {
     Call::Refresh(Refresh) => Reply::Ensured(Ensured),
     Call::Copy(KeepCopy) => Reply::Ensured(Ensured),
     Call::Renew(Renew) => Reply::Ensured(Ensured),
+    Call::Validate(Validate) => Reply::Validated(Validated),
     Call::Progress(Progress) => Reply::Progress(Option<u64>),
     Call::Events(Events) => Reply::Events(Vec<String>),
     Call::Explain(Explain) => Reply::Explained(Box<KeyReport>),
@@ -316,16 +320,6 @@ impl NodeRequest for Intend {
     }
 }
 
-/// The outcome as a peer of this revision understands it.
-fn for_revision(ensured: Ensured, revision: u16) -> Ensured {
-    match ensured {
-        Ensured::Later { node, reason, retry_after_ms } if revision < REVISION_RELAY => {
-            Ensured::Failed { node, reason, retry_after_ms }
-        }
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -335,34 +329,10 @@ mod tests {
     }
 
     #[test]
-    fn an_older_peer_that_cannot_create_a_key_is_asked_to_ensure_it() {
-        let create = Create { key: key(), patience_ms: 1, hops: 2, ring: 3 };
-        let ensure = Ensure { key: key(), patience_ms: 1, hops: 2, ring: 3 };
-        assert_eq!(Call::from(create.clone()).for_revision(REVISION_RELAY), Some(create.clone().into()));
-        assert_eq!(Call::from(create).for_revision(REVISION_RELAY - 1), Some(ensure.into()));
-    }
-
-    #[test]
     fn an_older_peer_gets_no_call_that_it_does_not_know() {
-        let explain = Call::from(Explain { key: key() });
-        assert_eq!(explain.clone().for_revision(REVISION_ELSEWHERE - 1), None);
-        assert_eq!(explain.clone().for_revision(REVISION_ELSEWHERE), Some(explain));
-        for call in [Call::from(PullGone), KeepCopy { key: key() }.into(), Progress { key: key() }.into()] {
-            assert_eq!(call.clone().for_revision(REVISION_RELAY - 1), None);
-            assert_eq!(call.clone().for_revision(REVISION_RELAY), Some(call));
-        }
-    }
-
-    #[test]
-    fn an_older_peer_gets_only_answers_that_it_knows() {
-        let time = HlcTimestamp { ms: 1, count: 2 };
-        let told = |reply: Reply| reply.for_revision(REVISION_ELSEWHERE - 1);
-        assert_eq!(told(Intend::respond(Ok(Some(time)))), Reply::Intended);
-        let elsewhere = Rejection::Elsewhere { ring: 7 };
-        assert_eq!(told(Ensure::respond(Err(elsewhere))), Reply::Refused(Rejection::NotHeld));
-        let busy = Rejection::Busy { retry_after_ms: 300 };
-        assert_eq!(told(Ensure::respond(Err(busy))), Reply::Refused(Rejection::Overloaded));
-        assert_eq!(Intend::respond(Ok(Some(time))).for_revision(REVISION_ELSEWHERE), Reply::Superseded(time));
+        let call = Call::from(Validate { key: key(), max_age_ms: 0 });
+        assert_eq!(call.clone().for_revision(REVISION_VALIDATE - 1), None);
+        assert_eq!(call.clone().for_revision(REVISION_VALIDATE), Some(call));
     }
 
     #[test]

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    refusal::Rejection,
-    revision::{REVISION_RELAY, REVISION_VERSIONS},
-};
+use super::{refusal::Rejection, revision::REVISION_VERSIONS};
 use crate::key::{Key, NodeName};
 
 /// What a request is for.
@@ -29,8 +26,7 @@ impl Purpose {
     /// The first revision that knows it.
     pub(crate) fn since(&self) -> u16 {
         match self {
-            Self::Serve | Self::Export => 0,
-            Self::Relay { .. } | Self::Part => REVISION_RELAY,
+            Self::Serve | Self::Export | Self::Relay { .. } | Self::Part => 0,
             Self::Message { .. } => REVISION_VERSIONS,
         }
     }

@@ -77,7 +77,6 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Refused(Rejection::Elsewhere { ring: 7 }), "030507");
     pinned(&Reply::Refused(Rejection::Unreachable("m".into())), "0306016d");
     let busy = Rejection::Busy { retry_after_ms: 300 };
-    assert_eq!(busy.clone().for_revision(REVISION_RELAY - 1), Rejection::Overloaded);
     pinned(&Reply::Refused(busy), "0307fb2c01");
     pinned(&call(PullGone), "0108");
     pinned(&call(KeepCopy { key: key.clone() }), "010903612f62");
@@ -129,9 +128,8 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&HelloReply::Refused(outdated), "0104026e31fb2c01");
     pinned(&Reply::Ensured(Ensured::Ready(vec![name.clone()])), "000001026e31");
     let failed = Ensured::Failed { node: name.clone(), reason: "r".into(), retry_after_ms: 2 };
-    pinned(&Reply::Ensured(failed.clone()), "0003026e31017202");
+    pinned(&Reply::Ensured(failed), "0003026e31017202");
     let later = Ensured::Later { node: name, reason: "r".into(), retry_after_ms: 2 };
-    assert_eq!(Reply::Ensured(later.clone()).for_revision(REVISION_RELAY - 1), Reply::Ensured(failed));
     pinned(&Reply::Ensured(later), "0005026e31017202");
     pinned(&Reply::Vouched(vec![true, false]), "02020100");
     pinned(&Reply::Refused(Rejection::Malformed("m".into())), "0304016d");
@@ -139,4 +137,15 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Delta(Some(Box::new(delta))), golden);
     pinned(&ResponseHead::Answer { status: 200, headers: vec![] }, "00c800");
     pinned(&ResponseHead::Refused(Rejection::NotHeld), "0100");
+}
+
+#[test]
+fn the_wire_form_of_validations_is_pinned() {
+    use crate::core::router::{StaleReason, Validated};
+    let validate = calls::Validate { key: Key::new("a/b").unwrap(), max_age_ms: 300 };
+    pinned(&StreamHeader::Call(validate.into()), "010f03612f62fb2c01");
+    let fresh = Validated::Fresh { version: "1.2-0a0b0c0d".parse().unwrap(), age_ms: 7 };
+    pinned(&Reply::Validated(fresh), "0d000c312e322d306130623063306407");
+    pinned(&Reply::Validated(Validated::Stale(StaleReason::Unchecked)), "0d0105");
+    pinned(&Reply::Validated(Validated::UpdateFailed(Ensured::Pending)), "0d0204");
 }

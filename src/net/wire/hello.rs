@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::revision::REVISION_OLDEST;
 use crate::key::NodeName;
 
 /// The node that dials. Its certificate has to carry the name.
@@ -13,6 +14,22 @@ pub(crate) struct Hello {
     pub(crate) name: NodeName,
     pub(crate) incarnation: u64,
     pub(crate) advertise: SocketAddr,
+}
+
+impl Hello {
+    /// Checks that this build can work with the sender's revision.
+    ///
+    /// # Errors
+    /// A message for both operators. It is sent as the reason for closing the connection, which every revision can read.
+    pub(crate) fn check_revision(&self) -> Result<(), String> {
+        let Self { name, revision, .. } = self;
+        if *revision >= REVISION_OLDEST {
+            return Ok(());
+        }
+        Err(format!(
+            "{name} uses protocol revision {revision}, but {REVISION_OLDEST} is required; upgrade it to 0.1.0 first"
+        ))
+    }
 }
 
 /// The node that was dialled, or why it refuses the dialler.

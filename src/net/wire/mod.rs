@@ -33,10 +33,7 @@ pub(crate) use self::{
     hello::{Hello, HelloRefusal, HelloReply},
     members::{MemberNews, MemberSeen},
     refusal::Rejection,
-    revision::{
-        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OLDEST, REVISION_OUTDATED, REVISION_PRESUMED, REVISION_RELAY,
-        REVISION_VERSIONS,
-    },
+    revision::{ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OLDEST, REVISION_PRESUMED, REVISION_VERSIONS},
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.
 pub(crate) use crate::core::catalog::Record;
@@ -60,10 +57,9 @@ impl StreamHeader {
     /// The first revision that knows it.
     pub(crate) fn since(&self) -> u16 {
         match self {
-            Self::Hello(_) | Self::Feed(_) => 0,
+            Self::Hello(_) | Self::Feed(_) | Self::Watch => 0,
             Self::Call(call) => call.since(),
             Self::Exchange(head) => head.purpose.since(),
-            Self::Watch => REVISION_RELAY,
         }
     }
 }

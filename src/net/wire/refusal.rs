@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::revision::{REVISION_ELSEWHERE, REVISION_RELAY};
-
 /// Why a node refuses a call or a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Rejection {
@@ -27,15 +25,4 @@ pub(crate) enum Rejection {
     /// As [`Rejection::Overloaded`], with the time to wait before another try.
     #[error("it is overloaded")]
     Busy { retry_after_ms: u32 },
-}
-
-impl Rejection {
-    /// The rejection as a peer of this revision understands it.
-    pub(crate) fn for_revision(self, revision: u16) -> Self {
-        match self {
-            Self::Busy { .. } if revision < REVISION_RELAY => Self::Overloaded,
-            Self::Elsewhere { .. } if revision < REVISION_ELSEWHERE => Self::NotHeld,
-            other => other,
-        }
-    }
 }

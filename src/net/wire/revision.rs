@@ -7,19 +7,8 @@ pub(crate) const ALPN: &[u8] = b"datad/1";
 /// The revision of the messages below that this build speaks.
 pub(crate) const REVISION: u16 = 8;
 
-/// The oldest revision with which a node has to work in one cluster.
+/// The oldest revision that a node accepts in a hello: that of release 0.1.0.
 pub(crate) const REVISION_OLDEST: u16 = 5;
-
-/// The first revision that knows `HelloRefusal::Outdated`.
-pub(crate) const REVISION_OUTDATED: u16 = 3;
-
-/// The first revision that knows `Rejection::Elsewhere`, `Explain` and `Reply::Superseded`.
-pub(crate) const REVISION_ELSEWHERE: u16 = 4;
-
-/// The first revision that knows `Purpose::Relay`, `Rejection::Unreachable`, `PullGone`,
-/// `KeepCopy`, `Create`, `Ensured::Later`, `Rejection::Busy`, `StreamHeader::Watch`,
-/// `Purpose::Part` and `Progress`.
-pub(crate) const REVISION_RELAY: u16 = 5;
 
 /// The first revision that knows `Renew`, `Events`, `Purpose::Message` and claims with more to them, such as the
 /// version of the data, and skips what follows the known fields at the end of a message.
@@ -27,6 +16,9 @@ pub(crate) const REVISION_VERSIONS: u16 = 6;
 
 /// The first revision that knows `PullPresumed`.
 pub(crate) const REVISION_PRESUMED: u16 = 7;
+
+/// The first revision that knows `Validate`.
+pub(crate) const REVISION_VALIDATE: u16 = 8;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP
 /// datagram.

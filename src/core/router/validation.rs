@@ -1,0 +1,61 @@
+//! The outcomes of a validation. They are their own wire form, so variants are only appended.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    core::updater::Ensured,
+    provider::{DataVersion, UpdateError},
+};
+
+/// A holder's reply to a request to validate its copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Validated {
+    /// The holder has this version, which was the origin's at most `age_ms` before the request arrived.
+    Fresh { version: DataVersion, age_ms: u64 },
+    /// It is unknown whether the copy is current.
+    Stale(StaleReason),
+    /// The origin has changed, and the update failed with this outcome. The old copy must not be served.
+    UpdateFailed(Ensured),
+}
+
+/// Why a copy could not be validated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum StaleReason {
+    #[error("the origin timed out")]
+    Timeout,
+    #[error("the origin is unavailable")]
+    Unavailable,
+    #[error("the origin is rate limited")]
+    RateLimited,
+    #[error("access to the origin is denied")]
+    Denied,
+    #[error("the origin has deleted it")]
+    Deleted,
+    #[error("no reachable holder supports validation")]
+    Unchecked,
+}
+
+impl StaleReason {
+    /// Returns its name in headers and metrics.
+    pub(crate) const fn label(self) -> &'static str {
+        match self {
+            Self::Timeout => "timeout",
+            Self::Unavailable => "unavailable",
+            Self::RateLimited => "rate-limited",
+            Self::Denied => "denied",
+            Self::Deleted => "deleted",
+            Self::Unchecked => "unchecked",
+        }
+    }
+}
+
+impl From<&UpdateError> for StaleReason {
+    fn from(error: &UpdateError) -> Self {
+        match error {
+            UpdateError::NotFound => Self::Deleted,
+            UpdateError::Forbidden(_) | UpdateError::Denied(_) => Self::Denied,
+            UpdateError::Later { .. } => Self::RateLimited,
+            _ => Self::Unavailable,
+        }
+    }
+}

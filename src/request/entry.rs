@@ -1,0 +1,102 @@
+//! Where a client's request enters: it is refused, served from the local copy, coalesced with others, or routed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response, response};
+use tokio::sync::oneshot;
+use tracing::Instrument;
+
+use super::{
+    early_response,
+    route::Router,
+    served_by::{Found, ServedBy},
+};
+use crate::{
+    core::registry::HolderState,
+    key::Key,
+    provider::{AT_LEAST, AtLeast, Body, VALIDATION, version_in},
+    route_error::RouteError,
+    runtime::{CacheKey, CacheValidator, Shared},
+    util::trace,
+};
+
+type Routed = Result<Response<Body>, RouteError>;
+
+/// Returns the response to `request` for `key`, from whichever node can give it.
+///
+/// Dropping the future cancels requests to other nodes, but not the fetch of a cold key.
+pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Routed {
+    let (parts, body) = request.into_parts();
+    AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
+    let here = || ServedBy { node: shared.context.name.clone(), found: Found::Held };
+    if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {
+        refusal.extensions_mut().insert(here());
+        return Ok(refusal);
+    }
+    let routed = async {
+        let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts, body)).await?;
+        if let Some(response) = router.try_local() {
+            return Ok(router.finish(here(), response));
+        }
+        match cache_key(shared, key, &router) {
+            Some(cache_key) => Box::pin(coalesce(shared, key, &cache_key, router)).await,
+            None => Box::pin(send(shared, key, router)).await,
+        }
+    };
+    routed.instrument(trace::span!("route", %key)).await
+}
+
+/// Returns the cache key of a cacheable request for a key that only other nodes hold.
+fn cache_key(shared: &Shared, key: &Key, router: &Router) -> Option<CacheKey> {
+    let is_cacheable = router.policy.max_age.is_none()
+        && router.body.kept().is_some_and(Bytes::is_empty)
+        && !shared.lookup.own_claim(key).is_some_and(HolderState::is_there)
+        && shared.context.provider.as_ref()?.is_cacheable(&router.parts)
+        && !shared.lookup.ready_holders(key).is_empty();
+    is_cacheable.then(|| CacheKey::new(key, &router.parts))
+}
+
+async fn coalesce(shared: &Arc<Shared>, key: &Key, cache_key: &CacheKey, mut router: Router) -> Routed {
+    let (coalescer, known) = (&shared.routing.coalescer, KnownVersions { shared, key });
+    let mut is_own = false;
+    let send = |uses| {
+        is_own = true;
+        router.parts.headers.extend(uses);
+        Box::pin(send(shared, key, router))
+    };
+    let mut response = match coalescer.cached(cache_key, &known) {
+        Some(response) => response,
+        None => coalescer.share(&shared.context.limits, cache_key, &known, send).await?,
+    };
+    if !is_own && let Some(served_by) = response.extensions_mut().get_mut::<ServedBy>() {
+        served_by.found = Found::Shared;
+    }
+    Ok(response)
+}
+
+async fn send(shared: &Arc<Shared>, key: &Key, mut router: Router) -> Routed {
+    let (notify, waiting) = oneshot::channel();
+    router.notify_on_wait = Some(notify);
+    early_response::respond(shared, key, router.run(), waiting).await
+}
+
+/// Checks cached responses against what this node knows about their key.
+struct KnownVersions<'a> {
+    shared: &'a Shared,
+    key: &'a Key,
+}
+
+impl CacheValidator for KnownVersions<'_> {
+    fn changes(&self) -> u64 {
+        self.shared.lookup.index.changes(self.key)
+    }
+
+    fn is_fresh(&self, response: &response::Parts) -> bool {
+        // A holder with other settings may have applied a maximum age.
+        !response.headers.contains_key(VALIDATION)
+            && response.extensions.get::<ServedBy>().is_some_and(|served_by| served_by.found != Found::Old)
+            && version_in(&response.headers)
+                .is_some_and(|version| !self.shared.routing.seen.is_older(self.key, version))
+    }
+}

@@ -1,0 +1,83 @@
+//! Serves a request that another node has routed here.
+//!
+//! Normally the sender has applied the maximum age. An observer cannot, because it has no provider; nor can an older member, or one
+//! that reaches the holders only through a relay. This node then routes the request as if its own client had sent it. That adds at
+//! most one hop, because it marks the request as validated.
+
+use std::sync::Arc;
+
+use http::{Method, Request, Response};
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::{correct_claim::correct_claim, local::serve_local, policy::RequestPolicy, replay::Replay, route::Router};
+use crate::{
+    key::Key,
+    net::wire::{Purpose, Rejection},
+    provider::{self, Body, VALIDATION},
+    runtime::Shared,
+};
+
+/// When the sender may retry after this node could not get fresh data.
+const RETRY_AFTER_MS: u32 = 5_000;
+
+/// Returns the response to a peer's request, and corrects this node's claim if its data is missing or damaged.
+pub(crate) async fn serve_peer(
+    shared: &Arc<Shared>,
+    key: &Key,
+    purpose: &Purpose,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Rejection> {
+    let limit = shared.context.config.request_patience;
+    if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && !request.headers().contains_key(VALIDATION) {
+        let inspected = timeout(limit, inspect(shared, key, request)).await;
+        let (policy, inspected) = inspected.map_err(|_| Rejection::Malformed("its body timed out".into()))??;
+        request = inspected;
+        if policy.max_age.is_some() {
+            return route_here(shared, key, request).await;
+        }
+    }
+    let served = serve_local(shared, key, purpose, request);
+    let outcome = match purpose {
+        // A handler has its own timeout, which says nothing about the data.
+        Purpose::Message { .. } => served.await,
+        _ => timeout(limit, served)
+            .await
+            .unwrap_or_else(|_| Err(Rejection::Failed(format!("timed out after {limit:?}")))),
+    };
+    if let Err(rejection) = &outcome {
+        correct_claim(shared, key, rejection).await;
+    }
+    outcome
+}
+
+/// Computes the policy of a request, for which a small body is buffered.
+async fn inspect(
+    shared: &Shared,
+    key: &Key,
+    request: Request<Body>,
+) -> Result<(RequestPolicy, Request<Body>), Rejection> {
+    let (provider, (parts, body)) = (shared.context.provider.as_deref(), request.into_parts());
+    let policy = RequestPolicy::new(provider, &parts);
+    let body_matters = policy.is_idempotent && !matches!(parts.method, Method::GET | Method::HEAD);
+    let mut body = Replay::new(body, body_matters).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
+    let policy = policy.with_freshness(provider, key, &parts, body.kept().map_or(&[], |body| body));
+    Ok((policy, Request::from_parts(parts, body.take().unwrap_or_else(provider::empty))))
+}
+
+async fn route_here(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Result<Response<Body>, Rejection> {
+    let provider = shared.context.provider.as_ref().ok_or(Rejection::NotHeld)?;
+    if !provider.has(key).await.unwrap_or(true) {
+        correct_claim(shared, key, &Rejection::NotHeld).await;
+        return Err(Rejection::NotHeld);
+    }
+    let routed = async {
+        let mut router = Router::new(shared.clone(), key.clone(), request).await?;
+        router.may_delegate = false;
+        router.run().await
+    };
+    routed.await.map_err(|error| {
+        debug!(%key, %error, "cannot serve a peer's request within its maximum age");
+        Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
+    })
+}

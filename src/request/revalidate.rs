@@ -1,0 +1,56 @@
+//! Asks a holder to validate a key, for a request with a maximum age.
+//!
+//! ```text
+//!   entry node                      first holder (`validator`)              origin
+//!    |-- Validate{key, max age} ---->| validated recently enough? else        |
+//!    |                               |-- one check for all who wait --------->|
+//!    |                               |   changed: one update for all -------->|
+//!    |<-- Fresh{version} or Stale ---|
+//! ```
+//!
+//! All nodes order the holders alike, so one of them validates for the whole cluster. If it fails, the next one does.
+
+use std::{sync::Arc, time::Duration};
+
+use tracing::debug;
+
+use super::{stall_probe::until_lost, validator::validate_here};
+use crate::{
+    core::router::Validated,
+    key::{Key, NodeName},
+    net::{CallError, wire::calls},
+    runtime::Shared,
+};
+
+/// Returns the reply of the first holder that can validate `key`. `candidates` may include holders whose claims have not arrived.
+pub(super) async fn revalidate(
+    shared: &Arc<Shared>,
+    key: &Key,
+    max_age: Duration,
+    candidates: &[NodeName],
+) -> Option<(NodeName, Validated)> {
+    let holders = shared.lookup.holders_by_preference(key);
+    let unclaimed: Vec<NodeName> = candidates.iter().filter(|node| !holders.contains(node)).cloned().collect();
+    for node in holders.into_iter().chain(unclaimed) {
+        let reply = if node == shared.context.name {
+            validate_here(shared, key, max_age).await.map_err(CallError::Refused)
+        } else {
+            let call = Box::pin(call(shared, key, &node, max_age));
+            shared.routing.validations.calls.join_next(&(key.clone(), node.clone(), max_age), call).await
+        };
+        match reply {
+            Ok(validated) => return Some((node, validated)),
+            Err(error) => debug!(%key, %node, %error, "holder cannot validate the key"),
+        }
+    }
+    None
+}
+
+async fn call(shared: &Arc<Shared>, key: &Key, node: &NodeName, max_age: Duration) -> Result<Validated, CallError> {
+    let request = calls::Validate { key: key.clone(), max_age_ms: max_age.as_millis().try_into().unwrap_or(u64::MAX) };
+    tokio::select! {
+        biased;
+        reply = async { shared.peers.peer(node).await?.call(request, shared.context.config.request_patience).await } => reply,
+        () = until_lost(shared, key, node) => Err(CallError::Broken(format!("{node} is unreachable"))),
+    }
+}

@@ -1,0 +1,109 @@
+//! Applies a request's maximum age: validates before holders are tried, and marks the response.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Response};
+use tokio::time::{timeout, timeout_at};
+
+use super::state::{Router, ValidationState};
+use crate::{
+    core::router::{Requirement, StaleReason, Validated},
+    key::{Key, NodeName},
+    net::wire::Ensured,
+    provider::{Body, DataVersion, FRESH, StalePolicy, VALIDATION},
+    request::{fetch_missing::refreshed, revalidate::revalidate},
+    route_error::{Attempt, AttemptError, RouteError},
+    runtime::Shared,
+};
+
+/// How often a request validates again because no holder served the validated data.
+const RESTARTS_MAX: u8 = 3;
+/// `Retry-After` of a request that refuses a stale copy.
+const STALE_RETRY_AFTER: Duration = Duration::from_secs(5);
+
+impl Router {
+    /// Validates the key if the request needs that, and puts a node with the validated data first among `candidates`.
+    pub(super) async fn validate(&mut self, candidates: &mut Vec<NodeName>) -> Result<(), RouteError> {
+        let Some((max_age, _)) = self.policy.max_age.filter(|_| !candidates.is_empty()) else { return Ok(()) };
+        let validated =
+            timeout_at(self.deadline, Box::pin(revalidate(&self.shared, &self.key, max_age, candidates))).await;
+        // The header tells the holder not to validate again.
+        self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
+        self.selection.requirement = self.policy.requirement();
+        self.validation = match validated {
+            Ok(Some((node, Validated::Fresh { version, .. }))) => {
+                let is_local = candidates[0] == self.shared.context.name;
+                if candidates[0] != node && !(is_local && has_data(&self.shared, &self.key, version).await) {
+                    candidates.retain(|candidate| *candidate != node);
+                    candidates.insert(0, node.clone());
+                }
+                self.selection.requirement = Requirement::Validated { node, version };
+                // An earlier response must not be passed off as fresh.
+                self.selection.take_fallback();
+                ValidationState::Fresh
+            }
+            Ok(Some((node, Validated::Stale(reason)))) => self.allow_stale(&node, reason)?,
+            Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),
+            Ok(Some((node, Validated::UpdateFailed(failure)))) => {
+                return Err(self.error(Vec::from_iter(refreshed(failure).map(|error| Attempt { node, error }))));
+            }
+            Ok(None) => {
+                if self.may_delegate {
+                    self.parts.headers.remove(VALIDATION);
+                }
+                ValidationState::Delegated
+            }
+        };
+        Ok(())
+    }
+
+    /// Lets holders that lacked the validated data be tried again after a round without a response. The validator may have died,
+    /// and then one of them takes over.
+    pub(super) fn discard_validation(&mut self) -> Result<(), RouteError> {
+        if self.validation == ValidationState::Mismatched {
+            self.restarts += 1;
+            if self.restarts > RESTARTS_MAX {
+                return Err(self.exhausted());
+            }
+            self.validation = ValidationState::Pending;
+            self.reset_attempts();
+        }
+        Ok(())
+    }
+
+    /// Reports the validation in a header of `response`, and returns whether the response is stale.
+    pub(super) fn mark_validation(&self, node: &NodeName, response: &mut Response<Body>) -> Result<bool, RouteError> {
+        let headers = response.headers_mut();
+        let state = match self.validation {
+            ValidationState::Delegated if !headers.contains_key(VALIDATION) => {
+                self.allow_stale(node, StaleReason::Unchecked)?
+            }
+            state => state,
+        };
+        let label = match state {
+            ValidationState::Fresh | ValidationState::Mismatched => Some(FRESH),
+            ValidationState::Stale(reason) => Some(reason.label()),
+            ValidationState::Pending | ValidationState::Delegated => None,
+        };
+        headers.extend(label.map(|label| (Some(VALIDATION), HeaderValue::from_static(label))));
+        Ok(headers.get(VALIDATION).is_some_and(|label| label != FRESH))
+    }
+
+    fn allow_stale(&self, node: &NodeName, reason: StaleReason) -> Result<ValidationState, RouteError> {
+        if !matches!(self.policy.max_age, Some((_, StalePolicy::Refuse))) {
+            return Ok(ValidationState::Stale(reason));
+        }
+        let reason = format!("refusing to serve a copy that may be stale: {reason}");
+        Err(self.error(vec![Attempt {
+            node: node.clone(),
+            error: AttemptError::Later { reason, after: STALE_RETRY_AFTER },
+        }]))
+    }
+}
+
+/// Returns whether the local copy has the data of `version`. A slow disk counts as no.
+async fn has_data(shared: &Shared, key: &Key, version: DataVersion) -> bool {
+    let Some(provider) = &shared.context.provider else { return false };
+    let local = timeout(shared.context.config.profile.hedge_after, provider.version(key)).await;
+    matches!(local, Ok(Ok(Some(local))) if local.is_same_data(version))
+}

@@ -1,0 +1,132 @@
+//! Waits for the fetch of a key that no node holds, or of a part that no holder has.
+
+use std::time::Duration;
+
+use http::Request;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::state::{Router, Waiting};
+use crate::{
+    core::updater::FETCH_MAX,
+    key::{Key, NodeName},
+    net::wire::Ensured,
+    provider::{AT_LEAST, AtLeast, MissPolicy},
+    request::{
+        fetch_missing::{Renewed, renew},
+        fetch_on_miss::{RETRY, Wanted, ensure},
+        holders::until_reachable,
+        policy::FetchQuota,
+    },
+    route_error::{Attempt, AttemptError, RouteError},
+    util::fair_semaphore::Permit,
+};
+
+impl Router {
+    /// Asks the leader to fetch the key, and returns the new holders. There are none if they cannot be reached, or if a holder
+    /// that was unreachable comes back first.
+    pub(super) async fn fetch_key(&mut self) -> Result<Vec<NodeName>, RouteError> {
+        let long_wait = self.apply_miss_policy();
+        let holders = Box::pin(self.await_holder()).await;
+        if long_wait.is_some() {
+            self.deadline = Instant::now() + self.shared.context.config.request_patience;
+        }
+        holders
+    }
+
+    /// Enables an early response, and extends the deadline to that of a fetch, as far as the provider wants. An extension takes
+    /// the returned permit.
+    fn apply_miss_policy(&mut self) -> Option<Permit<Key>> {
+        let (notify, body) = (self.notify_on_wait.take()?, self.body.kept()?);
+        let mut policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, body);
+        let mut permit = None;
+        if matches!(policy, MissPolicy::Begin | MissPolicy::WaitOn | MissPolicy::Part { on: true }) {
+            permit = self.shared.routing.long_waits.try_acquire(&self.key);
+            if permit.is_some() {
+                self.deadline = self.started + FETCH_MAX;
+            } else if !matches!(policy, MissPolicy::Part { .. }) {
+                policy = MissPolicy::Wait;
+            }
+        }
+        if policy != MissPolicy::Wait {
+            let _ = notify.send(Waiting { policy, request: Request::from_parts(self.parts.clone(), body.clone()) });
+        }
+        permit
+    }
+
+    async fn await_holder(&mut self) -> Result<Vec<NodeName>, RouteError> {
+        let key = self.key.clone();
+        loop {
+            let (deadline, apart_from) = (self.deadline, self.attempts.tried());
+            let wanted = Wanted { deadline, apart_from, ..Wanted::for_request(&key, 0) };
+            let ensured = tokio::select! {
+                ensured = ensure(&self.shared, &wanted) => ensured,
+                holders = until_reachable(&self.shared, &key, self.attempts.unanswered()) => {
+                    self.attempts.reachable_again(&holders);
+                    return Ok(Vec::new());
+                }
+            };
+            match ensured {
+                Ok(Ensured::Ready(nodes)) => return Ok(self.attempts.ensured(nodes)),
+                Ok(Ensured::NotFound) => return Err(RouteError::NotFound { key }),
+                Ok(Ensured::Forbidden(reason)) => return Err(RouteError::Forbidden { key, reason }),
+                Ok(Ensured::Failed { node, reason, retry_after_ms }) => {
+                    debug!(%key, %node, %reason, "fetch failed");
+                    self.attempts.failed(node, AttemptError::FetchFailed(reason));
+                    let retry_after = Duration::from_millis(retry_after_ms.into());
+                    return Err(RouteError::Failed {
+                        key,
+                        attempts: self.reset_attempts().into_failures(false),
+                        retry_after,
+                    });
+                }
+                Ok(Ensured::Later { node, reason, retry_after_ms }) => {
+                    let retry_after = Duration::from_millis(retry_after_ms.into());
+                    self.attempts.failed(node, AttemptError::Later { reason, after: retry_after });
+                    return Err(RouteError::Failed {
+                        key,
+                        attempts: self.reset_attempts().into_failures(false),
+                        retry_after,
+                    });
+                }
+                Ok(Ensured::Pending) => return Err(self.still_fetching()),
+                // Nodes disagree about the leader while a membership change spreads.
+                Err(_) => self.pause(RETRY).await?,
+            }
+        }
+    }
+
+    /// Asks a holder to fetch from the origin what the fallback response lacks.
+    pub(super) async fn fetch_missing(&mut self) -> Result<Renewed, RouteError> {
+        let Some(missing) = self.selection.missing().cloned() else { return Ok(Renewed::Lacking) };
+        if matches!(missing, AtLeast::Part(_)) {
+            self.charge_client()?;
+        }
+        let fetched = if self.selection.start_fetch() {
+            let timeout = self.deadline.saturating_duration_since(Instant::now());
+            let holders = self.shared.lookup.holders_by_preference(&self.key);
+            Box::pin(renew(&self.shared, &self.key, &missing, holders, timeout)).await
+        } else {
+            Err(self.exhausted())
+        };
+        match &fetched {
+            Ok(_) => _ = self.reset_attempts(),
+            // The client demanded it, so it gets the error instead of the fallback.
+            Err(_) if self.parts.headers.contains_key(AT_LEAST) => _ = self.selection.take_fallback(),
+            Err(error) => {
+                debug!(key = %self.key, %missing, %error, "cannot fetch the missing part");
+                return Ok(Renewed::Lacking);
+            }
+        }
+        fetched
+    }
+
+    /// Charges the client's quota, once for each request.
+    fn charge_client(&mut self) -> Result<(), RouteError> {
+        let Some(Err(after)) = self.parts.extensions.remove().map(|FetchQuota(charge)| charge()) else { return Ok(()) };
+        self.selection.take_fallback();
+        let error =
+            AttemptError::Later { reason: "this client has exceeded its rate limit for uncached data".into(), after };
+        Err(self.error(vec![Attempt { node: self.shared.context.name.clone(), error }]))
+    }
+}

@@ -1,0 +1,221 @@
+//! Validates this node's copy of a key against its origin, and updates it if the origin has changed.
+//!
+//! Invariants: for each key, one check runs and at most one is queued. A request joins only a check that starts after it
+//! arrived. An unchanged key causes no write, no claim and no copy. The timeout covers the check, not the update.
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::{FutureExt, future::BoxFuture};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, error, warn};
+
+use crate::{
+    core::{
+        registry::HolderState,
+        router::{Passage, StaleReason, Validated},
+        updater::OriginAccess,
+    },
+    key::Key,
+    net::wire::{Ensured, Rejection},
+    provider::{DataVersion, Provider, UpdateError, UpdateReason, Validation},
+    runtime::{
+        Shared,
+        validations::{Checked, Ticket},
+    },
+};
+
+/// Pause between two probes of an origin that times out.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Makes sure that the local copy of `key` was current at most `max_age` ago. Cancel safe.
+///
+/// # Errors
+/// This node has no usable copy.
+pub(crate) fn validate_here(
+    shared: &Arc<Shared>,
+    key: &Key,
+    max_age: Duration,
+) -> BoxFuture<'static, Result<Validated, Rejection>> {
+    let (shared, key) = (shared.clone(), key.clone());
+    Box::pin(async move {
+        let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
+        Validator { origin: provider.origin_of(&key), shared, provider, key }.validate(max_age).await
+    })
+}
+
+#[derive(Clone)]
+struct Validator {
+    shared: Arc<Shared>,
+    provider: Arc<dyn Provider>,
+    key: Key,
+    origin: String,
+}
+
+impl Validator {
+    async fn validate(&self, max_age: Duration) -> Result<Validated, Rejection> {
+        let (state, key) = (&self.shared.routing.validations, &self.key);
+        let (arrival, arrived_at) = (state.ticket(), self.now());
+        self.require_copy().await?;
+        if !max_age.is_zero() {
+            let version = self.version().await?;
+            if let Some(age) = self.age(version).filter(|age| *age < max_age) {
+                return Ok(Validated::Fresh { version, age_ms: age.as_millis().try_into().unwrap_or(u64::MAX) });
+            }
+        }
+        let outcome = match state.checks.join_next(key, self.check()).await {
+            Ok(Validation::Unchanged(version)) => return Ok(Validated::Fresh { version, age_ms: 0 }),
+            Ok(Validation::Changed(target)) => match self.catch_up(arrival, target).await {
+                Ok(()) => {
+                    let version = self.version().await?;
+                    state.confirm(key, version, arrived_at);
+                    return Ok(Validated::Fresh { version, age_ms: 0 });
+                }
+                Err(failure) => Validated::UpdateFailed(failure),
+            },
+            Err(reason) => {
+                // An earlier check has found a change, so the present copy is known to be old.
+                if state.updates.is_running(key) {
+                    self.join_update().await;
+                }
+                Validated::Stale(reason)
+            }
+        };
+        // The cause may be that the copy was removed in between.
+        self.require_copy().await.map(|()| outcome)
+    }
+
+    async fn require_copy(&self) -> Result<(), Rejection> {
+        let lookup = &self.shared.lookup;
+        let is_held = match lookup.own_claim(&self.key) {
+            _ if lookup.policy.standing(&self.key).pending => false,
+            Some(claim) if claim.is_there() => true,
+            Some(HolderState::Failed | HolderState::Fetching) => false,
+            _ => self.claim_unscanned().await,
+        };
+        if is_held { Ok(()) } else { Err(Rejection::NotHeld) }
+    }
+
+    /// Claims a copy that the scan after a restart has not reached yet: only claimed keys can be updated.
+    async fn claim_unscanned(&self) -> bool {
+        let Self { shared, provider, key, .. } = self;
+        !shared.disk.scanned.load(Ordering::Acquire)
+            && provider.has(key).await.unwrap_or(false)
+            && matches!(
+                shared.ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, UpdateReason::Request).await,
+                Ok(Ensured::Ready(_))
+            )
+    }
+
+    async fn version(&self) -> Result<DataVersion, Rejection> {
+        match timeout(self.shared.context.config.validation_timeout, self.provider.version(&self.key)).await {
+            Ok(Ok(version)) => Ok(version.unwrap_or_default()),
+            Ok(Err(error)) => Err(Rejection::Failed(error.to_string())),
+            Err(_) => Err(Rejection::Overloaded),
+        }
+    }
+
+    /// Returns the time since `version` was last validated or, failing that, fetched.
+    fn age(&self, version: DataVersion) -> Option<Duration> {
+        let validated = self.shared.routing.validations.age(&self.key, version, self.now());
+        validated.or_else(|| version.age(self.shared.context.world.unix_ms()))
+    }
+
+    /// Asks the origin, unless its circuit is open.
+    async fn check(&self) -> Checked {
+        let state = &self.shared.routing.validations;
+        let passage = state.breaker().admit(self.now(), &self.origin, &self.key);
+        if passage != Passage::Allowed {
+            if passage == Passage::BlockedStartProbe {
+                self.start_probe(self.key.clone());
+            }
+            return Err(StaleReason::Timeout);
+        }
+        let checked = self.ask_origin().await;
+        state.count(checked);
+        if checked == Err(StaleReason::Timeout) {
+            warn!(key = %self.key, origin = self.origin, "validation timed out; copies count as stale until the origin responds");
+            let probes = state.breaker().timed_out(self.now(), &self.origin, &self.key);
+            probes.into_iter().for_each(|key| self.start_probe(key));
+        }
+        checked
+    }
+
+    fn start_probe(&self, key: Key) {
+        let probe = Self { key, ..self.clone() };
+        self.shared.context.spawn(async move {
+            let (state, Self { key, origin, .. }) = (&probe.shared.routing.validations, &probe);
+            let is_needed = || state.breaker().needs_probe(probe.now(), origin, key);
+            while is_needed() && probe.require_copy().await.is_ok() {
+                let checked = probe.ask_origin().await;
+                state.count(checked);
+                if checked != Err(StaleReason::Timeout) {
+                    break;
+                }
+                sleep(PROBE_INTERVAL).await;
+            }
+            state.breaker().probe_ended(origin, key);
+        });
+    }
+
+    async fn ask_origin(&self) -> Checked {
+        let Self { shared, provider, key, origin } = self;
+        let (state, limit) = (&shared.routing.validations, shared.context.config.validation_timeout);
+        let started = self.now();
+        let result = timeout(limit, AssertUnwindSafe(provider.validate(key)).catch_unwind()).await;
+        let result = result.map_err(|_| StaleReason::Timeout)?.unwrap_or_else(|_| {
+            error!(%key, "the provider panicked during a validation");
+            Err(UpdateError::Failed("the provider panicked".into()))
+        });
+        state.breaker().responded(origin, key);
+        match &result {
+            Ok(Validation::Unchanged(version)) => state.confirm(key, *version, started),
+            Ok(Validation::Changed(_)) => {}
+            Err(error) => {
+                debug!(%key, %error, "validation failed");
+            }
+        }
+        result.map_err(|error| StaleReason::from(&error))
+    }
+
+    /// Waits until the copy has the data `target`, or an update that started after `arrival` has succeeded. That takes the rest
+    /// of a running update and one more at most, however often the origin changes.
+    async fn catch_up(&self, arrival: Ticket, target: Option<DataVersion>) -> Result<(), Ensured> {
+        let routing = &self.shared.routing;
+        if !routing.validations.updates.is_running(&self.key)
+            && let Some(ended) = routing.running_updates.ended(&self.key)
+        {
+            // A webhook or a timer started it, perhaps for the same change.
+            ended.cancelled().await;
+        }
+        loop {
+            if let Some(target) = target
+                && self.version().await.is_ok_and(|version| version.is_same_data(target))
+            {
+                return Ok(());
+            }
+            match self.join_update().await {
+                (started, _) if started < arrival => {}
+                (_, Ensured::Ready(_)) => return Ok(()),
+                (_, failure) => return Err(failure),
+            }
+        }
+    }
+
+    async fn join_update(&self) -> (Ticket, Ensured) {
+        let Self { shared, key, .. } = self;
+        let state = &shared.routing.validations;
+        let update = async {
+            let started = state.ticket();
+            (started, shared.ports.updater.renew(key.clone()).await.unwrap_or(Ensured::Pending))
+        };
+        state.updates.join_running(key, update).await
+    }
+
+    fn now(&self) -> Duration {
+        self.shared.context.uptime()
+    }
+}

@@ -1,0 +1,106 @@
+//! The state that the validations of one node share. `request/validator.rs` uses it.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use crate::{
+    core::router::{CircuitBreaker, StaleReason, Validated},
+    key::{Key, NodeName},
+    net::{CallError, wire::Ensured},
+    provider::{DataVersion, Validation},
+    util::{single_flight::SingleFlight, ttl_map::TtlMap},
+};
+
+/// Concurrent calls to a peer about one key, each of which takes a stream. Further requests share the next call.
+const CALLS_MAX: usize = 64;
+/// How many validations are remembered, and for how long. Forgetting one costs another validation.
+const RECENT_MAX: usize = 65_536;
+const RECENT_TTL: Duration = Duration::from_secs(24 * 3_600);
+
+/// The result of one request to the origin.
+pub(crate) type Checked = Result<Validation, StaleReason>;
+
+/// Orders events on this node, also within one tick of its clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+#[derive(Debug)]
+pub(crate) struct Validations {
+    /// Calls to other holders, by key, holder and maximum age.
+    pub(crate) calls: SingleFlight<(Key, NodeName, Duration), Result<Validated, CallError>>,
+    /// Requests to origins.
+    pub(crate) checks: SingleFlight<Key, Checked>,
+    /// The updates that checks have caused, and when each was requested.
+    pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
+    breaker: Mutex<CircuitBreaker>,
+    /// The version that the origin last confirmed, and the uptime at which it was asked.
+    recent: Mutex<TtlMap<Key, (DataVersion, Duration)>>,
+    tickets: AtomicU64,
+    counts: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+impl Default for Validations {
+    fn default() -> Self {
+        use StaleReason::{Deleted, Denied, RateLimited, Timeout, Unavailable};
+        // A rate needs two samples, so each series exists from the start.
+        let results = [Validation::Unchanged(DataVersion::UNKNOWN), Validation::Changed(None)].map(Ok);
+        let results = results.into_iter().chain([Timeout, Unavailable, RateLimited, Denied, Deleted].map(Err));
+        Self {
+            calls: SingleFlight::with_concurrency(CALLS_MAX),
+            checks: SingleFlight::default(),
+            updates: SingleFlight::default(),
+            breaker: Mutex::default(),
+            recent: Mutex::new(TtlMap::new(RECENT_MAX)),
+            tickets: AtomicU64::new(0),
+            counts: Mutex::new(results.map(|result| (label(result), 0)).collect()),
+        }
+    }
+}
+
+impl Validations {
+    pub(crate) fn ticket(&self) -> Ticket {
+        Ticket(self.tickets.fetch_add(1, Ordering::SeqCst))
+    }
+
+    pub(crate) fn breaker(&self) -> MutexGuard<'_, CircuitBreaker> {
+        locked(&self.breaker)
+    }
+
+    /// Records that `version` was the origin's at the uptime `at`, or later.
+    pub(crate) fn confirm(&self, key: &Key, version: DataVersion, at: Duration) {
+        locked(&self.recent).insert(key.clone(), (version, at), at, RECENT_TTL);
+    }
+
+    /// Returns the time since the origin confirmed `version`.
+    pub(crate) fn age(&self, key: &Key, version: DataVersion, now: Duration) -> Option<Duration> {
+        let (confirmed, at) = *locked(&self.recent).get(key, now)?;
+        (confirmed == version || confirmed.is_same_data(version)).then(|| now.saturating_sub(at))
+    }
+
+    pub(crate) fn count(&self, result: Checked) {
+        *locked(&self.counts).entry(label(result)).or_default() += 1;
+    }
+
+    /// Returns the number of checks by result.
+    pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
+        locked(&self.counts).clone().into_iter().collect()
+    }
+}
+
+fn label(result: Checked) -> &'static str {
+    match result {
+        Ok(Validation::Unchanged(_)) => "unchanged",
+        Ok(Validation::Changed(_)) => "changed",
+        Err(reason) => reason.label(),
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}
