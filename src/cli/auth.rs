@@ -1,19 +1,20 @@
-//! What clients have to prove, and what they may do: the `--auth` options, and the commands around them.
+//! The `--auth` options, and the `token` command.
+
+mod explain;
+mod jwks_url;
 
 use std::{
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::{Args, ValueEnum};
-use datad_gossip::{
-    gateway::{ClientCertificate, OriginRights, Right, Rights, RightsFiles, Rules, Subject, token_line},
-    key::Key,
-};
+use datad_gossip::gateway::{ClientCertificate, JwtConfig, OriginRights, Rights, RightsFiles, token_line};
 use serde::{Deserialize, Serialize};
 
-use super::{failure::Failure, output, provider::ProviderOptions, secret, table::Table};
+pub(crate) use self::explain::Whose;
+use self::jwks_url::JwksUrl;
+use super::{failure::Failure, output, provider::ProviderOptions, secret};
 
 /// How long the answer of an origin counts, and how long while it does not answer any more.
 const KEPT: Duration = Duration::from_secs(60);
@@ -45,20 +46,24 @@ pub(crate) struct AuthOptions {
     /// File with the hashes of their tokens; `datad-gossip token` makes a line of it
     #[arg(long, env = "DATAD_TOKENS", value_name = "F", help_heading = "Access")]
     pub(crate) tokens: Option<PathBuf>,
-    /// File with the public keys (JWKS) of an issuer of signed tokens (JWT)
-    #[arg(long, env = "DATAD_JWT_KEYS", value_name = "F", help_heading = "Access")]
+    /// Public keys (JWKS) of a JWT issuer: a file, or an https URL. A URL needs --jwt-issuer, and is fetched again when the
+    /// issuer rotates its keys
+    #[arg(long, env = "DATAD_JWT_KEYS", value_name = "FILE|URL", help_heading = "Access")]
     pub(crate) jwt_keys: Option<PathBuf>,
     /// The audience (`aud`) that signed tokens have to name, so that those for other services do not count here
     #[arg(long, env = "DATAD_JWT_AUDIENCE", value_name = "A", help_heading = "Access")]
     pub(crate) jwt_audience: Option<String>,
+    /// Issuer (`iss`) that JWTs must name exactly, such as `https://token.actions.githubusercontent.com`
+    #[arg(long, env = "DATAD_JWT_ISSUER", value_name = "ISSUER", help_heading = "Access")]
+    pub(crate) jwt_issuer: Option<String>,
     /// With --auth origin: how long the answer of an origin counts [default: 1m]
-    #[arg(long, env = "DATAD_AUTH_KEPT", value_name = "TIME", help_heading = "Access")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(long = "auth-cache-ttl", alias = "auth-kept", env = "DATAD_AUTH_CACHE_TTL")]
+    #[arg(value_name = "TIME", help_heading = "Access", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     pub(crate) auth_kept: Option<Duration>,
     /// With --auth origin: how long those may go on whom the origin has let read, if it does not answer any more [default: 1h]
-    #[arg(long, env = "DATAD_AUTH_OFFLINE", value_name = "TIME", help_heading = "Access")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(long = "auth-stale-ttl", alias = "auth-offline", env = "DATAD_AUTH_STALE_TTL")]
+    #[arg(value_name = "TIME", help_heading = "Access", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     pub(crate) auth_offline: Option<Duration>,
 }
@@ -68,26 +73,47 @@ impl AuthOptions {
     pub(crate) fn rights(&self) -> Result<Option<Rights>, Failure> {
         let wrong = |what: &str| Err(Failure::Usage(what.to_owned()));
         if self.auth.unwrap_or_default() == Auth::None {
-            let are_given = self.files().next().is_some() || self.jwt_audience.is_some();
+            let are_given = self.files().next().is_some()
+                || self.jwt_keys.is_some()
+                || self.jwt_audience.is_some()
+                || self.jwt_issuer.is_some();
             return if are_given { wrong("--rules, --tokens and --jwt-* need --auth") } else { Ok(None) };
         }
         if self.auth == Some(Auth::Tokens) && self.rules.is_none() {
             return wrong("--auth tokens needs --rules F, a file with lines such as `alice read github.com/our-org/*`");
         }
-        let jwt = match (&self.jwt_keys, &self.jwt_audience) {
-            (Some(keys), Some(audience)) => Some((keys.clone(), audience.clone())),
-            (None, None) => None,
-            _ => return wrong("--jwt-keys and --jwt-audience belong together"),
+        let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone(), jwt: None };
+        let rights = match self.jwt().map_err(Failure::Usage)? {
+            Some(jwt) => Rights::read_with_jwt(files, jwt),
+            None => Rights::read(files),
         };
-        let read = Rights::read(RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone(), jwt });
-        read.map(Some).map_err(|error| Failure::Usage(error.to_string()))
+        rights.map(Some).map_err(|error| Failure::Usage(error.to_string()))
+    }
+
+    fn jwt(&self) -> Result<Option<JwtConfig>, String> {
+        let (keys, audience) = match (&self.jwt_keys, &self.jwt_audience, &self.jwt_issuer) {
+            (None, None, None) => return Ok(None),
+            (Some(keys), Some(audience), _) => (keys, audience),
+            _ => return Err("JWT authentication needs both --jwt-keys and --jwt-audience".into()),
+        };
+        Ok(Some(match (self.jwks_url(), &self.jwt_issuer) {
+            (_, Some(issuer)) if issuer.is_empty() => return Err("--jwt-issuer must not be empty".into()),
+            (Some(_), None) => return Err("--jwt-keys with a URL needs --jwt-issuer".into()),
+            (Some(url), Some(issuer)) => JwtConfig::from_source(JwksUrl::new(url)?, audience).issuer(issuer),
+            (None, Some(issuer)) => JwtConfig::from_file(keys, audience).issuer(issuer),
+            (None, None) => JwtConfig::from_file(keys, audience),
+        }))
+    }
+
+    fn jwks_url(&self) -> Option<&str> {
+        self.jwt_keys.as_deref()?.to_str().filter(|text| text.contains("://"))
     }
 
     /// For how long the answers of origins count, if these decide who reads.
     pub(crate) fn origin_rights(&self, provider: &ProviderOptions) -> Result<Option<OriginRights>, Failure> {
         if self.auth != Some(Auth::Origin) {
             let are_given = self.auth_kept.is_some() || self.auth_offline.is_some();
-            let wrong = || Err(Failure::Usage("--auth-kept and --auth-offline need --auth origin".into()));
+            let wrong = || Err(Failure::Usage("--auth-cache-ttl and --auth-stale-ttl need --auth origin".into()));
             return if are_given { wrong() } else { Ok(None) };
         }
         let Some(template) = &provider.git else {
@@ -120,32 +146,8 @@ impl AuthOptions {
 
     /// The files, which clients need not see.
     pub(crate) fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.rules, &self.tokens, &self.jwt_keys].into_iter().flatten()
-    }
-}
-
-#[derive(Args)]
-pub(crate) struct Whose {
-    /// Show what this subject may do with KEY, and by which line of --rules; @NAME is a member of that group
-    #[arg(long = "as", env = "DATAD_AS", value_name = "SUBJECT", requires = "key")]
-    subject: Option<String>,
-    /// A key, as `locate` shows it
-    #[arg(value_name = "KEY", requires = "subject")]
-    key: Option<Key>,
-}
-
-impl Whose {
-    /// Shows the rights of the subject if there is one.
-    pub(super) fn explain(&self, auth: &AuthOptions) -> Result<Option<()>, Failure> {
-        let (Some(name), Some(key)) = (&self.subject, &self.key) else { return Ok(None) };
-        let Some(file) = &auth.rules else { return Err(Failure::Usage("--as needs --rules F".into())) };
-        let rules = Rules::read(file).map_err(|error: io::Error| Failure::Usage(error.to_string()))?;
-        let subject = Subject::new(name.as_str(), name.strip_prefix('@').map(str::to_owned));
-        let rows = Right::ALL.map(|right| {
-            let line = rules.decide(Some(&subject), right, key.as_str());
-            (right.name(), line.map_or("no".to_owned(), |line| format!("yes, by {}:{line}", file.display())))
-        });
-        Ok(Some(output::line(&Table::of_pairs(rows).text())?))
+        let keys = self.jwt_keys.as_ref().filter(|_| self.jwks_url().is_none());
+        [self.rules.as_ref(), self.tokens.as_ref(), keys].into_iter().flatten()
     }
 }
 

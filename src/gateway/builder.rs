@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, UnixListener},
@@ -23,6 +23,7 @@ use super::{
     admin::{background::Background, control::Control, limits::AdminLimits, webhook::signature::WebhookSecret},
     auth::{
         access::{self, Access, AdminToken},
+        authenticator::Authenticator,
         origin::{OriginAuthorizer, OriginRights},
         rights::Rights,
     },
@@ -102,8 +103,16 @@ impl Gateway {
     /// methods of the builder.
     pub fn replace_access(&self, token: &str, webhook_secret: Option<&str>, names: impl IntoIterator<Item = String>) {
         let names = names.into_iter().map(|name| access::normalize_host(&name)).collect();
-        self.service.state.access.store(Arc::new(Access { token: Some(AdminToken::new(token)), names }));
+        self.service.state.auth.access.store(Arc::new(Access { token: Some(AdminToken::new(token)), names }));
         self.service.state.webhook_secret.store(webhook_secret.map(|secret| Arc::new(WebhookSecret::new(secret))));
+    }
+
+    /// Reloads the files of the gateway's [`Rights`] now, without waiting for [`Rights::follow`].
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid. The previous rights stay in effect.
+    pub fn reload_rights(&self) -> io::Result<()> {
+        self.service.state.auth.reload_rights()
     }
 
     /// Changes [`GatewayBuilder::requests_max`] of a gateway that serves; `None` is the default.
@@ -323,9 +332,8 @@ impl GatewayBuilder {
         let state = State {
             transport: self.client.transport(),
             client: self.client,
-            access: ArcSwap::from_pointee(self.access),
-            // Otherwise everybody would read without a question to the origin.
-            rights: self.rights.or_else(|| self.origin_rights.map(|_| Rights::none())),
+            // Without rights, anyone could read and no origin would be consulted.
+            auth: Authenticator::new(self.access, self.rights.or_else(|| self.origin_rights.map(|_| Rights::none()))),
             origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
             control: self.control,

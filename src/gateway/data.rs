@@ -10,7 +10,7 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use http::{HeaderValue, Request, StatusCode, Uri, header, uri::PathAndQuery};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header, uri::PathAndQuery};
 use tower::Service;
 
 use super::{
@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     core::membership::MemberState,
+    key::Key,
     provider::{AT_LEAST, CLIENT},
     request::ServedBy,
     util::{
@@ -72,13 +73,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     };
     // Before any look at what there is: neither the answer nor its time tells a held key from another one.
     let read_as = state.client.read_as(&key);
-    match &state.origin {
-        Some(origin) if principal.needs_origin_check(&read_as) => {
-            let credential = request.headers().get(header::AUTHORIZATION);
-            origin.authorize(&state.client, &principal.caller, &read_as, credential).await?;
-        }
-        _ => principal.authorize(Right::Read, read_as.as_str())?,
-    }
+    authorize(state, principal, &read_as, request.headers()).await?;
     joined(state).await?;
     if state.client_limits.limits_new_keys() && !state.client.is_there_or_comes(&key) {
         state.client_limits.new_key(&principal.caller).map_err(|wait| {
@@ -91,7 +86,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         // git-lfs sends what its user demands of the repository.
         request.headers_mut().remove(AT_LEAST);
     }
-    if principal.rights.is_some() {
+    if principal.rights.is_some() || has_cluster_token(state, request.headers()) {
         // It was meant for this node.
         request.headers_mut().remove(header::AUTHORIZATION);
     }
@@ -122,6 +117,22 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     }
     let response = response.map(Body::new);
     Ok(if state.client_limits.limits_bytes(&principal.caller) { paced(state, principal, response) } else { response })
+}
+
+/// Checks the right to read `key`, by the rules or at its origin.
+async fn authorize(state: &State, principal: &Principal, key: &Key, headers: &HeaderMap) -> Result<(), Problem> {
+    let credential = headers.get(header::AUTHORIZATION);
+    let is_for_origin = || credential.is_none_or(|value| !state.auth.is_cluster_token(value));
+    match &state.origin {
+        Some(origin) if principal.needs_origin_check(key) && is_for_origin() => {
+            origin.authorize(&state.client, &principal.caller, key, credential).await
+        }
+        _ => principal.authorize(Right::Read, key.as_str()),
+    }
+}
+
+fn has_cluster_token(state: &State, headers: &HeaderMap) -> bool {
+    headers.get_all(header::AUTHORIZATION).iter().any(|value| state.auth.is_cluster_token(value))
 }
 
 /// The response at the rate of its client.

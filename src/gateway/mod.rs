@@ -35,9 +35,10 @@ mod tests;
 pub use self::{
     admin::control::Control,
     auth::{
+        jwks::JwksSource,
         lines::{Mistake, ParseError},
         origin::OriginRights,
-        rights::{Rights, RightsFiles},
+        rights::{JwtConfig, Rights, RightsFiles},
         rules::{Right, Rules, Subject},
         tokens::token_line,
     },

@@ -42,7 +42,7 @@ impl Service {
         };
         let log_entry = AccessLogEntry::of(&request);
         let is_change = is_admin && !matches!(*request.method(), Method::GET | Method::HEAD);
-        let principal = self.state.principal(peer, request.headers());
+        let principal = self.state.auth.authenticate(peer, request.headers(), self.state.client.unix_ms()).await;
         let identity = principal.identity.clone();
         let change =
             is_change.then(|| AuditEntry::of(&self.state.client, &self.state.rejections, peer, &identity, &request));
@@ -76,7 +76,7 @@ impl Service {
     ) -> Response<Body> {
         if is_change || matches!(peer, Peer::Tcp { is_local: true, .. }) {
             let (parts, body) = request.into_parts();
-            if let Err(problem) = self.state.access.load().check_host(peer, &parts) {
+            if let Err(problem) = self.state.auth.access.load().check_host(peer, &parts) {
                 return problem.into_response();
             }
             request = Request::from_parts(parts, body);
@@ -88,6 +88,7 @@ impl Service {
             return data::serve(&self.state, &principal, request).await;
         }
         request.extensions_mut().insert(principal);
+        request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(self.closing.clone());
         let answered = self.admin.clone().oneshot(request).await;
         answered.unwrap_or_else(|never| match never {})

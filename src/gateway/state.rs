@@ -5,8 +5,7 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use http::HeaderMap;
+use arc_swap::ArcSwapOption;
 use tokio_util::sync::CancellationToken;
 
 #[cfg(feature = "metrics")]
@@ -16,12 +15,7 @@ use super::{
         audit::RejectionLimiter, background::Background, control::Control, limits::AdminLimits,
         webhook::signature::WebhookSecret,
     },
-    auth::{
-        access::{Access, Peer},
-        origin::OriginAuthorizer,
-        principal::Principal,
-        rights::Rights,
-    },
+    auth::{authenticator::Authenticator, origin::OriginAuthorizer},
     client_limits::{Caller, ClientLimits},
     request_feed::RequestFeed,
     server::slow_readers::SlowReaders,
@@ -48,9 +42,7 @@ impl std::fmt::Debug for Controls {
 pub(crate) struct State {
     pub(crate) client: Client,
     pub(crate) transport: PathTransport,
-    pub(crate) access: ArcSwap<Access>,
-    /// What subjects may do. Without it everybody reads, and only the operator changes something.
-    pub(crate) rights: Option<Rights>,
+    pub(crate) auth: Authenticator,
     /// Whom the origins let read, beside the subjects.
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
@@ -80,11 +72,5 @@ impl State {
         #[cfg(feature = "metrics")]
         self.metrics.count_throttled(limit, caller);
         tracing::debug!(client = %caller, limit, "a request was refused or slowed down by a limit");
-    }
-
-    /// Who sent a request with these `headers` from `peer`.
-    pub(crate) fn principal(&self, peer: &Peer, headers: &HeaderMap) -> Principal {
-        let rights = self.rights.as_ref().map(Rights::current);
-        self.access.load().principal(peer, headers, rights, self.client.unix_ms())
     }
 }

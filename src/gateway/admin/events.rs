@@ -14,13 +14,18 @@ use futures::{Stream, StreamExt, stream::once};
 use http::{HeaderMap, HeaderValue, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
 use crate::{
     api,
     gateway::{
-        auth::principal::Principal,
+        auth::{
+            authenticator::Session,
+            principal::{ALL, Principal},
+            rules::Right,
+        },
         problem::Problem,
         state::{Closing, State},
     },
@@ -29,8 +34,8 @@ use crate::{
 
 /// How often a stream without events carries a comment, so that proxies keep it open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a stream lasts where subjects have rights, so that one that has lost its rights gets no more.
-const RIGHTS_LAST: Duration = Duration::from_secs(5 * 60);
+/// How often an idle stream checks that its client is still authorized.
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +50,8 @@ pub(super) struct EventsParams {
 
 pub(super) async fn events(
     Shared(state): Shared<Arc<State>>,
-    Reader(principal): Reader,
+    _: Reader,
+    session: Session,
     Parameters(EventsParams { prefix, since, after }): Parameters<EventsParams>,
     Extension(Closing(closing)): Extension<Closing>,
     headers: HeaderMap,
@@ -57,9 +63,11 @@ pub(super) async fn events(
         None => state.client.events(since, prefix),
     };
     let heard = heard.ok_or_else(too_many)?;
-    stream(&state, principal, closing, heard, |principal, heard| match heard {
+    let client = state.client.clone();
+    let is_allowed = |principal: &Principal| principal.require_any_access().is_ok();
+    stream(state, session, is_allowed, closing, heard, move |principal, heard| match heard {
         Heard::Event(event) => principal
-            .visible_event(&event)
+            .visible_event(&client, &event)
             .map(|event| Event::default().id(format!("{}-{}", event.id, event.node)).data(event.to_json())),
         Heard::Missed => Some(missed()),
     })
@@ -69,7 +77,7 @@ pub(super) async fn events(
 pub(super) async fn requests(
     Shared(state): Shared<Arc<State>>,
     _: Monitor,
-    Reader(principal): Reader,
+    session: Session,
     Extension(Closing(closing)): Extension<Closing>,
 ) -> Result<Response, Problem> {
     let settings = once(ready(Event::default().json_data(state.client.nameless_settings()).ok()));
@@ -77,7 +85,8 @@ pub(super) async fn requests(
         Some(answered) => Event::default().json_data(answered).ok(),
         None => Some(missed()),
     });
-    stream(&state, principal, closing, settings.chain(request_feed), |_, event| event)
+    let is_allowed = |principal: &Principal| principal.may(Right::Monitor, ALL);
+    stream(state, session, is_allowed, closing, settings.chain(request_feed), |_, event| event)
 }
 
 fn missed() -> Event {
@@ -88,28 +97,29 @@ fn too_many() -> Problem {
     Problem::overloaded("too many clients watch this node; try another one")
 }
 
-/// A response that lasts: what `tell` makes of each item for this asker.
+/// Streams `items` as server-sent events. Each one is authorized with the current rights, and the stream ends as soon as a new
+/// request with the same credentials would be denied.
 fn stream<T: 'static>(
-    state: &State,
-    principal: Principal,
+    state: Arc<State>,
+    mut session: Session,
+    is_allowed: fn(&Principal) -> bool,
     closing: CancellationToken,
     items: impl Stream<Item = T> + Send + 'static,
-    tell: impl Fn(&Principal, T) -> Option<Event> + Send + 'static,
+    render: impl Fn(&Principal, T) -> Option<Event> + Send + 'static,
 ) -> Result<Response, Problem> {
-    let permit = state.watchers.try_acquire(&principal.caller).ok_or_else(too_many)?;
-    // A subject comes again, and shows its credential again.
-    let duration = principal.rights.as_ref().map(|_| RIGHTS_LAST);
-    let ends = async move {
-        match duration {
-            Some(time) => drop(tokio::time::timeout(time, closing.cancelled()).await),
-            None => closing.cancelled().await,
+    let caller = &session.principal(&state.auth, state.client.unix_ms()).caller;
+    let permit = state.watchers.try_acquire(caller).ok_or_else(too_many)?;
+    let mut ticks = tokio::time::interval(REAUTHORIZE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let items_or_ticks = tokio_stream::StreamExt::timeout_repeating(items, ticks);
+    let events = items_or_ticks.scan(permit, move |_permit, item| {
+        if session.is_expired() {
+            return ready(None);
         }
-    };
-    let events = items.filter_map(move |item| {
-        let _permit = &permit;
-        ready(tell(&principal, item))
+        let principal = session.principal(&state.auth, state.client.unix_ms());
+        ready(is_allowed(principal).then(|| render(principal, item.ok()?)))
     });
-    let events = events.map(Ok::<_, Infallible>).take_until(Box::pin(ends));
+    let events = events.filter_map(ready).map(Ok::<_, Infallible>).take_until(closing.cancelled_owned());
     let mut response = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)).into_response();
     // nginx would collect some kilobytes first.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -124,7 +134,11 @@ pub(super) async fn history(
 ) -> Result<Response, Problem> {
     let _permit = state.admin_limits.explanations.acquire().await?;
     let mut history = state.client.history(&key).await;
-    history.events =
-        history.events.iter().filter_map(|event| principal.visible_event(event)).map(Cow::into_owned).collect();
+    history.events = history
+        .events
+        .iter()
+        .filter_map(|event| principal.visible_event(&state.client, event))
+        .map(Cow::into_owned)
+        .collect();
     Ok(json_response(api::History::from(history)))
 }

@@ -16,6 +16,8 @@ use crate::{
     core::catalog::is_pattern,
     gateway::{
         auth::{
+            access::Peer,
+            authenticator::Session,
             principal::{ALL, Principal},
             rules::Right,
         },
@@ -81,6 +83,15 @@ impl<S: Send + Sync> FromRequestParts<S> for Reader {
     }
 }
 
+impl<S: Send + Sync> FromRequestParts<S> for Session {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let peer: &Peer = parts.extensions.get().expect("the service adds the peer to each request");
+        Ok(Self::new(peer.clone(), parts.headers.clone()))
+    }
+}
+
 fn principal(parts: &Parts) -> &Principal {
     parts.extensions.get().expect("the service says who sent each request")
 }
@@ -120,7 +131,10 @@ impl FromRequestParts<Arc<State>> for VisibleKey {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        allowed(provider_key(state, &parts.uri), |key| principal(parts).authorize_metadata(key)).map(Self)
+        let key = provider_key(state, &parts.uri);
+        let parent = key.as_ref().ok().map(|key| state.client.read_as(key));
+        principal(parts).authorize_metadata(parent.as_ref().map_or(ALL, Key::as_str))?;
+        key.map(Self)
     }
 }
 

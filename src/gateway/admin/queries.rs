@@ -142,7 +142,7 @@ async fn visible_keys(
             // Few of these are for this client, so it takes many to find the others.
             size = KEYS_MAX;
             after = page.last().cloned();
-            found.extend(page.into_iter().filter(|key| principal.may_see(key.as_str())));
+            found.extend(page.into_iter().filter(|key| principal.may_see_key(&state.client, key)));
             if is_last {
                 break;
             }

@@ -102,6 +102,10 @@ impl fmt::Debug for AdminToken {
 }
 
 impl Access {
+    pub(super) fn is_admin_token(&self, presented: &str) -> bool {
+        self.token.as_ref().is_some_and(|token| token.is(presented))
+    }
+
     /// Who sent a request with these `headers` from `peer`.
     pub(crate) fn principal(
         &self,
@@ -113,11 +117,20 @@ impl Access {
         let bearer = headers.typed_get::<Authorization<Bearer>>();
         let basic = headers.typed_get::<Authorization<Basic>>();
         let presented = bearer.as_ref().map(Authorization::token).or(basic.as_ref().map(Authorization::password));
-        let owner = |token: &str| rights.as_ref()?.owner(token.trim(), unix_ms);
+        let (mut expires_ms, mut token_error) = (None, None);
         let identity = match (peer, presented) {
             (Peer::Unix, _) => Identity::Operator,
-            (_, Some(presented)) if self.token.as_ref().is_some_and(|token| token.is(presented)) => Identity::Operator,
-            (_, Some(presented)) => owner(presented).map_or(Identity::Unknown, Identity::Subject),
+            (_, Some(presented)) if self.is_admin_token(presented) => Identity::Operator,
+            (_, Some(presented)) => match rights.as_ref().map(|policy| policy.verify(presented.trim(), unix_ms)) {
+                Some(Ok(verified)) => {
+                    expires_ms = verified.expires_ms;
+                    Identity::Subject(verified.subject)
+                }
+                rejected => {
+                    token_error = rejected.and_then(Result::err);
+                    Identity::Unknown
+                }
+            },
             (_, None) if headers.contains_key(header::AUTHORIZATION) => Identity::Unknown,
             (Peer::Tcp { certified: Some(name), .. }, None) if rights.is_some() => {
                 Identity::Subject(Subject::new(name.clone(), []).into())
@@ -131,6 +144,8 @@ impl Access {
             identity,
             rights,
             is_cross_site,
+            expires_ms,
+            token_error,
             has_admin_token: self.token.is_some(),
         }
     }

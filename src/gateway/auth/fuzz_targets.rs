@@ -1,7 +1,7 @@
 //! The files of an operator and the tokens of clients, as functions of bytes; see [`crate::malformed`].
 
 use super::{
-    jwt::Signers,
+    jwt::{KeySet, Verifier},
     rules::{Right, Rules, Subject},
     tokens::Tokens,
 };
@@ -20,10 +20,9 @@ pub(crate) fn read_files(bytes: &[u8]) {
         }
     }
     let _ = Tokens::parse(text);
-    if let Ok(signers) = Signers::parse(text, "datad") {
-        let _ = signers.subject(asked, 1);
+    let verifier = Verifier { audience: "datad".to_owned(), issuer: None };
+    if let Ok(keys) = KeySet::parse(text) {
+        let _ = verifier.verify(asked, &keys, 1);
     }
-    // Of an issuer without keys.
-    let none = Signers::parse("{\"keys\":[]}", "datad").expect("valid");
-    assert!(none.subject(asked, 1).is_none());
+    assert!(verifier.verify(asked, &KeySet::default(), 1).is_err());
 }

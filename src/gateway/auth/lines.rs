@@ -44,7 +44,11 @@ impl Word<'_> {
 
 /// The words of each line that has some. A word that begins with `#` is a comment, with all that follows.
 pub(super) fn lines(text: &str) -> impl Iterator<Item = Vec<Word<'_>>> {
-    text.lines().zip(1..).map(|(line, number)| words(line, number)).filter(|words| !words.is_empty())
+    text.trim_start_matches('\u{feff}')
+        .lines()
+        .zip(1..)
+        .map(|(line, number)| words(line, number))
+        .filter(|words| !words.is_empty())
 }
 
 fn words(text: &str, line: usize) -> Vec<Word<'_>> {
@@ -68,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_word_knows_its_place_and_comments_are_left_out() {
-        let read: Vec<Vec<_>> = lines("\n# all\n a  ö#x y # z\r\n")
+        let read: Vec<Vec<_>> = lines("\u{feff}\n# all\n a  ö#x y # z\r\n")
             .map(|words| words.iter().map(|word| word.error(word.text).to_string()).collect())
             .collect();
         assert_eq!(read, [["3:2: a", "3:5: ö#x", "3:9: y"]]);

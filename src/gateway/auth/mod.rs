@@ -8,17 +8,20 @@
 //!
 //! | file | job |
 //! | --- | --- |
+//! | `authenticator` | the entry point: holds the current credentials, and re-checks open streams |
 //! | `access` | identifies the sender of a request, and checks the `Host` header |
 //! | `tokens`, `jwt`, `certificate` | map a credential to a subject (pure) |
 //! | `principal` | authorizes the sender, and builds 401 and 403 responses |
 //! | `rules`, `lines` | the rules file and its tokenizer (pure) |
-//! | `rights` | loads and reloads the files |
+//! | `rights`, `jwks` | load the files and the issuer's keys, and keep them current |
 //! | `origin` | delegates authorization to a key's origin |
 
 pub(super) mod access;
+pub(super) mod authenticator;
 pub(super) mod certificate;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz_targets;
+pub(super) mod jwks;
 mod jwt;
 pub(super) mod lines;
 pub(super) mod origin;

@@ -9,12 +9,7 @@
 //!
 //! Credentials are kept as hashes with a secret of this process, in memory. Nothing of them reaches other nodes.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{fmt, sync::Mutex, time::Duration};
 
 use http::{HeaderValue, StatusCode};
 use ring::{hmac, rand::SystemRandom};
@@ -27,19 +22,21 @@ use crate::{
     gateway::{client_limits::Caller, problem::Problem},
     key::Key,
     provider::{Admission, UpdateError},
-    util::fair_semaphore::FairSemaphore,
+    util::{fair_semaphore::FairSemaphore, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// How long the origin may take.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two questions to an origin that does not answer, and between two about a client that may go on meanwhile:
 /// it should not wait for the answer too often.
-const RETRY: Duration = Duration::from_secs(2);
-const RETRY_OFFLINE: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const STALE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Questions at once, shared by the clients that cause them.
-const ASKED_MAX: usize = 64;
+const CHECKS_MAX: usize = 64;
 /// Answers that are kept.
-const ANSWERS_MAX: usize = 65_536;
+const ENTRIES_MAX: usize = 65_536;
+/// Keeps expiry times from overflowing.
+const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// For how long an answer of the origin counts.
 #[derive(Debug, Clone, Copy)]
@@ -54,24 +51,28 @@ pub struct OriginRights {
 pub(crate) struct OriginAuthorizer {
     settings: OriginRights,
     secret: hmac::Key,
-    places: FairSemaphore<Caller>,
-    answers: Mutex<HashMap<Vec<u8>, Arc<Answer>>>,
+    permits: FairSemaphore<Caller>,
+    /// The result is `None` if there was no permit.
+    checks: SingleFlight<CacheKey, Option<Entry>>,
+    cache: Mutex<Cache>,
 }
 
-/// The answer about one key and credential.
-#[derive(Default)]
-struct Answer {
-    /// Held while the origin is asked, so that others with the same credential wait for its answer.
-    turn: tokio::sync::Mutex<()>,
-    last: Mutex<Last>,
+/// A keyed hash of everything that the origin's decision depends on: the key and the credential.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct CacheKey([u8; 32]);
+
+/// Grants are kept apart: anyone can cause denials, and they must not evict what clients need during an outage.
+struct Cache {
+    grants: TtlMap<CacheKey, Entry, Instant>,
+    others: TtlMap<CacheKey, Entry, Instant>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Last {
+struct Entry {
     /// What the origin said, and when.
-    said: Option<(Admission, Instant)>,
+    decision: Option<(Admission, Instant)>,
     /// Since when it has said nothing, although it was asked.
-    silent: Option<Instant>,
+    failed_at: Option<Instant>,
 }
 
 impl fmt::Debug for OriginAuthorizer {
@@ -84,7 +85,8 @@ impl OriginAuthorizer {
     pub(crate) fn new(settings: OriginRights) -> Self {
         let secret = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
         let secret = secret.expect("the system has random numbers");
-        Self { settings, secret, places: FairSemaphore::new(ASKED_MAX), answers: Mutex::default() }
+        let cache = Mutex::new(Cache { grants: TtlMap::new(ENTRIES_MAX), others: TtlMap::new(ENTRIES_MAX) });
+        Self { settings, secret, permits: FairSemaphore::new(CHECKS_MAX), checks: SingleFlight::default(), cache }
     }
 
     /// Fails unless the origin gives `key` to a client with this credential.
@@ -95,33 +97,38 @@ impl OriginAuthorizer {
         key: &Key,
         credential: Option<&HeaderValue>,
     ) -> Result<(), Problem> {
-        let answer = self.answer(key, credential);
-        let _turn = answer.turn.lock().await;
-        let mut last = *answer.last.lock().expect("no panic under this lock");
-        if self.is_due(last) {
-            let too_many = || Problem::overloaded("the origins are asked about too many clients; try again");
-            let _permit = self.places.try_acquire(caller).ok_or_else(too_many)?;
-            let asked = timeout(TIMEOUT, client.admits(key, credential)).await;
-            match asked.unwrap_or_else(|_| Err(UpdateError::Unavailable("it takes too long".to_owned()))) {
-                Ok(said) => last = Last { said: Some((said, Instant::now())), silent: None },
-                Err(why) => {
-                    debug!(%key, %why, "the origin does not say whether a client may read this key");
-                    last.silent = Some(Instant::now());
-                }
-            }
-            *answer.last.lock().expect("no panic under this lock") = last;
+        let cache_key = self.cache_key(key, credential);
+        let cached = self.load(&cache_key);
+        if !self.is_due(cached) {
+            return self.verdict(cached);
         }
-        self.judge(last)
+        let check = async {
+            let _permit = self.permits.try_acquire(caller)?;
+            let result = timeout(CHECK_TIMEOUT, client.admits(key, credential)).await;
+            let entry = match result
+                .unwrap_or_else(|_| Err(UpdateError::Unavailable(format!("timed out after {CHECK_TIMEOUT:?}"))))
+            {
+                Ok(decision) => Entry { decision: Some((decision, Instant::now())), failed_at: None },
+                Err(error) => {
+                    debug!(%key, %error, "cannot check a client's access at the origin");
+                    Entry { failed_at: Some(Instant::now()), ..self.load(&cache_key) }
+                }
+            };
+            self.store(cache_key, entry);
+            Some(entry)
+        };
+        let checked = Box::pin(self.checks.join_running(&cache_key, check)).await;
+        self.verdict(checked.ok_or_else(|| Problem::overloaded("too many access checks are in progress; retry later"))?)
     }
 
-    fn is_due(&self, last: Last) -> bool {
-        let is_known = last.said.is_some_and(|(_, at)| at.elapsed() < self.settings.kept);
-        let retry = if self.judge(last).is_ok() { RETRY_OFFLINE } else { RETRY };
-        !is_known && last.silent.is_none_or(|at| at.elapsed() >= retry)
+    fn is_due(&self, entry: Entry) -> bool {
+        let is_fresh = entry.decision.is_some_and(|(_, at)| at.elapsed() < self.settings.kept);
+        let retry = if self.verdict(entry).is_ok() { STALE_RETRY_INTERVAL } else { RETRY_INTERVAL };
+        !is_fresh && entry.failed_at.is_none_or(|at| at.elapsed() >= retry)
     }
 
-    fn judge(&self, Last { said, silent }: Last) -> Result<(), Problem> {
-        match said.filter(|(_, at)| silent.is_none() || at.elapsed() < self.settings.kept_offline) {
+    fn verdict(&self, Entry { decision, failed_at }: Entry) -> Result<(), Problem> {
+        match decision.filter(|(_, at)| failed_at.is_none() || at.elapsed() < self.settings.kept_offline) {
             Some((Admission::Granted, _)) => Ok(()),
             Some((Admission::Unauthorized, _)) => Err(unauthorized(
                 "The origin wants to know who you are",
@@ -132,26 +139,31 @@ impl OriginAuthorizer {
                 let detail = "the origin does not say whether you may read this key; try again";
                 let problem =
                     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-answer", "The origin does not answer", detail);
-                Err(problem.with_retry_after(RETRY))
+                Err(problem.with_retry_after(RETRY_INTERVAL))
             }
         }
     }
 
-    fn answer(&self, key: &Key, credential: Option<&HeaderValue>) -> Arc<Answer> {
+    fn cache_key(&self, key: &Key, credential: Option<&HeaderValue>) -> CacheKey {
         let mut context = hmac::Context::with_key(&self.secret);
         // A key has no control characters.
         context.update(key.as_str().as_bytes());
         context.update(&[0, u8::from(credential.is_some())]);
         context.update(credential.map_or(&[], HeaderValue::as_bytes));
-        let mut answers = self.answers.lock().expect("no panic under this lock");
-        if answers.len() >= ANSWERS_MAX {
-            // Strangers can cause any number of refusals; they must not push out what others need while the origin is down.
-            answers.retain(|_, answer| answer.last.lock().is_ok_and(|last| self.judge(*last).is_ok()));
-        }
-        if answers.len() >= ANSWERS_MAX {
-            answers.clear();
-        }
-        answers.entry(context.sign().as_ref().to_vec()).or_default().clone()
+        CacheKey(context.sign().as_ref().try_into().expect("HMAC-SHA256 has 32 bytes"))
+    }
+
+    fn load(&self, key: &CacheKey) -> Entry {
+        let (cache, now) = (self.cache.lock().expect("no panic under this lock"), Instant::now());
+        cache.grants.get(key, now).or_else(|| cache.others.get(key, now)).copied().unwrap_or_default()
+    }
+
+    fn store(&self, key: CacheKey, entry: Entry) {
+        let ttl = self.settings.kept.max(self.settings.kept_offline).clamp(RETRY_INTERVAL, TTL_MAX);
+        let Cache { grants, others } = &mut *self.cache.lock().expect("no panic under this lock");
+        let (into, from) = if self.verdict(entry).is_ok() { (grants, others) } else { (others, grants) };
+        from.remove(&key);
+        into.insert(key, entry, Instant::now(), ttl);
     }
 }
 
@@ -168,7 +180,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(10_000)).await;
         let settings = OriginRights { kept: Duration::from_secs(60), kept_offline: Duration::from_secs(3_600) };
         let origin = OriginAuthorizer::new(settings);
-        for (said, silent, is_due, is_open) in [
+        for (decision, failed_at, is_due, is_open) in [
             (None, None, true, false),
             (Some((Admission::Granted, at(59))), None, false, true),
             (Some((Admission::Granted, at(61))), None, true, true),
@@ -180,8 +192,8 @@ mod tests {
             (None, Some(at(1)), false, false),
             (None, Some(at(3)), true, false),
         ] {
-            let last = Last { said, silent };
-            assert_eq!((origin.is_due(last), origin.judge(last).is_ok()), (is_due, is_open), "{last:?}");
+            let entry = Entry { decision, failed_at };
+            assert_eq!((origin.is_due(entry), origin.verdict(entry).is_ok()), (is_due, is_open), "{entry:?}");
         }
     }
 
@@ -190,12 +202,20 @@ mod tests {
         let settings = OriginRights { kept: Duration::from_secs(60), kept_offline: Duration::from_secs(3_600) };
         let (origin, key) = (OriginAuthorizer::new(settings), Key::new("a").unwrap());
         let credential = |text: String| HeaderValue::from_str(&text).unwrap();
-        let granted = origin.answer(&key, None);
-        granted.last.lock().unwrap().said = Some((Admission::Granted, Instant::now()));
-        for number in 0..ANSWERS_MAX + 10 {
-            origin.answer(&key, Some(&credential(number.to_string())));
+        let decided = |admission| Entry { decision: Some((admission, Instant::now())), failed_at: None };
+        let is_granted =
+            |key: &Key, credential| origin.verdict(origin.load(&origin.cache_key(key, credential))).is_ok();
+        origin.store(origin.cache_key(&key, None), decided(Admission::Granted));
+        for number in 0..ENTRIES_MAX + 10 {
+            origin.store(origin.cache_key(&key, Some(&credential(number.to_string()))), decided(Admission::Refused));
         }
-        assert!(Arc::ptr_eq(&granted, &origin.answer(&key, None)));
-        assert!(origin.answers.lock().unwrap().len() < 100);
+        let empty = credential(String::new());
+        assert!(is_granted(&key, None));
+        assert!(
+            !is_granted(&Key::new("b").unwrap(), None) && !is_granted(&key, Some(&empty)),
+            "a grant is for one key and credential"
+        );
+        origin.store(origin.cache_key(&key, None), decided(Admission::Refused));
+        assert!(!is_granted(&key, None), "a denial replaces the grant");
     }
 }

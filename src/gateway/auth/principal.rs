@@ -5,10 +5,12 @@ use std::{borrow::Cow, fmt, sync::Arc};
 use http::{StatusCode, header};
 
 use super::{
+    jwt::TokenError,
     rights::Policy,
     rules::{Right, Subject},
 };
 use crate::{
+    client::Client,
     core::events::Event,
     gateway::{client_limits::Caller, problem::Problem},
     key::Key,
@@ -26,6 +28,10 @@ pub(crate) struct Principal {
     pub(crate) is_cross_site: bool,
     /// Whether changes are possible over TCP at all.
     pub(crate) has_admin_token: bool,
+    /// The Unix time at which the credential expires, if it does.
+    pub(super) expires_ms: Option<u64>,
+    /// Why the request's token was rejected, if it was.
+    pub(super) token_error: Option<TokenError>,
 }
 
 /// Whom a credential belongs to.
@@ -70,6 +76,11 @@ impl Principal {
     /// Whether it may learn that there is this key, or a pin of this pattern.
     pub(crate) fn may_see(&self, key: &str) -> bool {
         self.may(Right::Read, key) || self.may(Right::Monitor, ALL)
+    }
+
+    /// Like [`may_see`](Self::may_see), but a key that belongs to another one, such as an LFS object, follows its parent.
+    pub(crate) fn may_see_key(&self, client: &Client, key: &Key) -> bool {
+        self.may_see(client.read_as(key).as_str())
     }
 
     /// Whether there are others who may not read this key.
@@ -158,11 +169,11 @@ impl Principal {
     }
 
     /// An event as it may learn of it, if it may. The words of a cause can name other keys.
-    pub(crate) fn visible_event<'e>(&self, event: &'e Event) -> Option<Cow<'e, Event>> {
+    pub(crate) fn visible_event<'e>(&self, client: &Client, event: &'e Event) -> Option<Cow<'e, Event>> {
         if self.may(Right::Monitor, ALL) {
             return Some(Cow::Borrowed(event));
         }
-        event.key.as_ref().filter(|key| self.may_see(key.as_str()))?;
+        event.key.as_ref().filter(|key| self.may_see_key(client, key))?;
         Some(Cow::Owned(Event { because: None, ..event.clone() }))
     }
 }

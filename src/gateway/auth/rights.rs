@@ -1,4 +1,4 @@
-//! Loads the rules, tokens and JWT keys, and reloads them when their files change.
+//! Loads the rules, tokens and JWT keys, and keeps them current.
 
 use std::{
     fs, io,
@@ -6,97 +6,181 @@ use std::{
     sync::Arc,
 };
 
+use futures::future::OptionFuture;
+
 use super::{
-    jwt::Signers,
+    jwks::{JwksSource, RemoteKeys},
+    jwt::{KeySet, TokenError, Verified, Verifier},
     lines::ParseError,
-    rules::{Rules, Subject},
+    rules::Rules,
     tokens::Tokens,
 };
 use crate::gateway::reloadable::{Reloadable, file_error};
 
-/// The files of [`Rights`].
+/// The files that define [`Rights`].
 #[derive(Debug, Clone, Default)]
 pub struct RightsFiles {
-    /// Which subjects may do what with which keys; see [`Rules`]. Without this file, only the operator has rights.
+    /// The access [`Rules`]. Without them, only the operator has rights.
     pub rules: Option<PathBuf>,
-    /// Their tokens, a line of [`token_line`] each.
+    /// The subjects' token hashes, one [`token_line`](crate::gateway::token_line) each.
     pub tokens: Option<PathBuf>,
-    /// The public keys of the issuer of signed tokens (JWKS), and the audience that these have to name.
+    /// A JWKS file, and the audience that JWTs must name. [`Rights::read_with_jwt`] has more options.
     pub jwt: Option<(PathBuf, String)>,
 }
 
-/// The rights of those who ask, from files that may change while the gateway serves. A handle; clones share it.
+/// Which JSON Web Tokens a gateway accepts. The `sub` claim names the subject, and `groups` its groups.
+#[derive(Debug, Clone)]
+pub struct JwtConfig {
+    verifier: Verifier,
+    keys: KeySource,
+}
+
+#[derive(Debug, Clone)]
+enum KeySource {
+    File(PathBuf),
+    Remote(Arc<RemoteKeys>),
+}
+
+impl JwtConfig {
+    /// Accepts tokens for `audience` that are signed by a key in a JWKS file.
+    pub fn from_file(file: impl Into<PathBuf>, audience: impl Into<String>) -> Self {
+        Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys: KeySource::File(file.into()) }
+    }
+
+    /// Accepts tokens for `audience` that are signed by a key from `source`.
+    ///
+    /// A token with an unknown key causes a fetch, at most once in 10 seconds. [`Rights::follow`] also fetches the keys every
+    /// 5 minutes; without it, a key that the issuer has withdrawn may stay valid.
+    pub fn from_source(source: impl JwksSource, audience: impl Into<String>) -> Self {
+        let keys = KeySource::Remote(Arc::new(RemoteKeys::new(source)));
+        Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys }
+    }
+
+    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the same keys.
+    #[must_use]
+    pub fn issuer(mut self, issuer: impl Into<String>) -> Self {
+        self.verifier.issuer = Some(issuer.into());
+        self
+    }
+
+    fn file(&self) -> Option<&PathBuf> {
+        match &self.keys {
+            KeySource::File(file) => Some(file),
+            KeySource::Remote(_) => None,
+        }
+    }
+}
+
+/// The clients' rights, from files that may change while the gateway runs. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct Rights(Arc<Reloadable<Policy>>);
-
-/// What the files say.
-#[derive(Debug)]
-pub(crate) struct Policy {
-    pub(crate) rules: Rules,
-    tokens: Tokens,
-    signers: Option<Signers>,
-}
 
 impl Rights {
     /// Reads the files.
     ///
     /// # Errors
-    /// One cannot be read; the error names the file and, for a mistake in it, the line and the column.
+    /// A file is unreadable or invalid. The error names the file, and the line and column of a syntax error.
     pub fn read(files: RightsFiles) -> io::Result<Self> {
-        let jwt = files.jwt.as_ref().map(|(keys, _)| keys);
-        let watched: Vec<PathBuf> =
-            [files.rules.as_ref(), files.tokens.as_ref(), jwt].into_iter().flatten().cloned().collect();
-        Reloadable::new(watched, move || Policy::from(&files)).map(|read| Self(Arc::new(read)))
+        let jwt = files.jwt.clone().map(|(file, audience)| JwtConfig::from_file(file, audience));
+        Self::load(files, jwt)
     }
 
-    /// The operator's rights alone.
+    /// Reads the files, and uses `jwt` instead of [`RightsFiles::jwt`]. Makes no network request.
+    ///
+    /// # Errors
+    /// See [`Rights::read`].
+    pub fn read_with_jwt(files: RightsFiles, jwt: JwtConfig) -> io::Result<Self> {
+        Self::load(files, Some(jwt))
+    }
+
+    fn load(files: RightsFiles, jwt: Option<JwtConfig>) -> io::Result<Self> {
+        let paths = [files.rules.as_ref(), files.tokens.as_ref(), jwt.as_ref().and_then(JwtConfig::file)];
+        let paths: Vec<PathBuf> = paths.into_iter().flatten().cloned().collect();
+        Reloadable::new(paths, move || Policy::read(&files, jwt.as_ref())).map(|policy| Self(Arc::new(policy)))
+    }
+
+    /// Returns rights that admit only the operator.
     pub(crate) fn none() -> Self {
-        Self::read(RightsFiles::default()).expect("there is no file that could be wrong")
+        Self::read(RightsFiles::default()).expect("there is no file to read")
     }
 
-    /// Reads the files again whenever they change, for as long as it is polled. Files that cannot be used change
-    /// nothing, and are logged.
+    /// Reloads the files when they change, and refreshes the keys of a [`JwksSource`]. Never returns. Invalid content is
+    /// logged and ignored.
     pub async fn follow(&self) {
-        self.0.follow().await;
+        let remote = self.current().remote_keys().cloned();
+        tokio::join!(self.0.follow(), OptionFuture::from(remote.as_deref().map(RemoteKeys::follow)));
     }
 
-    pub(crate) fn current(&self) -> Arc<Policy> {
+    pub(super) fn reload(&self) -> io::Result<()> {
+        self.0.reload()
+    }
+
+    pub(super) fn current(&self) -> Arc<Policy> {
         self.0.current.load_full()
     }
 }
 
 impl Rules {
-    /// Reads a file with rules.
+    /// Reads a rules file.
     ///
     /// # Errors
-    /// It cannot be read, or has a mistake; the error names the file, the line and the column.
+    /// The file is unreadable or invalid. The error names the file, the line and the column.
     pub fn read(file: &Path) -> io::Result<Self> {
-        parsed(file, Self::parse)
+        parse_file(file, Self::parse)
     }
 }
 
+/// One version of the files' content.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    pub(super) rules: Rules,
+    tokens: Tokens,
+    jwt: Option<JwtConfig>,
+    file_keys: Arc<KeySet>,
+}
+
 impl Policy {
-    fn from(files: &RightsFiles) -> io::Result<Self> {
-        let tokens = files.tokens.as_deref().map(|file| parsed(file, Tokens::parse)).transpose()?;
-        let signers = files.jwt.as_ref().map(|(keys, audience)| {
-            let text = fs::read_to_string(keys).map_err(|error| file_error(keys, error))?;
-            Signers::parse(&text, audience).map_err(|error| file_error(keys, error))
+    fn read(files: &RightsFiles, jwt: Option<&JwtConfig>) -> io::Result<Self> {
+        let tokens = files.tokens.as_deref().map(|file| parse_file(file, Tokens::parse)).transpose()?;
+        let keys = jwt.and_then(JwtConfig::file).map(|file| {
+            let text = fs::read_to_string(file).map_err(|error| file_error(file, error))?;
+            KeySet::parse(&text).map_err(|error| file_error(file, error))
         });
         Ok(Self {
             rules: files.rules.as_deref().map(Rules::read).transpose()?.unwrap_or_default(),
             tokens: tokens.unwrap_or_default(),
-            signers: signers.transpose()?,
+            jwt: jwt.cloned(),
+            file_keys: Arc::new(keys.transpose()?.unwrap_or_default()),
         })
     }
 
-    /// The subject that has this token.
-    pub(crate) fn owner(&self, token: &str, unix_ms: u64) -> Option<Arc<Subject>> {
-        self.tokens.owner(token).or_else(|| self.signers.as_ref()?.subject(token, unix_ms))
+    /// Finds the subject of a static token or a JWT.
+    pub(super) fn verify(&self, token: &str, unix_ms: u64) -> Result<Verified, TokenError> {
+        match self.tokens.owner(token) {
+            Some(subject) => Ok(Verified { subject, expires_ms: None }),
+            None => self.jwt.as_ref().ok_or(TokenError::Unknown)?.verifier.verify(token, &self.keys(), unix_ms),
+        }
+    }
+
+    /// Returns whether `token` is meant for this cluster, even if it is not valid right now.
+    pub(super) fn recognizes(&self, token: &str) -> bool {
+        self.tokens.owner(token).is_some() || self.jwt.as_ref().is_some_and(|jwt| jwt.verifier.is_audience_of(token))
+    }
+
+    pub(super) fn keys(&self) -> Arc<KeySet> {
+        self.remote_keys().map_or_else(|| self.file_keys.clone(), |remote| remote.current.load_full())
+    }
+
+    pub(super) fn remote_keys(&self) -> Option<&Arc<RemoteKeys>> {
+        match &self.jwt.as_ref()?.keys {
+            KeySource::File(_) => None,
+            KeySource::Remote(remote) => Some(remote),
+        }
     }
 }
 
-/// `FILE:LINE:COLUMN: what is wrong`, as compilers say it.
-fn parsed<T>(file: &Path, parse: impl Fn(&str) -> Result<T, ParseError>) -> io::Result<T> {
+/// Parses a file, and reports errors as `FILE:LINE:COLUMN: message`.
+fn parse_file<T>(file: &Path, parse: impl Fn(&str) -> Result<T, ParseError>) -> io::Result<T> {
     let text = fs::read_to_string(file).map_err(|error| file_error(file, error))?;
     parse(&text).map_err(|error| io::Error::other(format!("{}:{error}", file.display())))
 }

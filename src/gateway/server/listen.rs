@@ -17,6 +17,7 @@ use std::{
 };
 
 use axum::body::Body;
+use futures::future::{BoxFuture, OptionFuture};
 use http::Request;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -79,6 +80,11 @@ pub(crate) trait Listen: Send {
 
     /// The next connection. Cancel safe.
     fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Peer)>> + Send;
+
+    /// Returns a future that completes when the connection's client certificate is no longer trusted, if it has one.
+    fn revoked(&self, _stream: &Self::Stream) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 impl Listen for TcpListener {
@@ -155,11 +161,13 @@ pub(crate) async fn serve(
             () = &mut sweep => {}
             accepted = accepted => match accepted {
                 Ok((stream, peer, slot)) => {
+                    let revoked = OptionFuture::from(listener.revoked(&stream));
                     let connection = serve_connection(service.clone(), stream, peer, stop.clone(), idle.clone());
                     let abort = abort.clone();
                     connections.spawn(async move {
                         tokio::select! {
                             () = connection => {}
+                            Some(()) = revoked => debug!("closing a connection: its client certificate is no longer trusted"),
                             () = abort.cancelled() => {}
                         }
                         drop(slot);

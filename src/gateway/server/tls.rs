@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Empty;
 use hyper::{
@@ -24,8 +25,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{
     ContentType, RootCertStore, ServerConfig,
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -39,7 +40,7 @@ use tracing::{debug, warn};
 use super::listen::{ACCEPT_BACKOFF, Listen};
 use crate::gateway::{
     auth::{access::Peer, certificate::subject_of},
-    reloadable::{Reloadable, file_error},
+    reloadable::{POLL_INTERVAL, Reloadable, file_error},
 };
 
 /// Connections in their handshake. A further one takes the place of the oldest, so that silent clients keep no others out.
@@ -49,7 +50,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The certificate of a gateway, from PEM files. A handle; clones share it.
 #[derive(Debug, Clone)]
-pub struct Certificate(Arc<Reloadable<ServerConfig>>);
+pub struct Certificate(Arc<Reloadable<TlsConfig>>);
+
+struct TlsConfig {
+    server: Arc<ServerConfig>,
+    /// The verifier inside `server`, to check open connections again after a reload.
+    clients: Arc<dyn ClientCertVerifier>,
+}
 
 /// What clients have to show.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,14 +99,14 @@ impl Certificate {
     }
 }
 
-fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Result<ServerConfig> {
+fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Result<TlsConfig> {
     let chain = certificates(chain_file)?;
     let key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error))?;
     let crypto = Arc::new(ring::default_provider());
     let config = ServerConfig::builder_with_provider(crypto.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?;
-    let config = match clients.authorities() {
-        None => config.with_no_client_auth(),
+    let clients = match clients.authorities() {
+        None => WebPkiClientVerifier::no_client_auth(),
         Some(file) => {
             let mut authorities = RootCertStore::empty();
             authorities.add_parsable_certificates(certificates(file)?);
@@ -107,12 +114,13 @@ fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Res
             if matches!(clients, ClientCertificate::Accepted(_)) {
                 verifier = verifier.allow_unauthenticated();
             }
-            config.with_client_cert_verifier(verifier.build().map_err(|error| file_error(file, error))?)
+            verifier.build().map_err(|error| file_error(file, error))?
         }
     };
+    let config = config.with_client_cert_verifier(clients.clone());
     let mut config = config.with_single_cert(chain, key).map_err(|error| file_error(chain_file, error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(config)
+    Ok(TlsConfig { server: Arc::new(config), clients })
 }
 
 fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
@@ -124,6 +132,7 @@ fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
 /// A listener whose connections have finished their handshakes.
 pub(crate) struct TlsListener {
     address: String,
+    certificate: Certificate,
     opened: mpsc::Receiver<(TlsStream<TcpStream>, Peer)>,
     _accepting: AbortOnDropHandle<()>,
 }
@@ -140,8 +149,9 @@ impl TlsListener {
     ) -> io::Result<Self> {
         let address = listener.address()?;
         let (sender, opened) = mpsc::channel(1);
-        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, certificate, handshakes_max, sender)));
-        Ok(Self { address, opened, _accepting })
+        let _accepting =
+            AbortOnDropHandle::new(tokio::spawn(accept(listener, certificate.clone(), handshakes_max, sender)));
+        Ok(Self { address, certificate, opened, _accepting })
     }
 }
 
@@ -150,6 +160,24 @@ impl Listen for TlsListener {
 
     fn address(&self) -> io::Result<String> {
         Ok(self.address.clone())
+    }
+
+    fn revoked(&self, stream: &Self::Stream) -> Option<BoxFuture<'static, ()>> {
+        let (leaf, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
+        let (leaf, intermediates, certificate) = (leaf.clone(), intermediates.to_vec(), self.certificate.clone());
+        // Expiry is judged at the handshake only, so that short-lived certificates do not cut downloads.
+        let handshake = UnixTime::now();
+        Some(Box::pin(async move {
+            let mut checked = None;
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let config = certificate.0.current.load_full();
+                let is_new = checked.replace(config.clone()).is_none_or(|checked| !Arc::ptr_eq(&checked, &config));
+                if is_new && config.clients.verify_client_cert(&leaf, &intermediates, handshake).is_err() {
+                    return;
+                }
+            }
+        }))
     }
 
     async fn next(&mut self) -> io::Result<(Self::Stream, Peer)> {
@@ -178,7 +206,7 @@ async fn accept(
                 continue;
             }
         };
-        let (config, opened) = (certificate.0.current.load_full(), opened.clone());
+        let (config, opened) = (certificate.0.current.load().server.clone(), opened.clone());
         if by_age.len() >= handshakes_max
             && let Some(oldest) = by_age.pop_front()
         {

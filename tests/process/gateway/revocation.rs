@@ -1,0 +1,123 @@
+//! A revocation also applies to streams and connections that are already open.
+
+use std::{fs::File, process::Stdio, time::{SystemTime, UNIX_EPOCH}};
+
+use datad_gossip::gateway::token_line;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use serde_json::json;
+use tokio::{io::AsyncReadExt, net::TcpStream, process::Command, time::timeout};
+
+use super::{Folder, authorized, jwt, status};
+use crate::harness::{Cluster, DEADLINE, QUICK, Serve, Upstream, eventually};
+
+async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
+    let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", node.http)).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let response = sender.send_request(authorized(path, token)).await.unwrap();
+    assert_eq!(response.status(), 200, "{path} {token}");
+    response.into_body()
+}
+
+/// Reads a stream until it mentions `wanted` or ends.
+async fn read_until(mut body: Incoming, wanted: &str) -> String {
+    let mut text = String::new();
+    let read = async {
+        while !text.contains(wanted) && let Some(frame) = body.frame().await {
+            text += &String::from_utf8_lossy(&frame.unwrap().into_data().unwrap());
+        }
+    };
+    timeout(DEADLINE, read).await.expect("the stream is still open");
+    text
+}
+
+async fn start(folder: &Folder, upstream: &Upstream) -> Cluster {
+    ["secret/1", "open/1"].into_iter().for_each(|key| upstream.put_file(key, "content", "text/plain"));
+    let tokens = ["alice", "bob", "watcher"].map(|name| token_line(name, name)).join("\n");
+    Cluster::start_with(1, QUICK, &["--files", &upstream.files_url(), "--auth", "tokens", "--jwt-audience", "datad"], |node| {
+        node.with("--rules", &folder.write("rules", "* read *\nwatcher monitor *"));
+        node.with("--tokens", &folder.write("tokens", &tokens));
+        node.with("--jwt-keys", &folder.write("keys", &jwt::key_set(1)));
+        node.with("--admin-token-file", &folder.write("admin", "old-admin"));
+    }).await
+}
+
+#[tokio::test]
+async fn open_streams_get_nothing_after_a_revocation() {
+    let (folder, upstream) = (Folder::new(), Upstream::start().await);
+    let cluster = start(&folder, &upstream).await;
+    let node = &cluster.nodes[0];
+    let streams = [
+        ("a narrowed rule", true, open(node, "/-/events", "alice").await),
+        ("a removed token", false, open(node, "/-/events", "bob").await),
+        ("a removed right", false, open(node, "/-/requests", "watcher").await),
+        ("a withdrawn key", false, open(node, "/-/events", &jwt::token(1, &json!({}))).await),
+        ("a rotated admin token", false, open(node, "/-/events", "old-admin").await),
+    ];
+    folder.write("rules", "alice read open/*\nbob read *\nci read *");
+    folder.write("tokens", &["alice", "watcher"].map(|name| token_line(name, name)).join("\n"));
+    folder.write("keys", &jwt::key_set(2));
+    folder.write("admin", "new-admin");
+    node.ask(&["reload", "--admin-token-file", &folder.write("previous", "old-admin")]).await.unwrap();
+    let after_reload = status(node, "/-/keys", "bob").await;
+    eventually("the token is revoked", async || status(node, "/-/keys", "bob").await == 401).await;
+    for path in ["/secret/1", "/open/1"] {
+        assert_eq!(status(node, path, "new-admin").await, 200);
+    }
+    let mut wrong = Vec::new();
+    for (what, stays_open, body) in streams {
+        let text = read_until(body, "open/1").await;
+        wrong.extend((text.contains("secret/1") || text.contains("open/1") != stays_open).then_some(what));
+    }
+    assert_eq!((wrong, after_reload), (vec![], 401));
+}
+
+#[tokio::test]
+async fn a_stream_ends_when_its_jwt_expires() {
+    let (folder, upstream) = (Folder::new(), Upstream::start().await);
+    let cluster = start(&folder, &upstream).await;
+    // Ten seconds remain of the minute of leeway.
+    let token = jwt::token(1, &json!({ "exp": SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() - 50 }));
+    let body = open(&cluster.nodes[0], "/-/events", &token).await;
+    timeout(DEADLINE, body.collect()).await.expect("the stream is still open").unwrap();
+    assert_eq!(status(&cluster.nodes[0], "/-/keys", &token).await, 401);
+}
+
+#[tokio::test]
+async fn a_file_that_keeps_its_modification_time_is_reloaded() {
+    let (folder, upstream) = (Folder::new(), Upstream::start().await);
+    let cluster = start(&folder, &upstream).await;
+    let modified = folder.0.path().join("tokens").metadata().unwrap().modified().unwrap();
+    File::open(folder.write("tokens", "")).unwrap().set_modified(modified).unwrap();
+    eventually("the token is revoked", async || status(&cluster.nodes[0], "/-/keys", "bob").await == 401).await;
+}
+
+#[tokio::test]
+async fn a_connection_ends_when_its_client_certificate_is_no_longer_trusted() {
+    let (folder, upstream) = (Folder::new(), Upstream::start().await);
+    let [kept, revoked] = ["kept", "revoked"].map(|name| {
+        let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+        (folder.write(name, &(made.cert.pem() + &made.signing_key.serialize_pem())), made.cert.pem())
+    });
+    let cluster = Cluster::start(0, QUICK, &["--files", &upstream.files_url()]).await;
+    let mut node = cluster.node("n1");
+    node.with("--http-tls-cert", &kept.0);
+    node.with("--http-tls-key", &kept.0);
+    node.with("--http-tls-client-ca", &folder.write("ca", &format!("{}{}", kept.1, revoked.1)));
+    node.start();
+    eventually("the node is ready", async || node.output().contains("ready n1")).await;
+    let watch = async |certificate: &str| {
+        let url = format!("https://127.0.0.1:{}/-/requests", node.http);
+        let mut curl = Command::new("curl");
+        curl.args(["-sSN", "--noproxy", "*", "--cacert", &kept.0, "--cert", certificate, &url]);
+        let mut curl = curl.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        timeout(DEADLINE, curl.stdout.as_mut().unwrap().read_u8()).await.unwrap().unwrap();
+        curl
+    };
+    let (mut staying, mut leaving) = (watch(&kept.0).await, watch(&revoked.0).await);
+    folder.write("ca", &kept.1);
+    timeout(DEADLINE, leaving.wait()).await.expect("the connection is still open").unwrap();
+    assert_eq!(staying.try_wait().unwrap(), None);
+}
