@@ -20,7 +20,12 @@ use tokio::{
 #[cfg(feature = "metrics")]
 use super::metrics::Metrics;
 use super::{
-    admin::{background::Background, control::Control, limits::AdminLimits, webhook::signature::WebhookSecret},
+    admin::{
+        background::Background,
+        control::Control,
+        limits::AdminLimits,
+        webhook::{aliases::Renames, signature::WebhookSecret},
+    },
     auth::{
         access::{self, Access, AdminToken},
         authenticator::Authenticator,
@@ -336,6 +341,7 @@ impl GatewayBuilder {
             auth: Authenticator::new(self.access, self.rights.or_else(|| self.origin_rights.map(|_| Rights::none()))),
             origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
+            renames: Renames::default(),
             control: self.control,
             requests: FairSemaphore::new(self.requests_max),
             client_limits: ClientLimits::default(),

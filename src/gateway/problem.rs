@@ -48,6 +48,10 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", "The request makes no sense here", detail)
     }
 
+    pub(crate) fn too_large(detail: String) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail)
+    }
+
     pub(crate) fn unknown_operation(path: &str) -> Self {
         let detail = format!("there is no operation {path}; data does not begin with /-/");
         Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)

@@ -12,8 +12,11 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::Metrics;
 use super::{
     admin::{
-        audit::RejectionLimiter, background::Background, control::Control, limits::AdminLimits,
-        webhook::signature::WebhookSecret,
+        audit::RejectionLimiter,
+        background::Background,
+        control::Control,
+        limits::AdminLimits,
+        webhook::{aliases::Renames, signature::WebhookSecret},
     },
     auth::{authenticator::Authenticator, origin::OriginAuthorizer},
     client_limits::{Caller, ClientLimits},
@@ -46,6 +49,7 @@ pub(crate) struct State {
     /// Whom the origins let read, beside the subjects.
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
+    pub(crate) renames: Renames,
     pub(crate) control: Option<Controls>,
     /// Places for requests for data.
     pub(crate) requests: FairSemaphore<Caller>,

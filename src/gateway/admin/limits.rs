@@ -16,7 +16,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use http::{Method, StatusCode};
+use http::Method;
 use http_body::Body as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -40,6 +40,8 @@ const EXPLANATIONS_MAX: usize = 4;
 const LISTINGS_MAX: usize = 4;
 /// Webhooks at once: the body of each is kept until its signature is verified.
 const WEBHOOKS_MAX: usize = 16;
+/// The total size of their bodies.
+const WEBHOOK_BYTES_MAX: usize = 128 << 20;
 /// How long an operation waits for its turn: longer than most operations take.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,6 +54,7 @@ pub(crate) struct AdminLimits {
     pub(crate) explanations: ConcurrencyLimit,
     pub(crate) listings: ConcurrencyLimit,
     pub(crate) webhooks: ConcurrencyLimit,
+    pub(crate) webhook_bytes: Arc<Semaphore>,
 }
 
 impl Default for AdminLimits {
@@ -63,6 +66,7 @@ impl Default for AdminLimits {
             explanations: ConcurrencyLimit::new(EXPLANATIONS_MAX, "explanations"),
             listings: ConcurrencyLimit::new(LISTINGS_MAX, "lists of keys"),
             webhooks: ConcurrencyLimit::new(WEBHOOKS_MAX, "webhooks"),
+            webhook_bytes: Arc::new(Semaphore::new(WEBHOOK_BYTES_MAX)),
         }
     }
 }
@@ -113,7 +117,7 @@ fn check_size(request: &Request) -> Result<(), Problem> {
     let body = request.body().size_hint().lower();
     if body > BODY_BYTES_MAX && request.uri().path() != "/-/webhook" {
         let detail = format!("the body has {body} bytes, and may have {BODY_BYTES_MAX}; no operation reads one");
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The request is too large", detail));
+        return Err(Problem::too_large(detail));
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/update/{*key}", post(changes::update).fallback(|| async { Problem::method("POST") }))
         .route("/-/reload", post(changes::reload).fallback(|| async { Problem::method("POST") }))
         .route("/-/log", post(changes::log).fallback(|| async { Problem::method("POST") }))
-        .route("/-/webhook", post(webhook::receive).fallback(|| async { Problem::method("POST") }))
+        .route("/-/webhook", post(webhook::handler::receive).fallback(|| async { Problem::method("POST") }))
         .route("/-/healthz", read_only(get(|| async { "ok\n" })))
         .route("/-/readyz", read_only(get(ready::readyz)))
         .route("/-/metrics", read_only(get(queries::metrics)))

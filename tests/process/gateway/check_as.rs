@@ -13,7 +13,8 @@ async fn assert_agreement(provider: &[&str], rules: &str, suffix: &str, cases: &
     let cluster = Cluster::start(1, QUICK, &options).await;
     for (path, expected) in cases {
         assert_eq!(status(&cluster.nodes[0], &format!("/{path}{suffix}"), "alice").await, *expected, "{path}");
-        let output = Command::new(command()).arg("check").args(&options).args(["--as", "alice", path]).output().await.unwrap();
+        let output =
+            Command::new(command()).arg("check").args(&options).args(["--as", "alice", path]).output().await.unwrap();
         let verdict = if *expected == 200 { "read     yes" } else { "read     no" };
         assert!(String::from_utf8_lossy(&output.stdout).contains(verdict), "{path}: {output:?}");
     }

@@ -32,7 +32,8 @@ async fn start(folder: &Folder, upstream: &Upstream, keys: &str) -> Cluster {
     upstream.put_file("a", "content", "text/plain");
     let rules = folder.write("rules", "ci read *\n@staff read *\nrepo:org@123/* read *\n");
     let files = upstream.files_url();
-    let options = ["--files", &files, "--auth", "tokens", "--rules", &rules, "--jwt-keys", keys, "--jwt-audience", "datad"];
+    let options =
+        ["--files", &files, "--auth", "tokens", "--rules", &rules, "--jwt-keys", keys, "--jwt-audience", "datad"];
     Cluster::start_with(1, QUICK, &options, |node| node.with_variable("DATAD_JWT_ISSUER", ISSUER)).await
 }
 

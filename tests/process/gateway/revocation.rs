@@ -1,6 +1,10 @@
 //! A revocation also applies to streams and connections that are already open.
 
-use std::{fs::File, process::Stdio, time::{SystemTime, UNIX_EPOCH}};
+use std::{
+    fs::File,
+    process::Stdio,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use datad_gossip::gateway::token_line;
 use http_body_util::BodyExt;
@@ -25,7 +29,9 @@ async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
 async fn read_until(mut body: Incoming, wanted: &str) -> String {
     let mut text = String::new();
     let read = async {
-        while !text.contains(wanted) && let Some(frame) = body.frame().await {
+        while !text.contains(wanted)
+            && let Some(frame) = body.frame().await
+        {
             text += &String::from_utf8_lossy(&frame.unwrap().into_data().unwrap());
         }
     };
@@ -36,12 +42,18 @@ async fn read_until(mut body: Incoming, wanted: &str) -> String {
 async fn start(folder: &Folder, upstream: &Upstream) -> Cluster {
     ["secret/1", "open/1"].into_iter().for_each(|key| upstream.put_file(key, "content", "text/plain"));
     let tokens = ["alice", "bob", "watcher"].map(|name| token_line(name, name)).join("\n");
-    Cluster::start_with(1, QUICK, &["--files", &upstream.files_url(), "--auth", "tokens", "--jwt-audience", "datad"], |node| {
-        node.with("--rules", &folder.write("rules", "* read *\nwatcher monitor *"));
-        node.with("--tokens", &folder.write("tokens", &tokens));
-        node.with("--jwt-keys", &folder.write("keys", &jwt::key_set(1)));
-        node.with("--admin-token-file", &folder.write("admin", "old-admin"));
-    }).await
+    Cluster::start_with(
+        1,
+        QUICK,
+        &["--files", &upstream.files_url(), "--auth", "tokens", "--jwt-audience", "datad"],
+        |node| {
+            node.with("--rules", &folder.write("rules", "* read *\nwatcher monitor *"));
+            node.with("--tokens", &folder.write("tokens", &tokens));
+            node.with("--jwt-keys", &folder.write("keys", &jwt::key_set(1)));
+            node.with("--admin-token-file", &folder.write("admin", "old-admin"));
+        },
+    )
+    .await
 }
 
 #[tokio::test]
