@@ -11,7 +11,7 @@ use crate::{
     key::{Key, NodeName},
 };
 
-/// The state of a member as text.
+/// Returns the JSON name of a member state.
 pub(crate) fn state_name(state: MemberState) -> &'static str {
     match state {
         MemberState::Joining => "joining",
@@ -30,38 +30,38 @@ pub(crate) fn state_name(state: MemberState) -> &'static str {
 pub struct Member {
     /// Its name.
     pub name: NodeName,
-    /// Which start of that name this is.
+    /// Distinguishes restarts of the same member.
     #[serde(default)]
     pub incarnation: u64,
-    /// Where its QUIC endpoint is.
+    /// The address of its QUIC endpoint.
     pub address: SocketAddr,
-    /// Where its HTTP gateway is, if it has one.
+    /// The URL of its HTTP gateway, if it has one.
     pub http: Option<String>,
     /// `joining`, `serving`, `leaving`, `draining`, `left` or `dead`.
     pub state: Text,
     /// Its share of the keys, relative to the others; 100 is the default.
     #[serde(default)]
     pub weight: u32,
-    /// Whether it takes new keys.
+    /// Whether it accepts new keys.
     pub accepting: bool,
-    /// Whether it is an observer, which keeps no keys.
+    /// Whether it is an observer, which stores no keys.
     #[serde(default)]
     pub observer: bool,
-    /// Whether it serves another kind of data than the reporting node.
+    /// Whether its kind of provider differs from the reporting node's.
     #[serde(default)]
     pub serves_other: bool,
-    /// The version of its program, if it tells.
+    /// Its program version, if it reports one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// How many keys it has ready.
+    /// The number of keys that it can serve.
     pub keys: usize,
-    /// The space on its disk, as of a minute ago at most, if it reports that.
+    /// Its disk usage, at most a minute old, if it reports any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
-    /// The requests for data that it has answered lately from what it holds.
+    /// The recent rate of data requests that it served from its own copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_minute: Option<u64>,
-    /// How many keys only dead members have, if that is why a long-dead member is still listed.
+    /// The number of keys that only dead members hold, if these keep a long-dead member in the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only_there: Option<u64>,
 }
@@ -88,14 +88,14 @@ impl From<MemberStatus> for Member {
     }
 }
 
-/// A member was removed from the list: `DELETE /-/members/NAME`.
+/// The response of `DELETE /-/members/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct RemovedMember {
     /// The member.
     pub node: NodeName,
-    /// How many of its keys no live member has.
+    /// The number of its keys that have no live replica.
     pub only_there: u64,
 }
 
@@ -106,7 +106,7 @@ impl From<crate::client::RemovedMember> for RemovedMember {
     }
 }
 
-/// How a drain ended: `POST /-/members/NAME/drain`.
+/// The response of `POST /-/members/NAME/drain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -115,9 +115,9 @@ pub struct Drained {
     pub node: NodeName,
     /// Whether it has left.
     pub left: bool,
-    /// Keys that no other live node has.
+    /// The number of keys that have no replica on another live node.
     pub remaining: u64,
-    /// Some of them, in order.
+    /// A sorted sample of those keys.
     pub keys: Vec<Key>,
 }
 
@@ -128,12 +128,12 @@ impl From<crate::operations::drain::Drained> for Drained {
     }
 }
 
-/// `POST /-/reload`: what has become of settings that are not as they were.
+/// The response of `POST /-/reload`: the settings that have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 pub struct Reloaded {
-    /// Settings that apply from now on.
+    /// Settings that are now in effect.
     pub applied: Vec<String>,
-    /// Settings that apply after a restart.
+    /// Settings that take effect after a restart.
     pub need_restart: Vec<String>,
 }

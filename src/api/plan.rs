@@ -1,25 +1,25 @@
-//! What a change of the members would move.
+//! The data movement that a membership change would cause.
 
 use serde::{Deserialize, Serialize};
 
 use super::documents;
 use crate::core::placement::{Forecast, NodeForecast};
 
-/// `/-/plan`.
+/// The response of `GET /-/plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Plan {
-    /// Known keys.
+    /// The number of known keys.
     pub keys: u64,
-    /// Those that would be copied at least once.
+    /// The number of keys that would be copied at least once.
     pub keys_moved: u64,
-    /// Copies that would be made, of all keys together.
+    /// The total number of copies that would be made.
     pub copies: u64,
-    /// How many keys the estimates of bytes are based on.
+    /// The number of keys that were sampled to estimate sizes.
     #[serde(default)]
     pub sampled: u64,
-    /// The approximate number of bytes of all copies together.
+    /// The estimated total size of the copies, in bytes.
     pub bytes: Option<u64>,
     /// Every member before or after the change.
     pub nodes: Vec<PlannedNode>,
@@ -32,7 +32,7 @@ impl From<Forecast> for Plan {
     }
 }
 
-/// What would be different on one node.
+/// The effect of the change on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -45,7 +45,7 @@ pub struct PlannedNode {
     pub owned_then: u64,
     /// Keys that it would copy from others.
     pub gained: u64,
-    /// The approximate number of bytes of these.
+    /// Their estimated size, in bytes.
     pub bytes_gained: Option<u64>,
     /// Keys that it would no longer own.
     pub lost: u64,

@@ -1,34 +1,34 @@
-//! What went wrong: problem details (RFC 9457).
+//! Error responses (RFC 9457).
 
 use serde::{Deserialize, Serialize};
 
 use super::Text;
 use crate::key::{Key, NodeName};
 
-/// `application/problem+json`.
+/// The body of an error response, with the media type `application/problem+json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Problem {
-    /// The kind, as a URI such as `urn:datad-gossip:problem:not-found`.
+    /// The problem type, a stable URI such as `urn:datad-gossip:problem:not-found`.
     #[serde(rename = "type", default)]
     pub kind: String,
-    /// The kind, in words.
+    /// A short summary for people. Its wording may change.
     pub title: Text,
-    /// The status of the response.
+    /// The HTTP status code.
     #[serde(default)]
     pub status: u16,
     /// What went wrong this time, and what to do about it.
     pub detail: String,
-    /// The key that it is about, if any.
+    /// The affected key, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Key>,
-    /// The nodes that gave no response, if that is what went wrong.
+    /// The failed attempts, if no node could serve the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<Vec<Attempt>>,
 }
 
-/// A node that gave no response.
+/// A failed attempt to get a response from one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! What a node tells of its requests, and the lines of a recording.
+//! The request feed, and the format of recordings.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +8,8 @@ use crate::{
     key::{Key, NodeName},
 };
 
-/// A server-sent event of `/-/requests`, after a first one with the node's settings: a request for data that the node has
-/// begun to answer.
+/// An event of `GET /-/requests`: a data request whose response has started. The stream's first event has the node's
+/// settings instead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -18,9 +18,9 @@ pub struct Answered {
     pub key: Key,
     /// The status of the response.
     pub status: u16,
-    /// How long the client waited for its first byte, in milliseconds.
+    /// The time to first byte, in milliseconds.
     pub took_ms: u64,
-    /// The length of the body, if the response tells it.
+    /// The `Content-Length` of the response, if it has one.
     pub bytes: Option<u64>,
 }
 
@@ -31,25 +31,25 @@ impl Answered {
     }
 }
 
-/// A line of a recording: what a cluster did, for the simulator to replay. Times are milliseconds since the begin. Keys
-/// are numbers, in the order in which they were seen, so that a recording has no names of them.
+/// A line of a recording that the simulator can replay. Times are milliseconds since its start. Keys are anonymized as
+/// numbers, in order of first appearance.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum Recorded {
     /// The first line.
     Began {
-        /// The nodes that keep keys.
+        /// The nodes that store keys.
         nodes: Vec<NodeName>,
-        /// How many keys the nodes had; they have the first numbers.
+        /// The number of keys at the start. They have the lowest numbers.
         keys: usize,
-        /// The settings of a node, without names of machines and keys.
+        /// A node's settings, without host names and keys.
         settings: Box<NodeConfig>,
     },
-    /// A node answered a client.
+    /// A node responded to a client.
     Answered {
-        /// When the request came.
+        /// When the request arrived.
         at_ms: u64,
-        /// The node that got the request.
+        /// The node that received the request.
         node: NodeName,
         /// The key.
         key: usize,
@@ -63,36 +63,36 @@ pub enum Recorded {
     },
     /// An [`Event`](crate::Event) of a node.
     Event {
-        /// When.
+        /// The time of the event.
         at_ms: u64,
         /// The node that reported it.
         node: NodeName,
         /// Its kind.
         event: Text,
-        /// The key that it is about.
+        /// The affected key.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         key: Option<usize>,
-        /// The member that it is about.
+        /// The affected member.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         member: Option<NodeName>,
     },
-    /// From now on, the node tells of its requests.
+    /// The recorder connected to a node.
     Reached {
-        /// When.
+        /// The time of the connection.
         at_ms: u64,
         /// The node.
         node: NodeName,
     },
-    /// The connection to the node broke.
+    /// The recorder lost its connection to a node.
     Lost {
-        /// When.
+        /// The time of the disconnect.
         at_ms: u64,
         /// The node.
         node: NodeName,
     },
     /// The last line.
     Ended {
-        /// When.
+        /// The duration of the recording.
         at_ms: u64,
     },
 }

@@ -1,4 +1,4 @@
-//! The schemas of the types that check themselves, for the description of the gateway.
+//! JSON schemas of validated types, for the OpenAPI document.
 
 use std::borrow::Cow;
 

@@ -16,52 +16,52 @@ pub(crate) use self::explain::Whose;
 use self::jwks_url::JwksUrl;
 use super::{failure::Failure, output, provider::ProviderOptions, secret};
 
-/// How long the answer of an origin counts, and how long while it does not answer any more.
+/// The defaults of `--auth-cache-ttl` and `--auth-stale-ttl`.
 const KEPT: Duration = Duration::from_secs(60);
 const KEPT_OFFLINE: Duration = Duration::from_secs(60 * 60);
 
-/// What clients have to prove.
+/// How clients authenticate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Auth {
-    /// Nothing: everybody reads.
+    /// Anyone may read.
     #[default]
     None,
-    /// Who they are, with a token or a certificate: they get the rights that --rules gives them.
+    /// Clients present a token or certificate, and get the rights in --rules.
     Tokens,
-    /// The same to the origin of a git repository, with the credential that they use there.
+    /// Clients present their git credentials, and the repository's origin decides.
     Origin,
 }
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuthOptions {
-    /// What clients have to prove before they get data [default: none]
+    /// How clients authenticate [default: none]
     #[arg(long, env = "DATAD_AUTH", value_name = "HOW", help_heading = "Access")]
     pub(crate) auth: Option<Auth>,
-    /// File with the rights of clients: lines of WHO RIGHTS KEYS, such as `alice read github.com/our-org/*`. It is read
-    /// again when it changes, as are the next two
+    /// File with access rules: lines of WHO RIGHTS KEYS, such as `alice read github.com/our-org/*`. Reloaded when it
+    /// changes
     #[arg(long, env = "DATAD_RULES", value_name = "F", help_heading = "Access")]
     pub(crate) rules: Option<PathBuf>,
-    /// File with the hashes of their tokens; `datad-gossip token` makes a line of it
+    /// File with the hashes of client tokens, as printed by `datad-gossip token`. Reloaded when it changes
     #[arg(long, env = "DATAD_TOKENS", value_name = "F", help_heading = "Access")]
     pub(crate) tokens: Option<PathBuf>,
     /// Public keys (JWKS) of a JWT issuer: a file, or an https URL. A URL needs --jwt-issuer, and is fetched again when the
     /// issuer rotates its keys
     #[arg(long, env = "DATAD_JWT_KEYS", value_name = "FILE|URL", help_heading = "Access")]
     pub(crate) jwt_keys: Option<PathBuf>,
-    /// The audience (`aud`) that signed tokens have to name, so that those for other services do not count here
+    /// Audience (`aud`) that JWTs must name, so that tokens for other services are rejected
     #[arg(long, env = "DATAD_JWT_AUDIENCE", value_name = "A", help_heading = "Access")]
     pub(crate) jwt_audience: Option<String>,
     /// Issuer (`iss`) that JWTs must name exactly, such as `https://token.actions.githubusercontent.com`
     #[arg(long, env = "DATAD_JWT_ISSUER", value_name = "ISSUER", help_heading = "Access")]
     pub(crate) jwt_issuer: Option<String>,
-    /// With --auth origin: how long the answer of an origin counts [default: 1m]
+    /// With --auth origin: how long the origin's decision is cached [default: 1m]
     #[arg(long = "auth-cache-ttl", alias = "auth-kept", env = "DATAD_AUTH_CACHE_TTL")]
     #[arg(value_name = "TIME", help_heading = "Access", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     pub(crate) auth_kept: Option<Duration>,
-    /// With --auth origin: how long those may go on whom the origin has let read, if it does not answer any more [default: 1h]
+    /// With --auth origin: how long a client keeps its access while the origin is unavailable [default: 1h]
     #[arg(long = "auth-stale-ttl", alias = "auth-offline", env = "DATAD_AUTH_STALE_TTL")]
     #[arg(value_name = "TIME", help_heading = "Access", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
@@ -69,7 +69,7 @@ pub(crate) struct AuthOptions {
 }
 
 impl AuthOptions {
-    /// The rights of clients; `None`: everybody reads.
+    /// Loads the clients' rights. Returns `None` if anyone may read.
     pub(crate) fn rights(&self) -> Result<Option<Rights>, Failure> {
         let wrong = |what: &str| Err(Failure::Usage(what.to_owned()));
         if self.auth.unwrap_or_default() == Auth::None {
@@ -109,7 +109,7 @@ impl AuthOptions {
         self.jwt_keys.as_deref()?.to_str().filter(|text| text.contains("://"))
     }
 
-    /// For how long the answers of origins count, if these decide who reads.
+    /// Returns the settings of `--auth origin`, if it is enabled.
     pub(crate) fn origin_rights(&self, provider: &ProviderOptions) -> Result<Option<OriginRights>, Failure> {
         if self.auth != Some(Auth::Origin) {
             let are_given = self.auth_kept.is_some() || self.auth_offline.is_some();
@@ -119,7 +119,7 @@ impl AuthOptions {
         let Some(template) = &provider.git else {
             return Err(Failure::Usage("--auth origin needs --git: other origins are not asked about clients".into()));
         };
-        // Otherwise a link to a host of a stranger would be enough to get the credentials of those who follow it.
+        // Otherwise a link that names an attacker's host would leak the credentials of anyone who follows it.
         let names_host = |pattern: &String| pattern.split(['*', '?']).next().is_some_and(|plain| plain.contains('/'));
         let hosts = provider.allow.as_deref().unwrap_or_default();
         if template.contains("://{key}") && (hosts.is_empty() || !hosts.iter().all(names_host)) {
@@ -135,7 +135,7 @@ impl AuthOptions {
         }))
     }
 
-    /// What clients have to show if `authorities` sign their certificates.
+    /// Returns the client certificate policy for this CA file.
     pub(crate) fn client_certificate(&self, authorities: Option<&Path>) -> ClientCertificate {
         match (authorities, self.auth.unwrap_or_default()) {
             (None, _) => ClientCertificate::NotAsked,
@@ -144,7 +144,7 @@ impl AuthOptions {
         }
     }
 
-    /// The files, which clients need not see.
+    /// Lists the files that must never be served.
     pub(crate) fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let keys = self.jwt_keys.as_ref().filter(|_| self.jwks_url().is_none());
         [self.rules.as_ref(), self.tokens.as_ref(), keys].into_iter().flatten()
@@ -158,10 +158,10 @@ Example:
 
 The token itself is written nowhere else.")]
 pub(crate) struct Token {
-    /// The subject that is to have the token
+    /// Subject that the token identifies
     #[arg(value_name = "NAME", value_parser = subject_name)]
     name: String,
-    /// File for the token, readable by its owner alone; it is an error if it exists
+    /// File to create for the token, readable only by its owner. It must not exist
     #[arg(long, value_name = "F")]
     out: PathBuf,
 }
@@ -171,7 +171,7 @@ fn subject_name(text: &str) -> Result<String, String> {
     if is_word { Ok(text.to_owned()) } else { Err("expected a word that begins with neither # nor @".to_owned()) }
 }
 
-/// Makes a token, and prints its line for the file of a node.
+/// Generates a token, and prints its line for the tokens file.
 pub(super) fn token(token: &Token) -> Result<(), Failure> {
     let secret = secret::fresh();
     secret::create(&token.out, &secret)?;

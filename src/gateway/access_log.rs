@@ -1,14 +1,13 @@
-//! A line of the log for each request, at the level `debug` of `datad_gossip::access`.
+//! The access log: one `debug` line for each request, with the target `datad_gossip::access`.
 
 use http::{Method, Request, Response, Uri};
 use tokio::time::Instant;
 
 use super::auth::{access::Peer, principal::Identity};
 
-/// The target of the lines.
 const TARGET: &str = "datad_gossip::access";
 
-/// The request, and when it came.
+/// A request that is waiting for its response.
 pub(crate) struct AccessLogEntry {
     method: Method,
     uri: Uri,
@@ -16,7 +15,7 @@ pub(crate) struct AccessLogEntry {
 }
 
 impl AccessLogEntry {
-    /// `None` if the log takes no such lines.
+    /// Starts an entry, or returns `None` if the access log is disabled.
     pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         tracing::enabled!(target: TARGET, tracing::Level::DEBUG).then(|| Self {
             method: request.method().clone(),

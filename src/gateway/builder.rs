@@ -1,4 +1,4 @@
-//! The settings of a gateway, and the gateway that they make.
+//! The public gateway type and its builder.
 
 use std::{
     io,
@@ -45,16 +45,16 @@ use super::{
 };
 use crate::{client::Client, util::fair_semaphore::FairSemaphore};
 
-/// Changes that continue after their request was answered; more are refused.
+/// The limit on concurrent updates through the admin API.
 const BACKGROUND_CHANGES_MAX: usize = 256;
-/// Clients that watch events; more are refused.
+/// The limit on open event streams.
 const WATCHERS_MAX: usize = 4_096;
-/// Requests for data in progress at once, unless the program sets another number.
+/// The default limit on concurrent data requests.
 const REQUESTS_MAX: usize = 4_096;
-/// The time within which a client has to send or read 16 KiB.
+/// The default time for a client to send or read 16 KiB.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Settings of a gateway.
+/// Configures a [`Gateway`].
 ///
 /// ```no_run
 /// use datad_gossip::{Node, gateway::Gateway};
@@ -79,7 +79,7 @@ pub struct GatewayBuilder {
     origin_rights: Option<OriginRights>,
 }
 
-/// The gateway of one node, ready to serve. A clone serves the same gateway on a further listener.
+/// A node's HTTP gateway. Clone it to serve on several listeners.
 #[derive(Debug, Clone)]
 pub struct Gateway {
     service: Service,
@@ -87,7 +87,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// A gateway to the node that `client` belongs to.
+    /// Starts building a gateway for the node of `client`.
     #[must_use]
     pub fn builder(client: Client) -> GatewayBuilder {
         GatewayBuilder {
@@ -104,8 +104,8 @@ impl Gateway {
         }
     }
 
-    /// Replaces the admin token, the secret of webhooks and the further host names of a gateway that serves; see the
-    /// methods of the builder.
+    /// Replaces the admin token, the webhook secret and the host names at run time. Event streams that depend on the
+    /// old token end.
     pub fn replace_access(&self, token: &str, webhook_secret: Option<&str>, names: impl IntoIterator<Item = String>) {
         let names = names.into_iter().map(|name| access::normalize_host(&name)).collect();
         self.service.state.auth.access.store(Arc::new(Access { token: Some(AdminToken::new(token)), names }));
@@ -120,41 +120,37 @@ impl Gateway {
         self.service.state.auth.reload_rights()
     }
 
-    /// Changes [`GatewayBuilder::requests_max`] of a gateway that serves; `None` is the default.
+    /// Changes [`GatewayBuilder::requests_max`] at run time. `None` restores the default.
     pub fn limit_requests(&self, requests: Option<usize>) {
         self.service.state.requests.resize(requests.unwrap_or(REQUESTS_MAX).clamp(1, Semaphore::MAX_PERMITS));
     }
 
-    /// Limits each client, which is a subject of the rights or else an address: its requests for data at once, and the
-    /// keys a minute that no node has yet. Requests beyond a limit get 429 at once. `None`, the default, is no limit.
+    /// Limits each client's concurrent data requests, and its requests per minute for keys that no node holds. A client
+    /// is a subject, or else an IP address. Requests over a limit get 429. `None`, the default, means no limit.
     pub fn limit_clients(&self, requests: Option<usize>, new_keys_per_minute: Option<usize>) {
         let limits = &self.service.state.client_limits;
         limits.requests.store(requests.unwrap_or(0), Ordering::Relaxed);
         limits.new_keys_per_minute.store(new_keys_per_minute.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Limits the bytes a second of data that each client gets, in all of its responses together. `None`, the default, is no
-    /// limit.
+    /// Limits each client's total download rate, in bytes per second. `None`, the default, means no limit.
     pub fn limit_client_bytes(&self, per_second: Option<u64>) {
         self.service.state.client_limits.bytes_per_second.store(per_second.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) on `listener` until `shutdown`; then
-    /// accepts no more connections, finishes the requests in progress within the drain limit, and
-    /// returns.
+    /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) on `listener`. When `shutdown` completes, stops accepting
+    /// connections and waits up to [`GatewayBuilder::shutdown_timeout`] for running requests.
     ///
-    /// Dropping the future breaks off the requests in progress.
+    /// Dropping the future aborts the running requests.
     ///
     /// # Errors
-    /// The listener has no address. A connection that cannot be accepted is not an error: the
-    /// gateway logs it and waits for the next one.
+    /// The listener has no local address. Accept errors are logged and retried.
     pub async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) -> io::Result<()> {
         listen::serve(self.service, self.limits, listener, shutdown).await
     }
 
-    /// The gateway as a service that the program's own server calls, so that it can stand below a path, and behind TLS and
-    /// authentication of the program's own. Connections are the server's then: how many there are, and how long a client may
-    /// take for the head of a request.
+    /// Converts the gateway to a `tower` service, to mount it in your own server behind your TLS and middleware. That
+    /// server is then responsible for connection limits and header timeouts.
     ///
     /// ```
     /// use axum::Router;
@@ -169,21 +165,21 @@ impl Gateway {
         GatewayService::new(self.service)
     }
 
-    /// As [`Gateway::into_service`], for the program's own routes: `router.nest("/mirror", gateway.into_router())`.
+    /// Converts the gateway to an `axum` router: `router.nest("/mirror", gateway.into_router())`.
     pub fn into_router(self) -> axum::Router {
         axum::Router::new().fallback_service(self.into_service())
     }
 
-    /// Shows the metrics of this gateway and its node in a registry of the program, as well as at `/-/metrics`. Their names
-    /// begin with `datad_`. Needs a runtime, which reads the state of the node every few seconds.
+    /// Adds the metrics of `/-/metrics` to your own registry, with the prefix `datad_`. Call it within a Tokio runtime:
+    /// it spawns a task that samples the node every few seconds.
     #[cfg(feature = "metrics")]
     pub fn register_into(&self, registry: &mut prometheus_client::registry::Registry) {
         let state = &self.service.state;
         state.metrics.register_into(registry, state.client.clone());
     }
 
-    /// As [`Gateway::serve`], over TLS. HTTP/2 is negotiated. Clients that speak plain HTTP are redirected to https at
-    /// the same host and port.
+    /// Like [`Gateway::serve`], but over TLS, with HTTP/2 negotiated by ALPN. Plain HTTP requests are redirected to
+    /// HTTPS on the same port.
     ///
     /// # Errors
     /// The listener has no address.
@@ -196,11 +192,9 @@ impl Gateway {
         listen::serve(self.service, self.limits, TlsListener::new(listener, certificate)?, shutdown).await
     }
 
-    /// As [`Gateway::serve`], for programs of the users that may open the socket: changes need no
-    /// admin token here.
+    /// Like [`Gateway::serve`], but on a Unix socket. Anyone who can open it is the operator, without a token.
     ///
-    /// Make the socket in a folder that only the node's user can enter, or narrow its permissions
-    /// before clients know it.
+    /// Create the socket in a folder that only the node's user can enter.
     ///
     /// # Errors
     /// The listener has no address.
@@ -208,9 +202,8 @@ impl Gateway {
         listen::serve(self.service, self.limits, listener, shutdown).await
     }
 
-    /// As [`Gateway::serve`], for connections that the program accepts itself, such as those behind
-    /// its own TLS: each with the address of its client. When the sender is gone, the gateway goes on
-    /// with the connections that it has.
+    /// Like [`Gateway::serve`], but for connections that you accept yourself, each with its client's address. Open
+    /// connections continue after the sender is dropped.
     pub async fn serve_accepted<S>(
         self,
         connections: mpsc::Receiver<(S, SocketAddr)>,
@@ -224,53 +217,47 @@ impl Gateway {
 }
 
 impl GatewayBuilder {
-    /// Token that changing requests have to carry, as `Authorization: Bearer` or as the password of
-    /// Basic authentication. Without one, changes are refused over TCP, also from this machine, and
-    /// accepted by [`Gateway::serve_unix`] only.
+    /// Sets the token that authorizes changes, as a bearer token or a Basic password. Without one, the operator must
+    /// use [`Gateway::serve_unix`], even on this machine.
     #[must_use]
     pub fn admin_token(mut self, token: impl AsRef<str>) -> Self {
         self.access.token = Some(AdminToken::new(token.as_ref()));
         self
     }
 
-    /// Secret that forges share with this node: `POST /-/webhook` accepts requests that they sign
-    /// with it. Without a secret it accepts none.
+    /// Sets the secret that authenticates `POST /-/webhook`. Without one, webhooks are rejected.
     #[must_use]
     pub fn webhook_secret(mut self, secret: impl AsRef<str>) -> Self {
         self.webhook_secret = Some(WebhookSecret::new(secret.as_ref()));
         self
     }
 
-    /// A host name or address, without a port, under which clients reach this node; call it once
-    /// for each. `localhost`, loopback addresses and the address that a client connected to are
-    /// known already. Under another name, changes are refused, and on a listener of the loopback
-    /// interface all requests are: the owner of a web page may have made that name resolve to this
-    /// node.
+    /// Adds a host name or address of this node, without a port. `localhost`, loopback addresses and the address that
+    /// the client connected to are always accepted. To prevent DNS rebinding, other names get 421 for changes, and for
+    /// all requests on a loopback listener.
     #[must_use]
     pub fn host_name(mut self, name: impl AsRef<str>) -> Self {
         self.access.names.insert(access::normalize_host(name.as_ref()));
         self
     }
 
-    /// Requests for data in progress at once, at least 1; more get 503. The last quarter is kept
-    /// for addresses with few requests. Default 4,096. Operations have separate bounds, so that an
-    /// overloaded node still answers status requests.
+    /// Limits concurrent data requests; further ones get 503. A quarter is reserved for clients with few requests.
+    /// Minimum 1, default 4,096. The admin API has separate limits, so an overloaded node still reports its status.
     #[must_use]
     pub fn requests_max(mut self, requests: usize) -> Self {
         self.requests_max = requests.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// Open connections, at least 1. A further one takes the place of the one that has been idle
-    /// for the longest time; while all of them have requests in progress, new connections wait.
-    /// Default 16,384.
+    /// Limits open connections. At the limit, a new connection evicts the longest-idle one, or waits if none is idle.
+    /// Minimum 1, default 16,384.
     #[must_use]
     pub fn connections_max(mut self, connections: usize) -> Self {
         self.limits.connections_max = connections.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// How long requests in progress may take to end once the gateway has to stop. Default 10 s.
+    /// Sets how long running requests may take to finish at shutdown. Default 10 s.
     #[must_use]
     pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.limits.shutdown_timeout = timeout;
@@ -283,23 +270,22 @@ impl GatewayBuilder {
         self.shutdown_timeout(drain)
     }
 
-    /// What the program does when its operator asks for other settings over HTTP. Without it, that is refused.
+    /// Enables `POST /-/reload` and `POST /-/log`.
     #[must_use]
     pub fn control(mut self, control: Arc<dyn Control>) -> Self {
         self.control = Some(Controls(control));
         self
     }
 
-    /// What subjects may do, beside the operator with the admin token. Without it, everybody who reaches the gateway
-    /// reads everything, and only the operator changes something.
+    /// Enables access control. Without it, anyone may read everything, and only the operator may make changes.
     #[must_use]
     pub fn rights(mut self, rights: Rights) -> Self {
         self.rights = Some(rights);
         self
     }
 
-    /// Asks the origin of a key whether it gives it to the client, if the client has no right by the
-    /// [`rights`](Self::rights). See [`Provider::admits`].
+    /// Lets a key's origin authorize the clients that [`rights`](Self::rights) does not know. See
+    /// [`Provider::authorize`].
     ///
     /// [`Provider::admits`]: crate::provider::Provider::admits
     #[must_use]
@@ -308,16 +294,15 @@ impl GatewayBuilder {
         self
     }
 
-    /// The number of runtime threads that do not yield, counted by a watchdog of the program; a
-    /// metric shows it, if the build has metrics.
+    /// Exports your watchdog's count of blocked runtime threads as `datad_stuck_threads`.
     #[must_use]
     pub fn stuck_threads(mut self, count: Arc<AtomicU64>) -> Self {
         self.stuck_threads = Some(count);
         self
     }
 
-    /// The time within which a client has to send 16 KiB of a request's body, or read as much of a
-    /// response; otherwise the body breaks off. Default 60 s.
+    /// Sets the time within which a client must send or read 16 KiB of a body. Slower transfers are aborted. Default 60
+    /// s.
     #[must_use]
     pub fn client_idle_timeout(mut self, timeout: Duration) -> Self {
         self.client_idle_timeout = timeout;
@@ -362,7 +347,7 @@ impl GatewayBuilder {
     /// Builds the gateway and serves; see [`Gateway::serve`].
     ///
     /// # Errors
-    /// As [`Gateway::serve`].
+    /// See [`Gateway::serve`].
     pub async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) -> io::Result<()> {
         self.build().serve(listener, shutdown).await
     }

@@ -1,8 +1,7 @@
-//! What one client may cost: how many requests for data at once, how many keys a minute that no node has yet, and how
-//! many bytes a second.
+//! Per-client limits: concurrent requests, new keys per minute, and bytes per second.
 //!
-//! A client is a subject, wherever it comes from, or an address without a subject. What it may not do now is refused at
-//! once, so that it takes nothing from others while it waits; only bytes come later.
+//! A client is a subject, or else an IP address. Over its byte rate it is slowed down. At the other limits its requests
+//! are rejected, so that they hold no resources.
 
 use std::{
     fmt,
@@ -21,30 +20,30 @@ use tokio::time::Instant;
 
 use crate::util::rate_limiter::KeyedRateLimiter;
 
-/// The time for which the number of new keys is limited.
+/// The window of the limit on new keys.
 const MINUTE: Duration = Duration::from_secs(60);
-/// How many bytes may come at once after a rest, as a time at the limited rate.
+/// The burst of the byte limit, as time at the allowed rate.
 const BURST: Duration = Duration::from_millis(250);
 
-/// Who pays for a request.
+/// The key for per-client limits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Caller {
-    /// The operator, whom only the limits for all together concern.
+    /// Exempt from per-client limits.
     Operator,
     Subject(Arc<str>),
-    /// For IPv6, the network of one subscriber.
+    /// An IPv4 address, or an IPv6 /64 network.
     Address(IpAddr),
-    /// All that are not counted one by one.
+    /// The metric label for clients beyond the cardinality limit.
     Others,
 }
 
 impl Caller {
-    /// The value of [`CLIENT`](crate::provider::CLIENT). It is the same at all nodes.
+    /// Returns the value of [`CLIENT`](crate::provider::CLIENT), which is the same on all nodes.
     pub(crate) fn header_value(&self) -> HeaderValue {
         let mut hash = SipHasher13::new();
         match self {
             Self::Subject(name) => hash.write(name.as_bytes()),
-            // No subject has the hash of an address.
+            // The zero byte separates addresses from subject names.
             Self::Address(IpAddr::V4(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
             Self::Address(IpAddr::V6(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
             Self::Operator | Self::Others => {}
@@ -64,7 +63,7 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The limits of each client; 0 is none.
+/// The limits that apply to each client. Zero means no limit.
 #[derive(Debug, Default)]
 pub(crate) struct ClientLimits {
     pub(crate) requests: AtomicUsize,
@@ -75,7 +74,7 @@ pub(crate) struct ClientLimits {
 }
 
 impl ClientLimits {
-    /// The most requests at once that this client may have.
+    /// Returns this client's limit on concurrent requests.
     pub(crate) fn requests_of(&self, caller: &Caller) -> usize {
         match self.requests.load(Ordering::Relaxed) {
             0 => usize::MAX,
@@ -84,15 +83,14 @@ impl ClientLimits {
         }
     }
 
-    /// Whether new keys are limited.
     pub(crate) fn limits_new_keys(&self) -> bool {
         self.new_keys_per_minute.load(Ordering::Relaxed) > 0
     }
 
-    /// Counts a key that no node has.
+    /// Charges the client for a key that no node holds.
     ///
     /// # Errors
-    /// It is one too many; the time until this client may ask for the next one.
+    /// The client is over its limit, and may retry after this time.
     pub(crate) fn new_key(&self, caller: &Caller) -> Result<(), Duration> {
         let per_minute = self.new_keys_per_minute.load(Ordering::Relaxed);
         if per_minute == 0 || *caller == Caller::Operator {
@@ -100,7 +98,7 @@ impl ClientLimits {
         }
         let (now, cost) = (Instant::now(), MINUTE.div_f64(per_minute as f64));
         let mut accounts = self.new_keys.lock().expect("no panic under this lock");
-        // After a rest, a whole minute's keys may come at once.
+        // The burst is one minute's worth of keys.
         let wait = (accounts.delay(caller, now) + cost).saturating_sub(MINUTE);
         if wait.is_zero() {
             accounts.acquire(caller, cost, now);
@@ -108,12 +106,11 @@ impl ClientLimits {
         if wait.is_zero() { Ok(()) } else { Err(wait) }
     }
 
-    /// Whether the bytes of this client are limited.
     pub(crate) fn limits_bytes(&self, caller: &Caller) -> bool {
         self.bytes_per_second.load(Ordering::Relaxed) > 0 && *caller != Caller::Operator
     }
 
-    /// Counts bytes that a client gets. Returns how long it has to wait for the next ones.
+    /// Charges the client for `bytes`, and returns how long to delay them.
     pub(crate) fn sent(&self, caller: &Caller, bytes: usize) -> Duration {
         let per_second = self.bytes_per_second.load(Ordering::Relaxed);
         if per_second == 0 {

@@ -1,5 +1,4 @@
-//! A request for data: admitted, stripped of its hop's fields, and sent through the router; the
-//! response returns the same way.
+//! The data path: admits and authorizes a request, cleans its headers, and passes it to the router.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -33,11 +32,10 @@ use crate::{
     },
 };
 
-/// How long a request waits for a node that is still joining. Joining takes a moment, so few
-/// clients see the 503 after it.
+/// How long a request waits for the node to join the cluster before it gets 503.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers one request for data; a limit applies to the number at once.
+/// Serves a data request. It holds a permit until its response body ends.
 pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Response {
     let max = state.client_limits.requests_of(&principal.caller);
     let permit = match state.requests.try_acquire_within(&principal.caller, max) {
@@ -71,7 +69,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         Ok(key) => key,
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| error.into()),
     };
-    // Before any look at what there is: neither the answer nor its time tells a held key from another one.
+    // Authorize before any lookup, so that neither a denial nor its timing reveals whether the key is held.
     let read_as = state.client.read_as(&key);
     authorize(state, principal, &read_as, request.headers()).await?;
     joined(state).await?;
@@ -83,11 +81,11 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     }
     headers::strip_request(request.headers_mut());
     if read_as != key {
-        // git-lfs sends what its user demands of the repository.
+        // git-lfs repeats the user's header, but that version refers to the repository.
         request.headers_mut().remove(AT_LEAST);
     }
     if principal.rights.is_some() || has_cluster_token(state, request.headers()) {
-        // It was meant for this node.
+        // Providers and peers must not see credentials that were meant for this node.
         request.headers_mut().remove(header::AUTHORIZATION);
     }
     if principal.caller != Caller::Operator {
@@ -135,7 +133,7 @@ fn has_cluster_token(state: &State, headers: &HeaderMap) -> bool {
     headers.get_all(header::AUTHORIZATION).iter().any(|value| state.auth.is_cluster_token(value))
 }
 
-/// The response at the rate of its client.
+/// Throttles a response to its client's byte rate.
 fn paced(state: &Arc<State>, principal: &Principal, response: Response) -> Response {
     /// Small enough for the data to arrive evenly.
     const CHUNK_BYTES: usize = 16 << 10;
@@ -150,7 +148,7 @@ fn paced(state: &Arc<State>, principal: &Principal, response: Response) -> Respo
     response.map(|body| Body::new(ThrottledBody::new(body, CHUNK_BYTES, pace)))
 }
 
-/// Before a node knows what the others hold, it would fetch keys again that they have.
+/// Waits until the node has joined. Until then it would fetch keys that its peers already hold.
 async fn joined(state: &State) -> Result<(), Problem> {
     if state.joined.load(Ordering::Relaxed) {
         return Ok(());
@@ -165,8 +163,7 @@ async fn joined(state: &State) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Providers see a path and a query, and the host in its field, whatever version of HTTP the client
-/// uses.
+/// Moves the authority to the `Host` header, so that providers see the same request for every HTTP version.
 fn to_origin_form<B>(request: &mut Request<B>) -> Result<(), Problem> {
     let uri = std::mem::take(request.uri_mut());
     let target = uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned();

@@ -1,6 +1,5 @@
-//! Header fields at the gateway: fields of one hop stay there (RFC 9110, section 7.6.1), fields of
-//! this system are accepted from no other party, and every response names the node that answered
-//! and whether the key had to be fetched (RFC 9211).
+//! Header rules of the data path: strips hop-by-hop (RFC 9110, section 7.6.1) and internal headers, and adds security
+//! headers and `Cache-Status` (RFC 9211). Pure.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -11,13 +10,12 @@ use crate::{
     request::{Found, ServedBy},
 };
 
-/// Fields with this prefix belong to this system.
+/// The prefix of internal headers. Nodes trust them, so clients must not be able to set them.
 const OWN_PREFIX: &str = "x-datad-";
 const NODE: HeaderName = HeaderName::from_static("x-datad-node");
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
-/// Removes the fields of a request that the provider must not see. Of this system's own, clients may only
-/// demand a version.
+/// Strips hop-by-hop headers, and all internal ones except [`AT_LEAST`].
 pub(crate) fn strip_request(headers: &mut HeaderMap) {
     hop::strip(headers);
     let own = headers.keys().filter(|name| name.as_str().starts_with(OWN_PREFIX) && *name != AT_LEAST);
@@ -27,38 +25,37 @@ pub(crate) fn strip_request(headers: &mut HeaderMap) {
     }
 }
 
-/// Tells the provider that the client has sent the request by HTTPS, as a proxy before this node would.
+/// Tells the provider that the client used HTTPS, as a reverse proxy would.
 pub(crate) fn mark_https(headers: &mut HeaderMap) {
     headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
 }
 
-/// Removes the fields of a response that the client must not see.
+/// Strips hop-by-hop headers.
 pub(crate) fn strip_response(headers: &mut HeaderMap) {
     hop::strip(headers);
 }
 
-/// Keeps browsers from running what is in the data: it has the same origin as the operations under `/-/`. Documents of
-/// PDF run nothing there, and browsers show them only without a sandbox.
+/// Stops browsers from running scripts in served data, which shares its web origin with the admin API. PDFs are exempt:
+/// browsers do not display them in a sandbox, and they cannot script the origin.
 pub(crate) fn add_sandbox_headers(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/pdf") {
-        // Beside the origin's own policy: browsers apply both.
+        // Appended, because browsers also apply the origin's own policy.
         headers.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     }
 }
 
-/// Keeps a response out of caches that serve several clients, such as that of a proxy before this node: they would pass
-/// it on to those who have no right to it.
+/// Keeps a response out of shared caches, which would serve it to unauthorized clients.
 pub(crate) fn mark_private(headers: &mut HeaderMap) {
     headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
-/// Adds which node answered, and whether it had the key already.
+/// Adds the name of the serving node, and `Cache-Status`.
 pub(crate) fn describe(headers: &mut HeaderMap, answered: &ServedBy) {
     headers.insert(NODE, name_value(&answered.node));
     let is_miss = answered.found == Found::Fetched;
     let status = if is_miss { "datad-gossip; fwd=miss; stored" } else { "datad-gossip; hit" };
-    // Appended: caches list themselves from the origin's end to the client's.
+    // Appended, because caches are listed from the origin to the client.
     headers.append(CACHE_STATUS, HeaderValue::from_static(status));
 }
 

@@ -1,5 +1,4 @@
-//! Errors as clients see them: problem details (RFC 9457), with `Retry-After` where another try may
-//! help.
+//! Error responses: problem details (RFC 9457), with `Retry-After` if a retry may help.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use crate::{
     route_error::{Attempt, RouteError},
 };
 
-/// A problem document for a client. Boxed, because it is the rare error of many results.
+/// An error response. Boxed to keep `Result`s small.
 #[derive(Debug)]
 pub(crate) struct Problem(Box<Contents>);
 
@@ -31,7 +30,7 @@ struct Contents {
 }
 
 impl Problem {
-    /// A problem of the kind `name`, which is the end of its type URI.
+    /// Creates a problem whose type URI ends in `name`.
     pub(crate) fn new(status: StatusCode, name: &str, title: &'static str, detail: impl Into<String>) -> Self {
         let document = api::Problem {
             kind: format!("urn:datad-gossip:problem:{name}"),
@@ -57,7 +56,7 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)
     }
 
-    /// An operation that this build does not have.
+    /// Reports an endpoint that this build lacks.
     #[cfg(not(feature = "metrics"))]
     pub(crate) fn not_built(feature: &str) -> Self {
         let detail = format!("this program was built without the feature `{feature}` of datad-gossip");
@@ -74,7 +73,7 @@ impl Problem {
             .with_retry_after(Duration::from_secs(1))
     }
 
-    /// A client is at a limit of its own until `after` has passed.
+    /// Reports a per-client limit that applies for the time `after`.
     pub(crate) fn too_many(detail: impl Into<String>, after: Duration) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "too-many", "Too many requests of one client", detail)
             .with_retry_after(after)
@@ -85,7 +84,7 @@ impl Problem {
             .with_retry_after(Duration::from_secs(1))
     }
 
-    /// A node does not leave, because it alone has these keys.
+    /// Reports a drain that cannot finish, because the node has the last replica of some keys.
     pub(crate) fn last_holder(drained: &Drained) -> Self {
         let keys: Vec<&str> = drained.keys.iter().map(Key::as_str).collect();
         let more = drained.remaining.saturating_sub(keys.len() as u64);
@@ -211,7 +210,7 @@ impl IntoResponse for Problem {
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        // Errors are temporary; a cache must not keep them.
+        // Errors are transient, so caches must not store them.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(after) = retry_after {
             headers.insert(header::RETRY_AFTER, whole_seconds(after).into());
@@ -223,7 +222,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Rounded up, and never "at once".
+/// Rounds up, to at least one second.
 fn whole_seconds(duration: Duration) -> u64 {
     (duration.as_secs() + u64::from(duration.subsec_nanos() > 0)).max(1)
 }

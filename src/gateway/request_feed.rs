@@ -1,4 +1,4 @@
-//! The requests for data that this node answers, for those who record them.
+//! Broadcasts this node's data requests to the subscribers of `/-/requests`.
 
 use futures::{Stream, stream::unfold};
 use http::{HeaderMap, StatusCode, header};
@@ -9,14 +9,14 @@ use tokio::{
 
 use crate::{api::Answered, key::Key};
 
-/// How many answers a listener may be behind before it misses some.
+/// How far a subscriber may lag before it misses entries.
 const LAG_MAX: usize = 1024;
 
-/// The answers, as they begin.
+/// The sending side of the feed.
 #[derive(Debug)]
 pub(crate) struct RequestFeed(broadcast::Sender<Answered>);
 
-/// A request whose answer is told to listeners.
+/// A request that is waiting for its response.
 pub(crate) struct PendingEntry<'a> {
     request_feed: &'a RequestFeed,
     key: Key,
@@ -28,7 +28,7 @@ impl RequestFeed {
         Self(broadcast::channel(LAG_MAX).0)
     }
 
-    /// A request has come. `None` without listeners.
+    /// Starts an entry, or returns `None` if there are no subscribers.
     pub(crate) fn begin(&self, key: &Key) -> Option<PendingEntry<'_>> {
         (self.0.receiver_count() > 0).then(|| PendingEntry {
             request_feed: self,
@@ -37,7 +37,7 @@ impl RequestFeed {
         })
     }
 
-    /// All answers from now on, with `None` where some are missing because the listener was slow.
+    /// Streams future entries. `None` marks a gap where the subscriber lagged.
     pub(crate) fn subscribe(&self) -> impl Stream<Item = Option<Answered>> + Send + use<> {
         unfold(self.0.subscribe(), async |mut request_feed| match request_feed.recv().await {
             Ok(answered) => Some((Some(answered), request_feed)),
@@ -48,11 +48,11 @@ impl RequestFeed {
 }
 
 impl PendingEntry<'_> {
-    /// The response begins.
+    /// Publishes the entry.
     pub(crate) fn finish(self, status: StatusCode, headers: Option<&HeaderMap>) {
         let bytes = headers.and_then(|headers| headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok());
         let took_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        // The listener may have gone.
+        // The last subscriber may have left.
         let _ = self.request_feed.0.send(Answered::new(self.key, status.as_u16(), took_ms, bytes));
     }
 }

@@ -1,4 +1,4 @@
-//! One request: whether it is allowed here, and whether it is for data or an operation.
+//! The entry point of every request: authenticates it, records it, and dispatches it to the data path or the admin API.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use super::{
 };
 use crate::util::trace;
 
-/// Answers the requests of all connections of one gateway.
+/// Handles the requests of all connections of a gateway.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
     pub(crate) state: Arc<State>,
     admin: axum::Router,
-    /// Of the listener that the requests come from.
+    /// The shutdown signal of this clone's listener.
     pub(crate) closing: Closing,
 }
 
@@ -31,8 +31,7 @@ impl Service {
         Self { admin: routes(state.clone()), state, closing: Closing::default() }
     }
 
-    /// Answers one request. Its response counts as in progress until its body ends, and is watched
-    /// until then.
+    /// Handles a request. It stays active until its response body ends.
     pub(crate) async fn handle(&self, peer: &Peer, request: Request<Body>, active: ActiveRequest) -> Response<Body> {
         let is_admin = is_admin(request.uri().path());
         #[cfg(feature = "metrics")]
@@ -46,7 +45,7 @@ impl Service {
         let identity = principal.identity.clone();
         let change =
             is_change.then(|| AuditEntry::of(&self.state.client, &self.state.rejections, peer, &identity, &request));
-        // Those who only look at the node do it again and again.
+        // Status requests are not traced, because monitors poll them.
         let is_traced = is_change || !is_admin;
         let span = if is_traced {
             trace::span!("gateway", method = %request.method(), path = request.uri().path())

@@ -1,4 +1,4 @@
-//! What all requests of one gateway share.
+//! The state that all requests of a gateway share.
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -25,8 +25,7 @@ use super::{
 };
 use crate::{client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
 
-/// Cancelled when a listener begins to close, which ends the responses that would last for ever. An extension of
-/// requests.
+/// A request extension that is cancelled when the listener shuts down, to end event streams.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Closing(pub(crate) CancellationToken);
 
@@ -40,38 +39,35 @@ impl std::fmt::Debug for Controls {
     }
 }
 
-/// What all requests share.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) client: Client,
     pub(crate) transport: PathTransport,
     pub(crate) auth: Authenticator,
-    /// Whom the origins let read, beside the subjects.
+    /// Set if origins authorize clients.
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
     pub(crate) renames: Renames,
     pub(crate) control: Option<Controls>,
-    /// Places for requests for data.
+    /// Permits for data requests.
     pub(crate) requests: FairSemaphore<Caller>,
-    /// What each client may cost.
     pub(crate) client_limits: ClientLimits,
     pub(crate) slow_readers: SlowReaders,
-    /// How long a client may send or read next to nothing.
     pub(crate) client_idle_timeout: Duration,
     pub(crate) admin_limits: Arc<AdminLimits>,
     pub(crate) background: Background,
     pub(crate) rejections: Arc<RejectionLimiter>,
     pub(crate) request_feed: RequestFeed,
-    /// Places for clients that watch events or requests.
+    /// Permits for event streams.
     pub(crate) watchers: FairSemaphore<Caller>,
     #[cfg(feature = "metrics")]
     pub(crate) metrics: Metrics,
-    /// Whether the node has joined; it stays true.
+    /// Set once the node has joined the cluster.
     pub(crate) joined: AtomicBool,
 }
 
 impl State {
-    /// Counts a request that a limit holds back.
+    /// Counts a request that a limit rejected or slowed down.
     pub(crate) fn count_throttled(&self, caller: &Caller, limit: &'static str) {
         #[cfg(feature = "metrics")]
         self.metrics.count_throttled(limit, caller);

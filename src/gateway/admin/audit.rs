@@ -1,5 +1,4 @@
-//! A line in the log and an event for each request that changes something or wants to: who, from where, what, and with
-//! which result.
+//! The audit log: a log line and an event for each attempted change, with its sender and result.
 
 use std::{
     sync::{Arc, Mutex},
@@ -15,16 +14,15 @@ use crate::{
     gateway::auth::{access::Peer, principal::Identity},
 };
 
-/// The target of the lines.
 const TARGET: &str = "datad_gossip::audit";
-/// Time between two events of refused requests. Any client can cause them, and they must not push out the others; the log
-/// has them all.
+/// The minimum time between two events about rejected changes. Any client can cause them, and they must not evict other
+/// events. The log has all of them.
 const REJECTION_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Characters of a path that are recorded.
+/// Longer paths are truncated.
 const PATH_CHARS_SHOWN: usize = 300;
 
-/// When the last event of a refused request was made.
+/// Rate-limits the events about rejected changes.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionLimiter(Mutex<Option<Instant>>);
 
@@ -39,7 +37,7 @@ impl RejectionLimiter {
     }
 }
 
-/// A request for a change. If it is dropped without an answer, that is its result.
+/// An attempted change. It is recorded on drop, so a client cannot hide it by disconnecting.
 pub(crate) struct AuditEntry {
     client: Client,
     rejections: Arc<RejectionLimiter>,
@@ -49,7 +47,7 @@ pub(crate) struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// Without the query, which may have a secret that belongs elsewhere.
+    /// Starts an entry. Omits the query, which may contain a secret.
     pub(crate) fn of<B>(
         client: &Client,
         rejections: &Arc<RejectionLimiter>,

@@ -1,6 +1,6 @@
-//! Updates that no client waits for, for instance after a webhook. At most one update runs for each
-//! key, and at most one more follows, however many requests come: a request during an update may be
-//! about a change that the update has missed. Who pushes does so once, so a failure that may pass is not the end of it.
+//! Updates that no client waits for, such as those after a webhook. Each key has at most one running and one queued
+//! update: a request that arrives during an update may report a change that the update has missed. A forge sends each
+//! webhook once, so transient failures are retried.
 
 use std::{
     collections::BTreeMap,
@@ -13,10 +13,10 @@ use tracing::{info, warn};
 
 use crate::{client::Client, key::Key, operations::update::UpdatedReplica, route_error::RouteError};
 
-/// After a failure that may pass, an update is tried again after these times, or later if the origin says so.
+/// The delays before retries. A longer `Retry-After` of the origin takes precedence.
 const RETRY_BACKOFF: [Duration; 4] =
     [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60), Duration::from_secs(300)];
-/// Keys that are updated or are to be tried again; beyond that, requests are refused.
+/// The limit on keys that are being updated or await a retry.
 const KEYS_MAX: usize = 4_096;
 
 #[derive(Debug)]
@@ -25,26 +25,25 @@ pub(crate) struct Background {
     running: Arc<Running>,
 }
 
-/// The keys whose update runs or is to be tried again, and whether another request has come since it began.
+/// The keys that are being updated or await a retry, each with a flag for a queued update.
 #[derive(Debug, Default)]
 struct Running {
     keys: Mutex<BTreeMap<Key, bool>>,
-    /// Another request has come for one of them.
+    /// Notified when a flag is set.
     again: Notify,
 }
 
 impl Background {
-    /// Limits how many run at once.
     pub(crate) fn new(concurrency: usize) -> Self {
         Self { permits: Arc::new(Semaphore::new(concurrency)), running: Arc::default() }
     }
 
-    /// A place for an update, if there is one.
+    /// Takes a permit for an update, if one is free.
     pub(crate) fn permit(&self) -> Option<OwnedSemaphorePermit> {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    /// Updates `key` in a task of its own; false if there is no place.
+    /// Updates `key` in a background task. Returns false if a limit is reached.
     pub(crate) fn update(&self, client: &Client, key: &Key) -> bool {
         let mut keys = self.running.keys();
         if let Some(again) = keys.get_mut(key) {
@@ -61,7 +60,7 @@ impl Background {
             loop {
                 let mut backoff = RETRY_BACKOFF.into_iter();
                 while let Some(delay) = update(&client, &guard.key, backoff.next()).await {
-                    // Others have their turn meanwhile.
+                    // Free the permit during the backoff.
                     drop(permit.take());
                     if guard.delay(delay).await {
                         backoff = RETRY_BACKOFF.into_iter();
@@ -84,14 +83,14 @@ impl Running {
     }
 }
 
-/// Removes the key from the running ones, also if the update panics.
+/// Unregisters the key if its update panics.
 struct KeyGuard {
     running: Arc<Running>,
     key: Key,
 }
 
 impl KeyGuard {
-    /// Whether another request came since it began. If not, the next request starts a new update.
+    /// Takes the queued update. If there is none, unregisters the key and returns false.
     fn take_rerun(&self) -> bool {
         let mut keys = self.running.keys();
         let again = keys.get_mut(&self.key).is_some_and(std::mem::take);
@@ -126,7 +125,7 @@ impl Drop for KeyGuard {
     }
 }
 
-/// Updates the key once. Returns the time after which it is to be tried again, if it is: `delay` at least.
+/// Makes one attempt. Returns the backoff, at least `delay`, if it should be retried.
 async fn update(client: &Client, key: &Key, delay: Option<Duration>) -> Option<Duration> {
     match client.update(key).await {
         Ok(replicas) => {

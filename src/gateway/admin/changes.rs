@@ -1,4 +1,4 @@
-//! Operations that change something. They need a right, and `audit` records each.
+//! Endpoints that change state. Each requires a right, and is recorded by `audit`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -102,7 +102,7 @@ pub(super) async fn remove_member(
     _: Operator,
     MemberName(name): MemberName,
 ) -> Result<Response, Problem> {
-    // It walks over all known keys.
+    // A removal scans all known keys.
     let _permit = state.admin_limits.listings.acquire().await?;
     Ok(json_response(api::RemovedMember::from(state.client.remove_member(&name).await?)))
 }

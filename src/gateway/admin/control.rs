@@ -1,4 +1,4 @@
-//! What a program lets its operator change while a node runs.
+//! Hooks for changing a program's settings at run time.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use async_trait::async_trait;
 
 use crate::api::Reloaded;
 
-/// What a program does for `POST /-/reload` and `POST /-/log`.
+/// The program's handlers for `POST /-/reload` and `POST /-/log`.
 #[async_trait]
 pub trait Control: Send + Sync + 'static {
-    /// Reads the settings of the program again, and applies those that can change while it runs.
+    /// Reloads the program's settings, and applies those that need no restart.
     ///
     /// # Errors
-    /// The settings are wrong, in words. Nothing was changed.
+    /// The settings are invalid; the message is sent to the client. Nothing was changed.
     async fn reload(&self) -> Result<Reloaded, String>;
 
-    /// Logs what `filter` says from now on; after the time `duration`, if there is one, as before again.
+    /// Sets the log filter. With a `duration`, restores the previous filter after that time.
     ///
     /// # Errors
-    /// The filter is wrong, in words. Nothing was changed.
+    /// The filter is invalid; the message is sent to the client. Nothing was changed.
     fn log(&self, filter: &str, duration: Option<Duration>) -> Result<(), String>;
 }

@@ -1,4 +1,4 @@
-//! What happens, as streams for those who watch, and the history of one key.
+//! Event streams, and the history of a key.
 
 use std::{borrow::Cow, convert::Infallible, future::ready, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ use crate::{
     operations::events::Heard,
 };
 
-/// How often a stream without events carries a comment, so that proxies keep it open.
+/// How often an idle stream sends a comment, so that proxies keep it open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How often an idle stream checks that its client is still authorized.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub(super) async fn events(
     Extension(Closing(closing)): Extension<Closing>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    // A browser that connects again names the last event that it has read.
+    // A browser sends this header when it reconnects.
     let read = headers.get("last-event-id").and_then(|id| id.to_str().ok()).map(str::to_owned).or(after);
     let heard = match read {
         Some(id) => state.client.events_after(id.parse().map_err(|error: String| Problem::bad_request(error))?, prefix),
@@ -73,7 +73,7 @@ pub(super) async fn events(
     })
 }
 
-/// The settings of this node, and then the requests for data that it answers from now on.
+/// Streams the node's anonymized settings, and then its data requests.
 pub(super) async fn requests(
     Shared(state): Shared<Arc<State>>,
     _: Monitor,
@@ -121,7 +121,7 @@ fn stream<T: 'static>(
     });
     let events = events.filter_map(ready).map(Ok::<_, Infallible>).take_until(closing.cancelled_owned());
     let mut response = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)).into_response();
-    // nginx would collect some kilobytes first.
+    // Disables nginx's response buffering.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)

@@ -1,6 +1,5 @@
-//! What operations read from a request. Each part is an extractor of its own, and answers invalid
-//! input with a [`Problem`]. Extractors run in the order of a handler's parameters, so a client
-//! without the right to what it asks for learns nothing else.
+//! Extractors that authorize a request and parse its parts. They run in the order of a handler's parameters. Put
+//! authorization first, so that an unauthorized client learns nothing from other errors.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ use crate::{
     key::{Key, KeyError, NodeName},
 };
 
-/// The operator, who may change everything.
+/// Requires the operator.
 pub(super) struct Operator;
 
 impl<S: Send + Sync> FromRequestParts<S> for Operator {
@@ -38,7 +37,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Operator {
     }
 }
 
-/// One who may see the state of the cluster.
+/// Requires the `monitor` right.
 pub(super) struct Monitor;
 
 impl<S: Send + Sync> FromRequestParts<S> for Monitor {
@@ -49,7 +48,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Monitor {
     }
 }
 
-/// One who may take nodes out of service.
+/// Requires the `drain` right.
 pub(super) struct Drainer;
 
 impl<S: Send + Sync> FromRequestParts<S> for Drainer {
@@ -60,7 +59,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Drainer {
     }
 }
 
-/// One who has said who it is.
+/// Requires a known subject, unless anyone may monitor.
 pub(super) struct Authenticated;
 
 impl<S: Send + Sync> FromRequestParts<S> for Authenticated {
@@ -71,7 +70,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Authenticated {
     }
 }
 
-/// One who gets a part of an answer: what is about the keys that it may know.
+/// Admits a client whose results the handler filters by its rights.
 pub(super) struct Reader(pub(super) Principal);
 
 impl<S: Send + Sync> FromRequestParts<S> for Reader {
@@ -96,7 +95,7 @@ fn principal(parts: &Parts) -> &Principal {
     parts.extensions.get().expect("the service says who sent each request")
 }
 
-/// The query.
+/// The parsed query string.
 pub(super) struct Parameters<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Parameters<T> {
@@ -110,7 +109,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Parameters<T> 
     }
 }
 
-/// The member that the path names.
+/// The member name in the path.
 pub(super) struct MemberName(pub(super) NodeName);
 
 impl<S: Send + Sync> FromRequestParts<S> for MemberName {
@@ -123,8 +122,8 @@ impl<S: Send + Sync> FromRequestParts<S> for MemberName {
     }
 }
 
-/// The key that the path names, as the provider reads it in a request for data: `org/repo.git` and
-/// `org/repo` are one repository.
+/// The key in the path, which the client must be allowed to see. The provider normalizes it as in a data request:
+/// `org/repo.git` becomes `org/repo`.
 pub(super) struct VisibleKey(pub(super) Key);
 
 impl FromRequestParts<Arc<State>> for VisibleKey {
@@ -138,7 +137,7 @@ impl FromRequestParts<Arc<State>> for VisibleKey {
     }
 }
 
-/// The same for an update.
+/// The key in the path. Requires the `update` right.
 pub(super) struct ToUpdate(pub(super) Key);
 
 impl FromRequestParts<Arc<State>> for ToUpdate {
@@ -149,7 +148,7 @@ impl FromRequestParts<Arc<State>> for ToUpdate {
     }
 }
 
-/// What the path names for a pin: a key as [`VisibleKey`] reads it, or a pattern as it stands.
+/// The normalized key or the literal pattern in the path. Requires the `pin` right.
 pub(super) struct ToPin(pub(super) Key);
 
 impl FromRequestParts<Arc<State>> for ToPin {
@@ -160,7 +159,7 @@ impl FromRequestParts<Arc<State>> for ToPin {
     }
 }
 
-/// What the path names to unpin: an entry in the list of pins, or else what [`ToPin`] makes of it.
+/// Like [`ToPin`], but an existing pin with exactly this spelling takes precedence.
 pub(super) struct ToUnpin(pub(super) Key);
 
 impl FromRequestParts<Arc<State>> for ToUnpin {
@@ -193,17 +192,17 @@ fn provider_key(state: &State, uri: &Uri) -> Result<Key, Problem> {
     Ok(state.transport.key_of(&format!("/{}", after_operation(uri)))?)
 }
 
-/// The key in a path, letter for letter.
+/// Returns the key in the path without normalizing it.
 fn literal_key(uri: &Uri) -> Result<Key, KeyError> {
     Key::from_path(after_operation(uri))
 }
 
-/// What follows `/-/OPERATION/`. It is the raw path, because the slashes in it are the key's own.
+/// Returns the raw path after `/-/OPERATION/`, with all its slashes.
 fn after_operation(uri: &Uri) -> &str {
     uri.path().splitn(4, '/').nth(3).unwrap_or_default()
 }
 
-/// A document that caches must not keep.
+/// Builds an uncacheable JSON response.
 pub(super) fn json_response(content: impl Serialize) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], Json(content)).into_response()
 }

@@ -1,5 +1,4 @@
-//! The cost limits of operations: any client that reaches a node may request them, so the requests
-//! of one client must not slow down those of others.
+//! Limits for the admin API, so that expensive requests cannot slow down the data path or each other.
 //!
 //! | bound | limits |
 //! | --- | --- |
@@ -7,7 +6,7 @@
 //! | [`QUERIES_MAX`], [`CHANGES_MAX`] | operations at once, apart from requests for data and from each other |
 //! | [`ConcurrencyLimit`] | operations that walk over all keys, build rings or have other nodes run programs: a few at once, the others wait a moment |
 //!
-//! The checks for liveness and readiness are outside all of these.
+//! The liveness and readiness probes are exempt.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,30 +21,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::gateway::problem::Problem;
 
-/// Bytes of a query: a plan with the most names fits.
+/// Large enough for a plan with the maximum number of names.
 const QUERY_BYTES_MAX: usize = 8 << 10;
-/// Bytes of a body. Only the webhook reads a body, so for the others this merely saves the client
-/// from sending one.
+/// Only the webhook reads its body, and it has its own limit.
 const BODY_BYTES_MAX: u64 = 64 << 10;
-/// Documents that are made at once.
+/// Concurrent read-only requests.
 const QUERIES_MAX: usize = 256;
-/// Changes in progress at once. They wait for origins and other nodes, and must not take the places
-/// of documents.
+/// Concurrent changes. They wait for origins and peers, so they must not share permits with queries.
 const CHANGES_MAX: usize = 512;
-/// Plans at once: each builds a ring and looks up every known key on it.
+/// Concurrent plans: each builds a ring and looks up every known key.
 const PLANS_MAX: usize = 1;
-/// Explanations at once: each makes several nodes read their disks, and git may run for it.
+/// Concurrent explanations: each makes several nodes read their disks, and may run git.
 const EXPLANATIONS_MAX: usize = 4;
-/// Lists of keys at once: each is sorted by the actor that also applies the changes of other nodes.
+/// Concurrent key listings: each occupies the registry actor.
 const LISTINGS_MAX: usize = 4;
-/// Webhooks at once: the body of each is kept until its signature is verified.
+/// Concurrent webhooks: each body is buffered until its signature is verified.
 const WEBHOOKS_MAX: usize = 16;
 /// The total size of their bodies.
 const WEBHOOK_BYTES_MAX: usize = 128 << 20;
-/// How long an operation waits for its turn: longer than most operations take.
+/// How long a request waits for a permit: longer than most requests hold one.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The bounds of one gateway.
+/// The admin API limits of one gateway.
 #[derive(Debug)]
 pub(crate) struct AdminLimits {
     queries: Semaphore,
@@ -71,7 +68,7 @@ impl Default for AdminLimits {
     }
 }
 
-/// A kind of expensive operation.
+/// A semaphore with a queue timeout, for one kind of expensive request.
 #[derive(Debug)]
 pub(crate) struct ConcurrencyLimit {
     permits: Arc<Semaphore>,
@@ -83,7 +80,7 @@ impl ConcurrencyLimit {
         Self { permits: Arc::new(Semaphore::new(permits)), what }
     }
 
-    /// Waits a moment for a turn, which lasts until the permit is dropped.
+    /// Waits for a permit, or fails with 503.
     pub(crate) async fn acquire(&self) -> Result<OwnedSemaphorePermit, Problem> {
         match tokio::time::timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
@@ -92,7 +89,7 @@ impl ConcurrencyLimit {
     }
 }
 
-/// Answers an operation if it is within the bounds.
+/// Applies the size limits and the overall concurrency limits.
 pub(crate) async fn admit(Shared(limits): Shared<Arc<AdminLimits>>, request: Request, next: Next) -> Response {
     if matches!(request.uri().path(), "/-/healthz" | "/-/readyz") {
         return next.run(request).await;

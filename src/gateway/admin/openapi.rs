@@ -1,6 +1,6 @@
-//! The description of the operations (OpenAPI 3.1), made from the types that they read and write.
+//! Generates the OpenAPI 3.1 document from the request and response types.
 //!
-//! A route without a line here fails the tests below.
+//! A test checks that it covers every route.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
@@ -17,17 +17,17 @@ use crate::{
 };
 
 const JSON: &str = "application/json";
-/// Where schemas of types stand in the document.
+/// The JSON pointer of the schema definitions.
 const SCHEMAS: &str = "/components/schemas";
 
-/// One operation, while its line is read.
+/// A builder for one operation.
 struct Operation {
     path: &'static str,
     method: &'static str,
     spec: Map<String, Value>,
 }
 
-/// Makes the schemas of what clients send, and of what they get.
+/// The schema generators for both directions.
 struct Schemas {
     requests: SchemaGenerator,
     responses: SchemaGenerator,
@@ -45,14 +45,14 @@ impl Operation {
         }) else {
             unreachable!("it is written as an object")
         };
-        // Unless the operator gives clients rights, everybody reads.
+        // Reads need no credentials unless rights are configured.
         let open = (method == "get").then(|| json!({}));
         let schemes = open.into_iter().chain([json!({ "token": [] }), json!({ "password": [] })]).collect();
         spec.insert("security".to_owned(), Value::Array(schemes));
         Self { path, method, spec }
     }
 
-    /// Its parameters are the fields of `T`.
+    /// Adds the fields of `T` as query parameters.
     fn query<T: JsonSchema>(mut self, schemas: &mut Schemas) -> Self {
         let mut properties = schemas.requests.subschema_for::<T>().to_value();
         let required = properties["required"].as_array().cloned().unwrap_or_default();
@@ -65,7 +65,7 @@ impl Operation {
         self
     }
 
-    /// It answers `status` with this document. With several lines for a status, it is one of them.
+    /// Adds `T` as a possible response body for `status`.
     fn json<T: JsonSchema>(self, schemas: &mut Schemas, status: u16) -> Self {
         let schema = schemas.responses.subschema_for::<T>();
         self.response(status, JSON, schema)
@@ -153,7 +153,7 @@ fn changes(schemas: &mut Schemas) -> Vec<Operation> {
     ]
 }
 
-/// The whole document.
+/// Builds the document.
 pub(super) fn document() -> Value {
     let settings = || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = SCHEMAS.into());
     let mut schemas = Schemas {
@@ -191,7 +191,7 @@ pub(super) fn document() -> Value {
 mod tests {
     use super::*;
 
-    /// What the source of the routes names, as in the document.
+    /// Extracts the paths from the source of the routing table.
     fn routes() -> Vec<String> {
         let source = include_str!("routes.rs").split_once("Router::new()").unwrap().1;
         let paths = source.split('"').filter(|text| text.starts_with("/-/"));

@@ -1,5 +1,4 @@
-//! What a person gets in a browser: a page that shows the cluster, keys and plans, and redirects from
-//! paths that are almost right.
+//! The status page, and redirects for mistyped paths.
 
 use std::sync::LazyLock;
 
@@ -10,11 +9,10 @@ use sha2::{Digest, Sha256};
 
 use crate::key::Key;
 
-/// The page, which has its styles and its script in it. What it shows, the script reads from this node.
+/// A self-contained page. Its script loads the data from the admin API.
 const PAGE: &str = include_str!("page.html");
 
-/// Only the page's own styles and script may act: whatever a key or a message contains stays text. Nothing comes from
-/// elsewhere.
+/// The content security policy allows only the page's own styles and script, so a key or message cannot inject code.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let [style, script] = ["style", "script"].map(|element| hash(element, PAGE));
     let policy = format!(
@@ -24,7 +22,7 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_str(&policy).expect("it is ASCII")
 });
 
-/// The source expression that allows the content of the only `element` in `page` (CSP 3, section 2.3.1).
+/// Returns the hash source for the only `element` in `page` (CSP 3, section 2.3.1).
 fn hash(element: &str, page: &str) -> String {
     let (begin, end) = (format!("<{element}>"), format!("</{element}>"));
     let content =
@@ -32,7 +30,7 @@ fn hash(element: &str, page: &str) -> String {
     format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)))
 }
 
-/// The page at `/-/`.
+/// Serves `/-/`.
 pub(crate) async fn status_page() -> Response {
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8")),
@@ -44,9 +42,7 @@ pub(crate) async fn status_page() -> Response {
     (headers, PAGE).into_response()
 }
 
-/// A redirect from `uri`, at which there is nothing, to what a person probably meant: from the root
-/// to the page, and from a path with a slash at its end to the path without it. Only reads are
-/// redirected.
+/// Redirects a GET or HEAD of the root to the status page, and of a path with a trailing slash to the path without it.
 pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return None;
@@ -55,8 +51,7 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
     let bare = path.trim_end_matches('/');
     let to = match bare {
         "" | "/-" if path != "/-/" => "/-/".to_owned(),
-        // A key has no empty components, so this never leads to another host. An operation is not a
-        // key.
+        // A key has no empty components, so this cannot redirect to another host.
         _ if bare.len() < path.len() && (bare.starts_with("/-/") || Key::from_path(bare).is_ok()) => {
             uri.query().map_or_else(|| bare.to_owned(), |query| format!("{bare}?{query}"))
         }

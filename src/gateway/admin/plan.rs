@@ -1,4 +1,4 @@
-//! What would move if members left or joined.
+//! `GET /-/plan`: estimates the data movement of a membership change.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,14 +17,13 @@ use crate::{
     key::NodeName,
 };
 
-/// Names in a plan: as many members as an operator changes at a time.
+/// The most members that one plan may add or remove.
 const PLAN_NAMES_MAX: usize = 64;
-/// The largest weight of a member, and that of all in a plan together. The number of virtual nodes
-/// follows from the weights, of which 100 is usual, and so does the time to build their ring: some
-/// tens of milliseconds.
+/// Limits on each weight and on their sum. Weights determine the number of virtual nodes, and these limits keep the
+/// time to build the ring at tens of milliseconds.
 const WEIGHT_MAX: u32 = 1_000;
 const PLAN_WEIGHT_MAX: u64 = 20_000;
-/// How long a plan may take: less than the program's own commands wait.
+/// Shorter than the command line's own timeout.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(25);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -43,8 +42,7 @@ pub(super) async fn plan(
     let change = change_of(&without, &with)?;
     let permit = state.admin_limits.plans.acquire().await?;
     let (client, runtime) = (state.client.clone(), Handle::current());
-    // Away from the threads that answer peers: a ring is built in one go, and all keys are looked
-    // up on it.
+    // Building a ring and looking up every key would block a runtime thread.
     let planned = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         runtime.block_on(tokio::time::timeout(PLAN_TIMEOUT, client.forecast(&change)))
@@ -60,7 +58,7 @@ pub(super) async fn plan(
     }
 }
 
-/// Reads lists of members that leave and join.
+/// Parses the lists of leaving and joining members.
 fn change_of(without: &str, with: &str) -> Result<Change, Problem> {
     let parts =
         |list: &str| -> Vec<String> { list.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect() };

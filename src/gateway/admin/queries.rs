@@ -1,5 +1,4 @@
-//! Documents that only read: the state of the node and its cluster, which keys there are, and where
-//! a key is.
+//! Read-only endpoints: status, members, pins, keys, locations and metrics.
 
 use std::sync::Arc;
 
@@ -64,7 +63,7 @@ pub(super) struct KeysParams {
     sizes: bool,
 }
 
-/// The state for which keys are listed.
+/// The state to filter keys by.
 #[derive(Deserialize, JsonSchema, Clone, Copy)]
 #[serde(rename_all = "lowercase")]
 enum KeyState {
@@ -124,8 +123,7 @@ pub(super) async fn keys(
     Ok(response)
 }
 
-/// At most `limit` of the keys that it may know. Others are not even looked at, unless a pattern leaves open how their
-/// names begin.
+/// Lists up to `limit` keys that the principal may see. Scans only the prefixes that its rules can match.
 async fn visible_keys(
     state: &State,
     principal: &Principal,
@@ -139,7 +137,7 @@ async fn visible_keys(
         while found.len() < limit {
             let page = state.client.keys(&prefix, after, size).await;
             let is_last = page.len() < size;
-            // Few of these are for this client, so it takes many to find the others.
+            // If another page is needed, matches are sparse, so use large pages.
             size = KEYS_MAX;
             after = page.last().cloned();
             found.extend(page.into_iter().filter(|key| principal.may_see_key(&state.client, key)));

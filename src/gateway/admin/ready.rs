@@ -1,4 +1,4 @@
-//! Whether requests may be sent to this node.
+//! The readiness probe.
 
 use std::{sync::Arc, time::Duration};
 

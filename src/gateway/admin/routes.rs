@@ -1,4 +1,4 @@
-//! Operations: everything under `/-/`.
+//! The routes of the admin API. `openapi` describes their parameters and responses.
 //!
 //! | request | answer |
 //! | --- | --- |
@@ -24,8 +24,7 @@
 //! | `GET /-/metrics` | OpenMetrics text |
 //! | `GET /-/openapi.json` | all of this for programs, as an OpenAPI document |
 //!
-//! KEY is written as in a request for data, so the provider decides which key it is: with git,
-//! `org/repo.git` is `org/repo`. A pattern of pins stays as it is written.
+//! The provider normalizes the key in a path as in a data request. Patterns are taken literally.
 
 use std::sync::Arc;
 

@@ -1,13 +1,10 @@
-//! Who sent a request, and the names under which clients may reach this node.
+//! Identifies the sender of a request, and validates its `Host` header.
 //!
-//! The operator carries the admin token, or comes over the node's Unix socket, which only the user
-//! that the node runs as can open. A request from this machine is not proof enough, because a proxy
-//! here may pass on requests of any client. Others are subjects of `rights`, if the node has some.
+//! The operator presents the admin token, or connects to the node's private Unix socket. A loopback address proves
+//! nothing, because a local proxy may forward any client's requests.
 //!
-//! Any page can make a browser send requests to this node, under a name that the page's owner makes
-//! resolve to it (DNS rebinding). So the gateway answers changes, and everything on the loopback
-//! interface, only under a name that is known to be the node's. A request without a name does not
-//! come from a browser.
+//! To prevent DNS rebinding, changes and all requests to a loopback listener must use a known host name. A request
+//! without a host is accepted: it cannot come from a browser.
 
 use std::{
     collections::BTreeSet,
@@ -33,30 +30,30 @@ use crate::{
     util::rate_limiter::subscriber,
 };
 
-/// Longest part of a wrong name that the answer repeats.
+/// How much of an unknown host name the error quotes.
 const NAME_CHARS_SHOWN: usize = 100;
 
-/// Where a connection comes from, as an extension of its requests.
+/// The client's end of a connection.
 #[derive(Debug, Clone)]
 pub(crate) enum Peer {
-    /// Over TCP.
+    /// A TCP connection.
     Tcp {
         from: SocketAddr,
         /// The address of this node that the client connected to.
         to: Option<IpAddr>,
         /// Whether the node listens on the loopback interface only.
         is_local: bool,
-        /// Whether this node has encrypted the connection.
+        /// Whether this node terminates TLS.
         is_encrypted: bool,
-        /// The name in the certificate that the client has shown.
+        /// The common name of the client certificate.
         certified: Option<Arc<str>>,
     },
-    /// Over the node's Unix socket.
+    /// A connection to the node's Unix socket.
     Unix,
 }
 
 impl Peer {
-    /// Who pays for a request of `identity` from here.
+    /// Returns the key for per-client limits.
     fn caller(&self, identity: &Identity) -> Caller {
         match (self, identity) {
             (Self::Unix, _) | (_, Identity::Operator) => Caller::Operator,
@@ -75,7 +72,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// The admin token, and the names of this node.
+/// The admin token and the node's host names.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     pub(crate) token: Option<AdminToken>,
@@ -106,7 +103,7 @@ impl Access {
         self.token.as_ref().is_some_and(|token| token.is(presented))
     }
 
-    /// Who sent a request with these `headers` from `peer`.
+    /// Identifies the sender of a request.
     pub(crate) fn principal(
         &self,
         peer: &Peer,
@@ -137,7 +134,7 @@ impl Access {
             }
             (Peer::Tcp { .. }, None) => Identity::Anonymous,
         };
-        // A browser adds a password that it remembers, or a certificate, to any request that a page makes.
+        // CSRF: a browser adds saved passwords and certificates to the requests of any page.
         let is_cross_site = bearer.is_none() && !matches!(peer, Peer::Unix) && is_cross_site(headers);
         Principal {
             caller: peer.caller(&identity),
@@ -150,10 +147,10 @@ impl Access {
         }
     }
 
-    /// Whether a request from `peer` names this node by one of its names.
+    /// Checks that a request is addressed to one of this node's host names.
     ///
     /// # Errors
-    /// The answer if not.
+    /// 421 Misdirected Request.
     pub(crate) fn check_host(&self, peer: &Peer, request: &Parts) -> Result<(), Problem> {
         let Peer::Tcp { to, .. } = peer else { return Ok(()) };
         let headers = request.headers.get_all(header::HOST).iter();
@@ -188,15 +185,14 @@ impl Access {
     }
 }
 
-/// A host name in the form in which names are compared: in lower case, without the brackets of an
-/// IPv6 address and without the root's dot.
+/// Lowercases a host name, and strips IPv6 brackets and a trailing dot.
 pub(crate) fn normalize_host(name: &str) -> String {
     let name = name.strip_suffix('.').unwrap_or(name);
     let name = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
     name.to_ascii_lowercase()
 }
 
-/// Whether a browser reports that a page of another or an unknown site made the request.
+/// Returns whether a browser marked the request as coming from another site.
 fn is_cross_site(headers: &HeaderMap) -> bool {
     match headers.get("sec-fetch-site") {
         Some(site) => site != "none" && site != "same-origin",

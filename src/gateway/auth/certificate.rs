@@ -1,22 +1,22 @@
-//! The subject that a client's certificate names: its common name. Pure.
+//! Extracts the subject from a client certificate: its common name. Pure.
 
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 
-/// The object identifier of a common name (X.520, `id-at-commonName`), as it is encoded.
+/// The DER-encoded object identifier `id-at-commonName` (X.520).
 const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
-/// The tags of texts: UTF8String, PrintableString, IA5String.
+/// The tags of UTF8String, PrintableString and IA5String.
 const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
 
-/// The common name in a certificate that was verified. `None`: it has none, or several, of which the authority may
-/// have checked another one.
+/// Returns the common name of a verified certificate. Returns `None` for several names, because the CA may have checked
+/// only one.
 pub(crate) fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
     common_name(parsed.subject()).map(Into::into)
 }
 
-/// A subject is a list of sets, whose elements are pairs of a kind and a value.
+/// Searches a distinguished name: a sequence of sets of type-value pairs.
 fn common_name(subject: &[u8]) -> Option<&str> {
     let mut found = None;
     for set in elements(subject) {
@@ -34,7 +34,7 @@ fn common_name(subject: &[u8]) -> Option<&str> {
     found
 }
 
-/// The tag and content of each element of `der`. Ends with `None` where it is not valid.
+/// Yields the tag and content of each DER element, and ends with `None` at a malformed one.
 fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<(u8, &[u8])>> {
     std::iter::from_fn(move || {
         if der.is_empty() {

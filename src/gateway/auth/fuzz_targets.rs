@@ -1,4 +1,4 @@
-//! The files of an operator and the tokens of clients, as functions of bytes; see [`crate::malformed`].
+//! Fuzz targets for the rules, token and JWKS parsers.
 
 use super::{
     jwt::{KeySet, Verifier},
@@ -6,7 +6,7 @@ use super::{
     tokens::Tokens,
 };
 
-/// The text is a file of each kind, and then what a client shows.
+/// Parses the input as each kind of file, and uses its last line as a key and as a token.
 pub(crate) fn read_files(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let asked = text.rsplit('\n').next().unwrap_or_default();

@@ -75,14 +75,14 @@ pub(super) struct KeySet {
 struct Key {
     #[serde(rename = "kid")]
     id: Option<String>,
-    /// What it is for; keys for encryption sign nothing.
+    /// `sig` or `enc`. Encryption keys are ignored.
     #[serde(rename = "use")]
     purpose: Option<String>,
     #[serde(flatten)]
     material: Material,
 }
 
-/// The public part of a key, with its numbers in Base64.
+/// A public key's parameters, in Base64.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kty")]
 enum Material {
@@ -341,7 +341,7 @@ mod tests {
         assert!(subject_of(&key_set, &token).is_some());
     }
 
-    /// Made by OpenSSL.
+    /// The key and the signature were generated with OpenSSL.
     #[test]
     fn a_token_may_be_signed_with_rsa() {
         let n = "50Wl8xHJEw69xWyTHsnoQzPX_W7ZlRqCx4Bt8QUygIzyUstudRM2uD7ZNdUpEiHzDx2J7zU6CxIilV-KHsaFKdW4jnsaXsE3T3J_\

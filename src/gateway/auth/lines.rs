@@ -1,15 +1,15 @@
-//! Files of an operator in which each line is a few words, and where in them a mistake is. Pure.
+//! Splits line-based configuration files into words, with positions for error messages. Pure.
 
 use std::fmt;
 
-/// What is wrong in a file, and where.
+/// A syntax error in a rules or tokens file. Also available as [`ParseError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mistake {
-    /// The line, beginning with 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The character in the line, beginning with 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
-    /// What is wrong there.
+    /// The error message.
     pub what: String,
 }
 
@@ -24,7 +24,7 @@ impl fmt::Display for ParseError {
     }
 }
 
-/// A word, and where it stands.
+/// A word and its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Word<'t> {
     pub(super) text: &'t str,
@@ -42,7 +42,7 @@ impl Word<'_> {
     }
 }
 
-/// The words of each line that has some. A word that begins with `#` is a comment, with all that follows.
+/// Yields the words of each non-empty line. A word that starts with `#` begins a comment.
 pub(super) fn lines(text: &str) -> impl Iterator<Item = Vec<Word<'_>>> {
     text.trim_start_matches('\u{feff}')
         .lines()

@@ -1,4 +1,4 @@
-//! Rights that the origin of a key decides: it is asked with the client's own credential.
+//! Delegates authorization to a key's origin, using the client's own credential.
 //!
 //! ```text
 //!   client -- credential --> gateway -- the same credential --> origin: does it give the key to this client?
@@ -7,7 +7,7 @@
 //!                     the node's copy, which it fetched with its own credential
 //! ```
 //!
-//! Credentials are kept as hashes with a secret of this process, in memory. Nothing of them reaches other nodes.
+//! Credentials are cached only as keyed hashes in memory, and never reach other nodes.
 
 use std::{fmt, sync::Mutex, time::Duration};
 
@@ -25,29 +25,28 @@ use crate::{
     util::{fair_semaphore::FairSemaphore, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
-/// How long the origin may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time between two questions to an origin that does not answer, and between two about a client that may go on meanwhile:
-/// it should not wait for the answer too often.
+/// The backoff after a failed check. It is longer for a client with a stale grant, which should rarely wait for a
+/// timeout.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const STALE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Questions at once, shared by the clients that cause them.
+/// Concurrent checks, shared fairly among clients.
 const CHECKS_MAX: usize = 64;
-/// Answers that are kept.
+/// The capacity of each half of the cache.
 const ENTRIES_MAX: usize = 65_536;
 /// Keeps expiry times from overflowing.
 const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// For how long an answer of the origin counts.
+/// How long an origin's access decisions are cached.
 #[derive(Debug, Clone, Copy)]
 pub struct OriginRights {
-    /// While the origin answers.
+    /// The TTL of a decision.
     pub kept: Duration,
-    /// While it does not, if it has given the key to this client before.
+    /// The maximum age of a decision that is used while the origin is unavailable.
     pub kept_offline: Duration,
 }
 
-/// What the origins have answered.
+/// Checks access at origins, and caches their decisions.
 pub(crate) struct OriginAuthorizer {
     settings: OriginRights,
     secret: hmac::Key,
@@ -69,9 +68,9 @@ struct Cache {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Entry {
-    /// What the origin said, and when.
+    /// The origin's last decision, and its time.
     decision: Option<(Admission, Instant)>,
-    /// Since when it has said nothing, although it was asked.
+    /// The time of the last check, if it failed.
     failed_at: Option<Instant>,
 }
 
@@ -89,7 +88,7 @@ impl OriginAuthorizer {
         Self { settings, secret, permits: FairSemaphore::new(CHECKS_MAX), checks: SingleFlight::default(), cache }
     }
 
-    /// Fails unless the origin gives `key` to a client with this credential.
+    /// Succeeds if the origin lets this credential read `key`.
     pub(crate) async fn authorize(
         &self,
         client: &Client,
@@ -146,7 +145,7 @@ impl OriginAuthorizer {
 
     fn cache_key(&self, key: &Key, credential: Option<&HeaderValue>) -> CacheKey {
         let mut context = hmac::Context::with_key(&self.secret);
-        // A key has no control characters.
+        // A key has no control characters, so the separator is unambiguous.
         context.update(key.as_str().as_bytes());
         context.update(&[0, u8::from(credential.is_some())]);
         context.update(credential.map_or(&[], HeaderValue::as_bytes));

@@ -1,4 +1,4 @@
-//! The one who sent a request, and what it may do.
+//! Authorizes the sender of a request.
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
@@ -16,15 +16,15 @@ use crate::{
     key::Key,
 };
 
-/// The one who sent a request.
+/// The sender of a request, with the rights that were in effect when it was authenticated.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal {
     pub(crate) identity: Identity,
-    /// Whose limits count for the request.
+    /// The key for per-client limits.
     pub(crate) caller: Caller,
-    /// The rights of subjects. Without any, everybody reads, and only the operator changes something.
+    /// `None`: anyone may read, and only the operator may make changes.
     pub(crate) rights: Option<Arc<Policy>>,
-    /// Whether a browser may have added the credential by itself to the request of another site's page.
+    /// Whether a browser may have attached the credential to another site's request (CSRF).
     pub(crate) is_cross_site: bool,
     /// Whether changes are possible over TCP at all.
     pub(crate) has_admin_token: bool,
@@ -34,15 +34,15 @@ pub(crate) struct Principal {
     pub(super) token_error: Option<TokenError>,
 }
 
-/// Whom a credential belongs to.
+/// The result of authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Identity {
     /// The admin token, or the node's Unix socket.
     Operator,
     Subject(Arc<Subject>),
-    /// There was no credential.
+    /// The request has no credential.
     Anonymous,
-    /// There was one that this node does not know.
+    /// The credential is unknown or invalid.
     Unknown,
 }
 
@@ -57,11 +57,11 @@ impl fmt::Display for Identity {
     }
 }
 
-/// What a request is about, if not about one key: all keys, or the cluster.
+/// The resource that stands for all keys, or for the cluster.
 pub(crate) const ALL: &str = "*";
 
 impl Principal {
-    /// Whether it may do this with `what`: a key, a pattern of keys, or [`ALL`].
+    /// Returns whether the principal has `right` on `what`: a key, a pattern, or [`ALL`].
     pub(crate) fn may(&self, right: Right, what: &str) -> bool {
         let reads = matches!(right, Right::Read | Right::Monitor);
         match (&self.identity, &self.rights) {
@@ -73,7 +73,7 @@ impl Principal {
         }
     }
 
-    /// Whether it may learn that there is this key, or a pin of this pattern.
+    /// Returns whether the principal may learn that this key or pin exists.
     pub(crate) fn may_see(&self, key: &str) -> bool {
         self.may(Right::Read, key) || self.may(Right::Monitor, ALL)
     }
@@ -83,17 +83,17 @@ impl Principal {
         self.may_see(client.read_as(key).as_str())
     }
 
-    /// Whether there are others who may not read this key.
+    /// Returns whether reading this key requires credentials.
     pub(crate) fn is_private(&self, key: &Key) -> bool {
         self.rights.as_ref().is_some_and(|policy| policy.rules.decide(None, Right::Read, key.as_str()).is_none())
     }
 
-    /// Whether the origin may know this client, because this node does not. Credentials of this node never go there.
+    /// Returns whether only the origin could grant access: the client is unknown here, and the key is not public.
     pub(crate) fn needs_origin_check(&self, key: &Key) -> bool {
         matches!(self.identity, Identity::Anonymous | Identity::Unknown) && !self.may(Right::Read, key.as_str())
     }
 
-    /// Fails unless it may do this with `what`.
+    /// Requires `right` on `what`.
     pub(crate) fn authorize(&self, right: Right, what: &str) -> Result<(), Problem> {
         let changes = !matches!(right, Right::Read | Right::Monitor);
         self.check(self.may(right, what), changes)
@@ -107,12 +107,12 @@ impl Principal {
         self.check(self.identity == Identity::Operator, true)
     }
 
-    /// Fails unless it is a known subject, or may see the cluster without being one, so that a browser asks for a password.
+    /// Requires a known subject, unless anyone may monitor. The 401 makes a browser prompt for a password.
     pub(crate) fn require_login(&self) -> Result<(), Problem> {
         self.check(matches!(self.identity, Identity::Subject(_)) || self.may(Right::Monitor, ALL), false)
     }
 
-    /// Fails unless it is a known subject, or may read something without being one.
+    /// Requires a known subject, unless some keys are public.
     pub(crate) fn require_any_access(&self) -> Result<(), Problem> {
         let may = match &self.identity {
             Identity::Operator | Identity::Subject(_) => true,
@@ -132,7 +132,7 @@ impl Principal {
         Ok(())
     }
 
-    /// The same whatever the request was about, so that it tells nothing of what there is.
+    /// Builds a 401 or 403 that does not depend on the resource, so it does not reveal which keys exist.
     fn denial(&self) -> Problem {
         let (title, detail) = match (&self.identity, &self.rights) {
             (Identity::Subject(subject), _) => return forbidden(format!("{} has no right to this", subject.name)),
@@ -152,8 +152,7 @@ impl Principal {
         unauthorized(title, detail)
     }
 
-    /// The parts of the list of keys that it may see: keys that begin with one of these, and with `prefix`. In order, and
-    /// none twice.
+    /// Returns sorted, disjoint prefixes that cover all visible keys under `prefix`.
     pub(crate) fn visible_prefixes(&self, prefix: &str) -> Vec<String> {
         let subject = match &self.identity {
             _ if self.may(Right::Monitor, ALL) => return vec![prefix.to_owned()],
@@ -168,7 +167,7 @@ impl Principal {
         narrowed.collect()
     }
 
-    /// An event as it may learn of it, if it may. The words of a cause can name other keys.
+    /// Filters an event. Without the `monitor` right its cause is removed, because that may name other keys.
     pub(crate) fn visible_event<'e>(&self, client: &Client, event: &'e Event) -> Option<Cow<'e, Event>> {
         if self.may(Right::Monitor, ALL) {
             return Some(Cow::Borrowed(event));
@@ -178,10 +177,10 @@ impl Principal {
     }
 }
 
-/// Has a client ask its user for a credential.
+/// Builds a 401 that makes a client prompt for credentials.
 pub(super) fn unauthorized(title: &'static str, detail: &str) -> Problem {
     let problem = Problem::new(StatusCode::UNAUTHORIZED, "no-token", title, detail);
-    // Each in a field of its own, as browsers want it.
+    // Browsers need each challenge in a separate header.
     let problem = problem.with_header(header::WWW_AUTHENTICATE, "Basic realm=\"datad-gossip\", charset=\"UTF-8\"");
     problem.with_header(header::WWW_AUTHENTICATE, "Bearer")
 }

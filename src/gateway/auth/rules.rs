@@ -1,4 +1,4 @@
-//! Which subjects may do what with which keys: the operator's file, and the one function that decides by it. Pure.
+//! Parses and evaluates access rules. Pure.
 //!
 //! ```text
 //! # who        may           with these keys
@@ -9,7 +9,7 @@
 //! prometheus   monitor       *
 //! ```
 //!
-//! A line only gives rights, so the order of lines does not matter, and a key that no line names is closed to all.
+//! Rules only grant rights, so their order does not matter. Everything else is denied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,31 +18,31 @@ use wildmatch::WildMatch;
 use super::lines::{ParseError, Word, lines};
 use crate::key::Key;
 
-/// Everybody, also without a credential.
+/// Matches all clients, including anonymous ones.
 const ANYONE: &str = "anyone";
-/// The pattern of all keys.
+/// Matches all keys.
 const ALL: &str = "*";
 
-/// What a subject may be allowed to do.
+/// A permission that a rule can grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// To get the data, and to know of the key.
+    /// Read a key's data and metadata.
     Read,
-    /// To have a key brought up to date.
+    /// Update a key from its origin.
     Update,
-    /// To pin and unpin keys, or patterns of them.
+    /// Pin and unpin keys or patterns.
     Pin,
-    /// To take nodes out of service.
+    /// Take nodes out of service.
     Drain,
-    /// To see the state of the whole cluster, with the names of all keys and without their data.
+    /// See the cluster's state, including the names of all keys, but not their data.
     Monitor,
 }
 
 impl Right {
-    /// All of them.
+    /// All rights.
     pub const ALL: [Self; 5] = [Self::Read, Self::Update, Self::Pin, Self::Drain, Self::Monitor];
 
-    /// The word for it in a file.
+    /// Returns the name that rules files use.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,22 +59,22 @@ impl Right {
     }
 }
 
-/// Who asks, after the credential was verified.
+/// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     pub(crate) name: Arc<str>,
-    /// Those that the credential itself names.
+    /// The groups that its credential names.
     pub(super) groups: Vec<String>,
 }
 
 impl Subject {
-    /// The subject with this name, which its credential puts into these groups, beside those of the rules.
+    /// Creates a subject that belongs to `groups`, in addition to the groups that the rules assign.
     pub fn new(name: impl Into<Arc<str>>, groups: impl IntoIterator<Item = String>) -> Self {
         Self { name: name.into(), groups: groups.into_iter().collect() }
     }
 }
 
-/// The rules of a file.
+/// A parsed rules file. Each line is `WHO RIGHTS KEYS`, or `@GROUP = MEMBERS`.
 #[derive(Debug, Default)]
 pub struct Rules {
     lines: Vec<Line>,
@@ -98,10 +98,10 @@ enum Grantee {
 }
 
 impl Rules {
-    /// Reads the text of a file.
+    /// Parses a rules file.
     ///
     /// # Errors
-    /// The first mistake.
+    /// The first syntax error.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut rules = Self::default();
         for words in lines(text) {
@@ -120,15 +120,15 @@ impl Rules {
         Ok(rules)
     }
 
-    /// The line by which `subject` may do this with `what`: a key, or all keys that match a pattern. `None`: it may
-    /// not. Without a subject, it is for a request without a credential.
+    /// Returns the number of the first line that grants `right` on `what`, which is a key or a pattern. Returns `None`
+    /// if access is denied. Pass no subject for an anonymous client.
     #[must_use]
     pub fn decide(&self, subject: Option<&Subject>, right: Right, what: &str) -> Option<usize> {
         let granted = |line: &&Line| line.keys.iter().any(|keys| covers(keys, what));
         self.lines_for(subject, right).find(granted).map(|line| line.number)
     }
 
-    /// Texts with one of which every key begins that `subject` may read, in order; none begins with another one.
+    /// Returns sorted, disjoint prefixes that cover all keys that `subject` may read.
     pub(super) fn readable_prefixes(&self, subject: Option<&Subject>) -> Vec<String> {
         let patterns = self.lines_for(subject, Right::Read).flat_map(|line| &line.keys).map(WildMatch::pattern);
         let mut prefixes: Vec<String> =
@@ -185,8 +185,8 @@ fn line(who: &Word<'_>, rights: &Word<'_>, keys: &[Word<'_>]) -> Result<Line, Pa
     Ok(Line { number: rights.line(), who, rights: found, keys })
 }
 
-/// Whether `rule` matches everything that `wanted` matches. A star in `wanted` is matched by a star alone, because a
-/// question mark stands for one character, and a star for any number.
+/// Returns whether `rule` matches every key that `wanted` matches. A `?` in the rule must not consume a `*` in
+/// `wanted`.
 fn covers(rule: &WildMatch, wanted: &str) -> bool {
     rule.matches(wanted) && !(wanted.contains('*') && rule.pattern().contains('?'))
 }
@@ -260,14 +260,14 @@ ops          drain,monitor *
             }
         }
 
-        /// Who may pin a pattern may pin each key that matches it.
+        /// A right on a pattern implies that right on each matching key.
         #[test]
         fn a_right_to_a_pattern_is_one_to_all_of_its_keys(rule in "[ab*?]{1,6}", wanted in "[ab*?]{1,5}", key in "[ab]{1,7}") {
             let (rule, pattern) = (WildMatch::new(&rule), WildMatch::new(&wanted));
             prop_assert!(!covers(&rule, &wanted) || !pattern.matches(&key) || rule.matches(&key));
         }
 
-        /// A line more takes nothing away, and each grant comes from a line that alone grants it.
+        /// Adding a line revokes nothing, and every grant comes from a single line.
         #[test]
         fn rules_only_add_rights(
             lines in prop::collection::vec(("(alice|bob|@g|anyone|[a*]{1,2})", "(read|pin|read,update)", "[ab*?]{1,4}"), 0..6),

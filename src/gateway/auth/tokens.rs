@@ -1,10 +1,10 @@
-//! Tokens of readers: a file has the hash of each, so whoever reads the file cannot use them. Pure.
+//! The tokens file. It stores only hashes, so reading it gives no access. Pure.
 //!
 //! ```text
 //! alice  9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
 //! ```
 //!
-//! The hash is a plain SHA-256, because a token has 256 random bits: there is nothing to guess.
+//! Plain SHA-256 is enough, because a token has 256 random bits.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,7 +17,7 @@ use super::{
 
 type Hash = [u8; 32];
 
-/// The tokens of a file.
+/// Subjects by token hash.
 #[derive(Debug, Default)]
 pub(super) struct Tokens(HashMap<Hash, Arc<Subject>>);
 
@@ -38,13 +38,13 @@ impl Tokens {
         Ok(Self(tokens))
     }
 
-    /// The subject that has this token. How long a look takes depends on the hash, which nobody can choose.
+    /// Looks up a token. The timing depends only on its hash, so it reveals nothing.
     pub(super) fn owner(&self, token: &str) -> Option<Arc<Subject>> {
         self.0.get(&Hash::from(Sha256::digest(token))).cloned()
     }
 }
 
-/// The line of a file of tokens for the subject `name`, with the hash of its `token`.
+/// Returns the line of a tokens file that assigns `token` to the subject `name`.
 #[must_use]
 pub fn token_line(name: &str, token: &str) -> String {
     format!("{name} {}", hex::encode(Sha256::digest(token)))

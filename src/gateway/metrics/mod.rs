@@ -1,7 +1,6 @@
-//! The metrics for Prometheus. Each gateway has its own: a process may hold many nodes.
+//! Prometheus metrics. Each gateway has its own registry, because a process may run many nodes.
 //!
-//! Requests are counted as they pass. What else there is to say of the node is in the tables of `node`, a line for
-//! each metric, and read at each scrape.
+//! HTTP metrics are updated by each request. The others are defined in `node`, and sampled at each scrape.
 
 mod node;
 
@@ -43,21 +42,21 @@ use crate::{
     util::body::GuardedBody,
 };
 
-/// The content type of the text that [`Metrics::render`] makes.
+/// The content type of [`Metrics::render`].
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// That of [`as_plain_text`].
+/// The content type of [`as_plain_text`].
 pub(crate) const PLAIN_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// The classes of status, from 200 on.
+/// The values of the `status` label.
 const STATUSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
-/// How often the state of the node is read for the registry of a program.
+/// How often the node is sampled for an external registry.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
-/// Clients that a metric names; strangers without number must not fill the memory of Prometheus.
+/// Bounds the cardinality of the `client` label.
 const CLIENT_LABELS_MAX: usize = 100;
-/// Where data came from; the first one is for responses without data.
+/// The values of the `cache` label. The first is for responses without data.
 const CACHE: [&str; 6] = ["none", "hit", "peer", "stale", "miss", "shared"];
 
-/// OpenMetrics in the older format of Prometheus, for those who do not ask for the newer one: a counter is described by the
-/// name of its sample, and there are no units.
+/// Converts OpenMetrics to the classic Prometheus text format, which has no units and describes a counter by its sample
+/// name.
 pub(crate) fn as_plain_text(text: &str) -> String {
     let counters: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
@@ -102,23 +101,23 @@ struct ClientLabels {
 pub(crate) struct Metrics {
     registry: Registry,
     http: HttpMetrics,
-    /// The clients that the counts of held requests name.
+    /// The clients that have their own label value.
     named: Mutex<BTreeSet<Caller>>,
-    /// Requests for paths below the root.
+    /// Data requests.
     pub(crate) data: Requests,
-    /// Requests for paths below `/-/`.
+    /// Admin API requests.
     pub(crate) operations: Requests,
-    /// The count of a watchdog, if there is one.
+    /// The watchdog's count, if the program has one.
     stuck_threads: Option<Arc<AtomicU64>>,
 }
 
-/// What is counted as requests pass.
+/// The metrics that requests update.
 #[derive(Debug)]
 struct HttpMetrics {
     in_flight: Family<KindLabels, Gauge>,
     ended: Family<StatusLabels, Counter>,
     seconds: Family<CacheLabels, Histogram>,
-    /// Requests that a limit held back.
+    /// Requests that a limit rejected or slowed down.
     throttled: Family<ClientLabels, Counter>,
 }
 
@@ -137,13 +136,13 @@ impl HttpMetrics {
     }
 }
 
-/// The requests of one kind. All series exist from the start, so that a request only adds to them.
+/// The series for one kind of request. They are created in advance, so that a request needs no lookup.
 #[derive(Debug)]
 pub(crate) struct Requests {
     in_flight: Gauge,
-    /// By [`STATUSES`].
+    /// Indexed like [`STATUSES`].
     ended: Vec<Counter>,
-    /// By [`CACHE`].
+    /// Indexed like [`CACHE`].
     seconds: Vec<Histogram>,
 }
 
@@ -163,7 +162,7 @@ impl Metrics {
         Self { registry, http, named: Mutex::default(), data, operations, stuck_threads }
     }
 
-    /// Counts a request that `limit` held back.
+    /// Counts a request that `limit` rejected or slowed down.
     pub(crate) fn count_throttled(&self, limit: &'static str, caller: &Caller) {
         let mut named = self.named.lock().expect("no panic under this lock");
         let is_named = named.contains(caller) || (named.len() < CLIENT_LABELS_MAX && named.insert(caller.clone()));
@@ -171,7 +170,7 @@ impl Metrics {
         self.http.throttled.get_or_create(&ClientLabels { limit, client: client.to_string() }).inc();
     }
 
-    /// Shows all metrics in `registry` as well, with the state of `client`'s node a few seconds ago.
+    /// Adds all metrics to `registry`, and samples the node in the background.
     pub(crate) fn register_into(&self, registry: &mut Registry, client: Client) {
         let registry = registry.sub_registry_with_prefix("datad");
         self.http.register(registry);
@@ -188,7 +187,7 @@ impl Metrics {
         });
     }
 
-    /// The text, with the present state of `client`'s node.
+    /// Samples the node, and returns all metrics as OpenMetrics text.
     pub(crate) async fn render(&self, client: &Client) -> String {
         let stuck_threads = self.stuck_threads.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
         let mut state = Registry::with_prefix("datad");
@@ -200,7 +199,7 @@ impl Metrics {
     }
 }
 
-/// The state that was read last. The registry of a program asks for it at once.
+/// The latest sample, because a registry collects synchronously.
 #[derive(Debug)]
 struct Latest(Arc<ArcSwapOption<NodeCollector>>);
 
@@ -210,20 +209,20 @@ impl Collector for Latest {
     }
 }
 
-/// From half a millisecond to a minute and a half.
+/// Creates a histogram with buckets from 0.5 ms to 90 s.
 fn latencies() -> Histogram {
     Histogram::new(exponential_buckets(0.000_5, 3.0, 12))
 }
 
 impl Requests {
-    /// A request has come.
+    /// Starts measuring a request.
     pub(crate) fn begin(&self) -> Observed<'_> {
         self.in_flight.inc();
         Observed { requests: self, started: Instant::now(), in_flight: InFlight(self.in_flight.clone()) }
     }
 }
 
-/// A request that is being answered.
+/// A request that is being measured.
 pub(crate) struct Observed<'a> {
     requests: &'a Requests,
     started: Instant,
@@ -231,7 +230,7 @@ pub(crate) struct Observed<'a> {
 }
 
 impl Observed<'_> {
-    /// Counts the response of the node `me`, and the request as in flight until the response's body ends.
+    /// Counts the response. The request stays in flight until the body ends.
     pub(crate) fn finish(self, me: &NodeName, response: Response<Body>) -> Response<Body> {
         let Self { requests, started, in_flight } = self;
         let class = usize::from(response.status().as_u16() / 100);

@@ -1,4 +1,4 @@
-//! What there is to say of the node and of its cluster at each scrape: a line for each metric.
+//! The node and cluster metrics that are sampled at each scrape.
 
 use std::fmt;
 
@@ -18,17 +18,17 @@ use crate::{
     runtime::counts::{Fetches, Source},
 };
 
-/// What the metrics are read from.
+/// One sample of the node's state.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     pub(super) node: Measured,
     pub(super) stuck_threads: u64,
 }
 
-/// The name of a metric, its help, and how it is read.
+/// A metric's name, help text and getter.
 type Metric = (&'static str, &'static str, fn(&Snapshot) -> Values);
 
-/// The values of a metric: with a label, one for each of its values.
+/// A metric's samples, by the value of its only label. `label` is empty if it has none.
 struct Values {
     label: &'static str,
     values: Vec<(String, f64)>,
@@ -46,7 +46,7 @@ fn by<N: Into<String>>(label: &'static str, values: impl IntoIterator<Item = (N,
     Values { label, values: values.into_iter().map(|(name, value)| (name.into(), value)).collect() }
 }
 
-/// Numbers of the cluster, as this node knows them.
+/// Cluster-wide gauges, as this node sees them.
 const CLUSTER: &[Metric] = &[
     ("keys", "Known keys", |now| one(now.node.status.keys)),
     ("under_replicated", "Keys with fewer live replicas than configured", |now| one(now.node.status.under_replicated)),
@@ -62,7 +62,7 @@ const CLUSTER: &[Metric] = &[
     }),
 ];
 
-/// Numbers of this node.
+/// This node's gauges.
 const NODE: &[Metric] = &[
     ("converged", "1 if this node knows all that the others have published and has nothing to do", |now| {
         one(now.node.status.converged.into())
@@ -124,7 +124,7 @@ const NODE: &[Metric] = &[
     ("build_info", "The version of the program", |_| by("version", [(env!("CARGO_PKG_VERSION"), 1.0)])),
 ];
 
-/// What this node counts. The names end with `_total` in the text.
+/// This node's counters. The encoder appends `_total`.
 const COUNTERS: &[Metric] = &[
     ("events", "What happened at this node since its start, by kind; a failure counts each time", |now| {
         by("event", now.node.events.iter().map(|(event, count)| (*event, *count as f64)))
@@ -212,7 +212,7 @@ fn reason_name(reason: UpdateReason) -> &'static str {
     }
 }
 
-/// Writes what was read.
+/// Encodes a snapshot.
 #[derive(Debug)]
 pub(super) struct NodeCollector(pub(super) Snapshot);
 
@@ -242,7 +242,7 @@ fn write(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, kind: Metr
     for (name, value) in &read.values {
         let number: &dyn EncodeMetric = match kind {
             MetricType::Counter => &ConstCounter::new(*value as u64),
-            // Whole numbers are written as such.
+            // Write integers without a decimal point.
             _ if value.fract() == 0.0 => &ConstGauge::new(*value as i64),
             _ => &ConstGauge::new(*value),
         };

@@ -1,4 +1,4 @@
-//! The gateway as a part of the program's own server.
+//! The gateway as a `tower` service.
 
 use std::{
     convert::Infallible,
@@ -19,14 +19,14 @@ use crate::{
     provider::BoxError,
 };
 
-/// Answers requests that a server of the program's own receives; see [`Gateway::into_service`](crate::gateway::Gateway::into_service).
+/// A gateway for your own HTTP server; see [`Gateway::into_service`](crate::gateway::Gateway::into_service).
 ///
-/// Clients share the places for requests fairly if the server adds their addresses, as `axum` does with
-/// `into_make_service_with_connect_info::<SocketAddr>()`. Otherwise they count as one client.
+/// Per-client limits need the client's address, which `axum` provides with
+/// `into_make_service_with_connect_info::<SocketAddr>()`. Without it, all anonymous clients count as one.
 #[derive(Debug, Clone)]
 pub struct GatewayService {
     service: Service,
-    /// Ends responses that no client reads. Begins with the first request.
+    /// The task that drops stalled responses. The first request starts it.
     sweeping: Arc<OnceLock<AbortOnDropHandle<()>>>,
 }
 
@@ -36,8 +36,7 @@ impl GatewayService {
         Self { service, sweeping: Arc::default() }
     }
 
-    /// Ends the responses that would last for ever, such as streams of events. Call it before the server waits for its last
-    /// requests.
+    /// Ends all event streams. Call it before a graceful shutdown, which would otherwise wait for them forever.
     pub fn close(&self) {
         self.service.closing.0.cancel();
     }

@@ -1,6 +1,5 @@
-//! Slots for connections, and which connection gives up its slot when all are taken: the one that
-//! has been idle for the longest time. A few hundred idle clients must not keep other clients or
-//! the operator from the node. Connections with a request in progress keep their slots.
+//! Evicts the longest-idle connection at the connection limit, so that idle clients cannot lock others out. A
+//! connection with a running request is never evicted.
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +16,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How long a connection has to be idle before it gives up its slot: a request in flight should
-/// arrive. With a dozen slots, 180 idle clients delay a new one by seven seconds.
+/// The minimum idle time before eviction, which lets a request in transit arrive. With 12 slots, 180 idle clients delay
+/// a new one by 7 s.
 const IDLE_MIN: Duration = Duration::from_millis(500);
-/// Pause between two searches for a connection that may give up its slot.
+/// The time between eviction attempts.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A slot for a new connection, if need be that of an idle one.
+/// Acquires a connection slot, evicting an idle connection if necessary.
 pub(crate) async fn slot(slots: &Arc<Semaphore>, idle: &IdleConnections) -> OwnedSemaphorePermit {
     loop {
         if let Ok(slot) = slots.clone().try_acquire_owned() {
@@ -36,7 +35,7 @@ pub(crate) async fn slot(slots: &Arc<Semaphore>, idle: &IdleConnections) -> Owne
     }
 }
 
-/// The idle connections, by the time at which they became idle.
+/// The idle connections, longest-idle first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IdleConnections(Arc<Mutex<IdleQueue>>);
 
@@ -47,7 +46,7 @@ struct IdleQueue {
 }
 
 impl IdleConnections {
-    /// Ends the connection that has been idle for the longest time, if that is long enough.
+    /// Evicts the longest-idle connection, if it has been idle long enough.
     fn evict_oldest(&self) {
         let mut connections = self.lock();
         if let Some(first) = connections.by_age.first_entry()
@@ -74,10 +73,10 @@ impl IdleConnections {
     }
 }
 
-/// The requests on one connection; it is among the quiet ones while there are none.
+/// Counts a connection's requests, and registers it as idle while it has none.
 pub(crate) struct Activity {
     idle: IdleConnections,
-    /// Cancelled when the connection has to end.
+    /// Cancelled when the connection is evicted.
     pub(crate) evicted: CancellationToken,
     /// Cancelled when the client reads none of its responses.
     pub(crate) stalled: CancellationToken,
@@ -87,7 +86,7 @@ pub(crate) struct Activity {
 #[derive(Debug, Default)]
 struct RequestCounts {
     requests: usize,
-    /// The number of these whose client does not read.
+    /// Requests whose response the client does not read.
     stalled: usize,
     position: Option<u64>,
 }
@@ -130,15 +129,14 @@ impl Drop for Activity {
     }
 }
 
-/// A request, from its head to the end of the body of its answer.
+/// Marks a request as active until its response body ends.
 pub(crate) struct ActiveRequest {
     activity: Arc<Activity>,
     stalled: AtomicBool,
 }
 
 impl ActiveRequest {
-    /// Records that the client does not read the answer. If that is true of all answers on the
-    /// connection, it ends.
+    /// Marks the response as stalled. The connection closes once all its responses are.
     pub(crate) fn stalled(&self) {
         if !self.stalled.swap(true, Ordering::Relaxed) {
             let mut counts = self.activity.lock();

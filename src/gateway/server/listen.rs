@@ -1,8 +1,7 @@
-//! Connections: how many there may be, how slow their clients may be, and how they end.
+//! The accept loop, connection timeouts and graceful shutdown.
 //!
-//! Every wait for a client has a limit: for the head of a request, for the next part of its body
-//! (`data`), for space to write (the kernel's user timeout), and for the end of the last response
-//! when the gateway stops.
+//! Every wait for a client has a timeout: for request headers, for request bodies (`slow_senders`), for writes
+//! (`slow_readers` and `TCP_USER_TIMEOUT`), and for the last responses at shutdown.
 
 use std::{
     convert::Infallible,
@@ -35,50 +34,47 @@ use tracing::{debug, warn};
 use super::idle_connections::{Activity, IdleConnections, slot};
 use crate::gateway::{auth::access::Peer, service::Service, state::Closing};
 
-/// From the start of a connection, or the end of a response, to the end of the next request's head.
-/// Also how long an idle connection is kept: as long as other servers do, so that load balancers do
-/// not race against it.
+/// The timeout for the next request's headers, and thus the keep-alive timeout. It matches other servers, so that load
+/// balancers do not race with it.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// From the start of a connection to its first request.
+/// The timeout for a new connection's first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may read or acknowledge nothing before its connection is closed.
+/// How long sent data may stay unacknowledged.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of responses from which on the kernel takes no more for a connection until it has sent some. By itself, it would
-/// take megabytes for each client that does not read.
+/// `TCP_NOTSENT_LOWAT`. By default, the kernel buffers megabytes for each client that does not read.
 const UNSENT_BYTES: u32 = 256 << 10;
-/// The time between two pings to an HTTP/2 client, and how long it has to answer one.
+/// The HTTP/2 keep-alive interval and timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// All fields of a request together.
+/// The total size of a request's headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Requests at once on one HTTP/2 connection.
+/// Concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// Bytes of a response that an HTTP/2 stream may hold here while its client does not read.
+/// The send buffer of an HTTP/2 stream.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// Bytes by which the body of one HTTP/2 request may be ahead of its reader, and all those of one
-/// connection together.
+/// The HTTP/2 flow control windows for request bodies.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Pause after a connection could not be accepted, usually for want of file descriptors.
+/// The delay after an accept error, usually a lack of file descriptors.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// What a listener allows.
+/// The limits of one listener.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// Open connections.
     pub(crate) connections_max: usize,
-    /// How long requests in progress may take to end once the listener has to stop.
+    /// How long running requests may take to finish at shutdown.
     pub(crate) shutdown_timeout: Duration,
 }
 
-/// What connections come from.
+/// A source of connections.
 pub(crate) trait Listen: Send {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
-    /// Where it listens, for the log.
+    /// Returns the local address, for the log.
     fn address(&self) -> io::Result<String>;
 
-    /// The next connection. Cancel safe.
+    /// Accepts the next connection. Cancel safe.
     fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Peer)>> + Send;
 
     /// Returns a future that completes when the connection's client certificate is no longer trusted, if it has one.
@@ -115,7 +111,7 @@ impl Listen for UnixListener {
     }
 }
 
-/// Connections that the program accepts itself. When it drops the sender, no more come.
+/// Connections that the program accepts itself.
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Listen for mpsc::Receiver<(S, SocketAddr)> {
     type Stream = S;
 
@@ -144,7 +140,7 @@ pub(crate) async fn serve(
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
     service.closing = Closing(stop.clone());
-    // When this future ends for any reason, the connections end.
+    // Aborts the connections when this future ends or is dropped.
     let abort = CancellationToken::new();
     let _guard = abort.clone().drop_guard();
     let mut shutdown = pin!(shutdown);
@@ -263,7 +259,7 @@ fn server() -> auto::Builder<TokioExecutor> {
     server
 }
 
-/// Best effort: a connection without these options still works.
+/// Sets socket options. A connection also works without them.
 fn tune(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]

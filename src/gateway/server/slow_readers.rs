@@ -1,10 +1,9 @@
-//! Responses whose clients have to read them: one that stands still releases what it holds.
+//! Drops responses that their clients do not read.
 //!
-//! A body is not polled while its client does not read, so it cannot notice that by itself. A sweep
-//! checks all bodies now and then. If a client has read less than [`BYTES_MIN`] within the limit,
-//! the sweep drops the inner body, and with it the place among the requests, the stream to the
-//! holder and the holder's work. Time in which the body itself has no data, because its source is
-//! slow, does not count. A connection ends when all of its responses have stalled.
+//! Such a body is not polled, so it cannot time out by itself; a periodic sweep checks all bodies instead. If a client
+//! has read less than [`BYTES_MIN`] within the timeout, the sweep drops the inner body. That frees the request's
+//! permit, the stream to the holder and the holder's work. Time spent waiting for a slow source does not count. A
+//! connection closes once all its responses have stalled.
 
 use std::{
     collections::BTreeMap,
@@ -25,19 +24,17 @@ use tracing::debug;
 
 use super::idle_connections::ActiveRequest;
 
-/// The least that a client has to read, or send, within the time limit, in bytes. A slow link
-/// carries more in a minute.
+/// The minimum that a client must transfer within the idle timeout. Even a slow link carries more in a minute.
 pub(crate) const BYTES_MIN: u64 = 16 << 10;
-/// Data goes to a slow client in pieces of this size, in bytes: the next one is polled when the client has read the one
-/// before, which has to take less than the limit.
+/// The chunk size for slow clients. Progress is visible only between chunks, so one must take less than the timeout.
 const CHUNK_BYTES: usize = BYTES_MIN as usize / 4;
-/// A client that has read this much since the last sweep gets larger pieces, of [`FAST_CHUNK_BYTES`].
+/// A client that has read this much since the last sweep gets chunks of [`FAST_CHUNK_BYTES`].
 const FAST_BYTES: u64 = 256 << 10;
 const FAST_CHUNK_BYTES: usize = 64 << 10;
-/// Sweeps within the time limit.
+/// Sweeps per timeout period.
 const SWEEPS: u32 = 6;
 
-/// All responses that are being sent.
+/// Monitors all responses in progress.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SlowReaders(Arc<Mutex<Registry>>);
 
@@ -50,18 +47,18 @@ struct Registry {
 struct State {
     /// `None` after the client has stalled.
     body: Option<Body>,
-    /// What is left of the last frame of the body.
+    /// The remainder of the last frame.
     rest: Bytes,
     active: Option<ActiveRequest>,
-    /// The bytes that were handed over since `since`.
+    /// Bytes sent since `since`.
     bytes: u64,
     since: Instant,
     /// Whether the body had no data when it was last polled, and still has none.
     waits_for_source: Arc<AtomicBool>,
 }
 
-/// Passes a wake-up on, and records that the body has data again: it may not be polled before its
-/// client has read what is there.
+/// Records that the source has data again, and forwards the wake-up. The next poll may come much later, when the client
+/// reads.
 struct SourceWaker {
     waits_for_source: Arc<AtomicBool>,
     task: Waker,
@@ -81,7 +78,7 @@ impl std::fmt::Debug for State {
 }
 
 impl SlowReaders {
-    /// The same body, watched until it ends.
+    /// Wraps a body, so that the sweep monitors it.
     pub(crate) fn watch(&self, body: Body, active: ActiveRequest) -> MonitoredBody {
         let state = State {
             body: Some(body),
@@ -99,14 +96,14 @@ impl SlowReaders {
         MonitoredBody { state, number, responses: self.clone() }
     }
 
-    /// Sweeps for as long as it is polled.
+    /// Sweeps periodically. Never returns.
     pub(crate) async fn sweep(self, limit: Duration) {
         loop {
             tokio::time::sleep(limit / SWEEPS).await;
             let now = Instant::now();
             let responses: Vec<_> = lock(&self.0).bodies.values().filter_map(Weak::upgrade).collect();
             for response in responses {
-                // The drop runs foreign code, which must not happen under a lock.
+                // Dropping a body runs provider code, so do it outside the lock.
                 let stalled = lock(&response).take_if_stalled(now, limit);
                 if let Some((body, active)) = stalled {
                     debug!("a client reads nothing; its response is dropped");
@@ -120,7 +117,7 @@ impl SlowReaders {
 }
 
 impl State {
-    /// The next piece of `rest`.
+    /// Takes the next chunk of `rest`.
     fn chunk(&mut self) -> Bytes {
         let max = if self.bytes < FAST_BYTES { CHUNK_BYTES } else { FAST_CHUNK_BYTES };
         let chunk = self.rest.split_to(max.min(self.rest.len()));
@@ -128,7 +125,7 @@ impl State {
         chunk
     }
 
-    /// The body, if its client has stalled.
+    /// Takes the body if its client has stalled.
     fn take_if_stalled(&mut self, now: Instant, limit: Duration) -> Option<(Body, ActiveRequest)> {
         if self.waits_for_source.load(Ordering::Relaxed) || self.bytes >= BYTES_MIN {
             (self.since, self.bytes) = (now, 0);
@@ -146,7 +143,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics while it holds this lock")
 }
 
-/// A response that is watched.
+/// A response body that the sweep may abort.
 pub(crate) struct MonitoredBody {
     state: Arc<Mutex<State>>,
     number: u64,
@@ -216,7 +213,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(60);
 
-    /// Reads 1 MiB, which is there at once, at this many bytes a minute. Returns how much has arrived.
+    /// Reads a 1 MiB body at `rate` bytes per minute, and returns how much arrived.
     async fn read_at(rate: u64) -> usize {
         let responses = SlowReaders::default();
         let sweeping = tokio::spawn(responses.clone().sweep(LIMIT));

@@ -1,4 +1,4 @@
-//! A request body that fails when its sender stands still.
+//! An idle timeout for request bodies.
 
 use std::{
     pin::Pin,
@@ -13,15 +13,14 @@ use tokio::time::{Instant, Sleep};
 use super::slow_readers::BYTES_MIN;
 use crate::provider::BoxError;
 
-/// A body that fails if less than [`BYTES_MIN`] arrive within `timeout`, unless it ends. Time in
-/// which the reader does not ask for a frame does not count.
+/// A body that fails if fewer than [`BYTES_MIN`] bytes arrive within `timeout`. Only the time that its reader waits is
+/// counted.
 pub(crate) struct IdleTimeoutBody<B> {
     inner: B,
     timeout: Duration,
-    /// The end of the time within which enough has to arrive; present while the reader waits for a
-    /// frame.
+    /// The timer, while the reader waits for a frame.
     waiting: Option<Pin<Box<Sleep>>>,
-    /// The rest of that time, while the reader does not wait.
+    /// The remaining time, while the timer is paused.
     left: Duration,
     bytes: u64,
 }
@@ -81,7 +80,7 @@ mod tests {
         let (mut sender, body) = Channel::<Bytes, BoxError>::new(1);
         let mut body = IdleTimeoutBody::new(body, Duration::from_secs(10));
         for _ in 0..3 {
-            // The reader does not ask for a frame meanwhile.
+            // The reader does not poll during this time.
             tokio::time::advance(Duration::from_secs(99)).await;
             sender.send_data(Bytes::from_static(&[0; BYTES_MIN as usize])).await.unwrap();
             assert!(body.frame().await.unwrap().is_ok());

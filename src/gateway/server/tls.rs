@@ -1,4 +1,4 @@
-//! HTTPS, and its certificate, which may change while the gateway serves.
+//! HTTPS, with certificates that are reloaded when their files change.
 //!
 //! ```text
 //!   TCP --first byte--> a handshake: TLS --> requests          anything else: a redirect to https, and the end
@@ -43,12 +43,12 @@ use crate::gateway::{
     reloadable::{POLL_INTERVAL, Reloadable, file_error},
 };
 
-/// Connections in their handshake. A further one takes the place of the oldest, so that silent clients keep no others out.
+/// Concurrent handshakes. A further one evicts the oldest, so that silent clients cannot lock others out.
 const HANDSHAKES_MAX: usize = 1_024;
-/// How long a client may take for it, or for the head of its request if it speaks plain HTTP.
+/// The timeout for a handshake, or for the headers of a plain HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The certificate of a gateway, from PEM files. A handle; clones share it.
+/// A gateway's TLS certificate, from PEM files. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct Certificate(Arc<Reloadable<TlsConfig>>);
 
@@ -58,15 +58,15 @@ struct TlsConfig {
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-/// What clients have to show.
+/// The policy for client certificates (mutual TLS).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientCertificate {
-    /// Nothing.
+    /// No certificate is requested.
     NotAsked,
-    /// A certificate of the authorities in this file, if they have one. It names the subject whose
-    /// [`Rights`](crate::gateway::Rights) count.
+    /// A certificate is optional, and must be signed by a CA in this file. Its common name is the subject for
+    /// [`Rights`](crate::gateway::Rights).
     Accepted(PathBuf),
-    /// Such a certificate; others are not served.
+    /// A certificate from a CA in this file is required.
     Demanded(PathBuf),
 }
 
@@ -80,10 +80,10 @@ impl ClientCertificate {
 }
 
 impl Certificate {
-    /// Reads the certificate with the chain up to its authority, and its private key.
+    /// Reads the certificate chain and its private key.
     ///
     /// # Errors
-    /// A file cannot be read or has no such thing, or the key belongs to another certificate.
+    /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn read(chain: &Path, key: &Path, clients: ClientCertificate) -> io::Result<Self> {
         let (chain, key) = (chain.to_owned(), key.to_owned());
         let files =
@@ -92,8 +92,8 @@ impl Certificate {
         read.map(|read| Self(Arc::new(read)))
     }
 
-    /// Reads the files again whenever they change, for as long as it is polled. Connections that are open go on. Files
-    /// that cannot be used change nothing, and are logged.
+    /// Reloads the files when they change. Never returns. Open connections continue, unless their client's CA was
+    /// removed. Invalid content is logged and ignored.
     pub async fn follow(&self) {
         self.0.follow().await;
     }
@@ -226,7 +226,7 @@ async fn accept(
     }
 }
 
-/// `peer` with TLS, and the name in the certificate that it has shown.
+/// Marks `peer` as encrypted, and adds its certificate's common name.
 fn certified(mut peer: Peer, stream: &TlsStream<TcpStream>) -> Peer {
     if let Peer::Tcp { is_encrypted, certified, .. } = &mut peer {
         *is_encrypted = true;
@@ -236,7 +236,7 @@ fn certified(mut peer: Peer, stream: &TlsStream<TcpStream>) -> Peer {
     peer
 }
 
-/// The connection once it is encrypted; `None`: the client speaks plain HTTP, and was sent to https.
+/// Performs the handshake. Returns `None` after redirecting a plain HTTP client.
 async fn open(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Option<TlsStream<TcpStream>>> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 1 && first[0] != u8::from(ContentType::Handshake) {
@@ -248,7 +248,7 @@ async fn open(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Option
     TlsAcceptor::from(config).accept(stream).await.map(Some)
 }
 
-/// The same place over https, at the host and port that the client has named.
+/// Redirects to the same URL with HTTPS.
 async fn redirect(request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infallible> {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
@@ -299,7 +299,7 @@ mod tests {
             let shaken = connector.connect(ServerName::try_from("localhost").unwrap(), client);
             tokio::join!(shaken, encrypted.next())
         };
-        // The silent ones would go by themselves after twice that time.
+        // Without eviction, the silent clients would time out only after twice this time.
         let (client, served) = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, both).await.unwrap();
         assert!(client.is_ok() && served.is_ok());
     }

@@ -1,4 +1,4 @@
-//! Bodies that break off, stand still or never end.
+//! Truncated, stalled and endless bodies.
 
 use super::*;
 
@@ -18,8 +18,7 @@ fn get_at(address: std::net::SocketAddr, path: &str) -> Request<Full<Bytes>> {
     Request::get(format!("http://{address}{path}")).body(Full::default()).unwrap()
 }
 
-/// Bodies of every framing that break off, are malformed, or stop at every byte: each request ends,
-/// and the node goes on.
+/// Every truncated or malformed body ends its request, and the node keeps serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
     let (front, holder) = front_beside_a_holder("held").await;
@@ -45,7 +44,7 @@ async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
         // No more data follows: the rest of the body never arrives.
         stream.shutdown().await.unwrap();
         let mut response = Vec::new();
-        // Whatever the answer, if there is one: it ends.
+        // Any response will do, as long as it ends.
         let _ = stream.read_to_end(&mut response).await;
     }));
     tokio::time::timeout(TIMEOUT, all).await.expect("each request ends");
@@ -61,7 +60,7 @@ async fn a_request_whose_body_breaks_at_any_byte_ends_and_hurts_no_other() {
     holder.shutdown().await;
 }
 
-/// What one server takes for the body of a request, another may take for the next request.
+/// Ambiguous framing would allow request smuggling.
 #[tokio::test]
 async fn a_request_with_two_lengths_is_refused_or_one_request_at_every_node() {
     let (front, holder) = front_beside_a_holder("held").await;
@@ -105,8 +104,7 @@ async fn clients_that_read_nothing_are_given_up_and_leave_places_for_others_mean
         held.push(response);
     }
     assert_eq!(front.get("/-/readyz").await.status(), StatusCode::OK);
-    // All of its responses have stalled, so the whole connection ends, and its places are free
-    // again.
+    // All its responses have stalled, so the connection closes and frees its permits.
     let ended = async {
         for response in held.drain(..12) {
             assert!(response.into_body().collect().await.is_err());
@@ -148,8 +146,7 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
     front.stop().await;
 }
 
-/// More unread answers between two nodes than their connection has room for: calls between them get
-/// through all the same.
+/// RPCs between two nodes get through even when unread responses exceed their connection's window.
 #[tokio::test]
 async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
     let (front, holder) = front_beside_a_holder("silent").await;
@@ -174,8 +171,7 @@ async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
     holder.shutdown().await;
 }
 
-/// A body too long to be kept, at a node whose only holder dies: the request ends, and is at no
-/// second node.
+/// A body that is too large to replay is not sent to a second node when its holder dies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_request_at_a_holder_that_dies_ends_and_hurts_no_other() {
     let (front, holder) = front_beside_a_holder("held").await;

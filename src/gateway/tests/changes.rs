@@ -1,4 +1,4 @@
-//! Changes under `/-/`, and which requests may make them.
+//! Changes through the admin API, and their authorization.
 
 use super::*;
 
@@ -44,7 +44,7 @@ async fn a_request_after_a_failed_update_makes_one_try_at_once_and_no_more() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
-        // Further tries follow after pauses of two seconds or more.
+        // Retries follow after at least two seconds.
         let later = usize::try_from(began.elapsed().as_secs() / 2).unwrap();
         assert!(tries() <= number + later, "{} tries after {:?}", tries(), began.elapsed());
     }

@@ -1,4 +1,4 @@
-//! Connections: how many, which protocol, and how they end.
+//! Connection limits, protocols and shutdown.
 
 use super::*;
 
@@ -31,7 +31,7 @@ async fn connections_that_the_program_accepts_itself_are_served_until_the_end() 
         accepted.send((theirs, front.address)).await.unwrap();
         streams.push(ours);
     }
-    // The gateway stays for the connections that it has.
+    // Open connections continue.
     drop(accepted);
     for (mut stream, (request, status)) in streams.into_iter().zip([("GET /a", 200), ("DELETE /-/keys/a", 403)]) {
         let request = format!("{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");

@@ -1,4 +1,4 @@
-//! Requests for data, and what a person gets in a browser.
+//! Data requests, and the status page.
 
 use super::*;
 

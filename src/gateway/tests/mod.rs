@@ -1,4 +1,4 @@
-//! The real server on a real socket, before a real node.
+//! Tests of the real server and node, over sockets.
 
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
@@ -45,14 +45,14 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(40);
 const TOKEN: &str = "secret";
 
-/// Answers with the request itself; fetches every key that does not begin with `no`.
+/// Echoes each request, and fetches every key that does not start with `no`.
 #[derive(Default)]
 struct Echo {
     held: Mutex<BTreeSet<Key>>,
     /// Updates of the key `gated` that began, and how many of them may end.
     begun: AtomicUsize,
     allowed: watch::Sender<usize>,
-    /// Whether descriptions are held back, how many are being made, and the most that were at once.
+    /// Whether `describe` blocks, and its current and peak concurrency.
     mute: watch::Sender<bool>,
     describing: AtomicUsize,
     describing_most: AtomicUsize,
@@ -146,7 +146,7 @@ async fn front_with(set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> TestG
     front
 }
 
-/// A gateway that is open already while its node joins.
+/// Starts a gateway without waiting for its node to join.
 async fn joining_front(seeds: Vec<String>, set: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> TestGateway {
     let (node, echo) = node(seeds).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -172,7 +172,7 @@ async fn node(seeds: Vec<String>) -> (Node, Arc<Echo>) {
     (builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).launch().await.unwrap(), echo)
 }
 
-/// Sends `request` on a connection of its own, and reads the whole answer.
+/// Sends `request` over `stream`, and reads the whole response.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
@@ -195,7 +195,7 @@ impl TestGateway {
         self.ask(Request::get(path).body(Full::default()).unwrap()).await
     }
 
-    /// A request of the operator, with the token.
+    /// Sends a request with the admin token.
     async fn change(&self, method: Method, path: &str) -> Response<Bytes> {
         let request = Request::builder().method(method).uri(path).header("authorization", format!("Bearer {TOKEN}"));
         self.ask(request.body(Full::default()).unwrap()).await
@@ -221,7 +221,7 @@ impl TestGateway {
     }
 }
 
-/// The gateway of a node beside the node `holder`, which holds `key`; neither leaves the test.
+/// Starts a gateway on one node, and a second node that holds `key`.
 async fn front_beside_a_holder(key: &str) -> (TestGateway, Node) {
     let secret = ClusterKey::generate();
     let config = |seeds| NodeConfig {

@@ -1,4 +1,4 @@
-//! The documents under `/-/`.
+//! The read-only endpoints of the admin API.
 
 use super::*;
 
@@ -49,7 +49,7 @@ async fn few_descriptions_run_at_once_for_a_hundred_explanations_and_the_node_st
             assert!(tokio::time::Instant::now() < deadline, "too few descriptions run at once");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        // These are answered while none of the hundred is: they go on only after this.
+        // These must respond while the hundred others are blocked.
         for path in ["/-/healthz", "/-/readyz", "/-/status", "/-/locate/a", "/a"] {
             assert_eq!(front.get(path).await.status(), StatusCode::OK, "{path}");
         }

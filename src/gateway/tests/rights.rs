@@ -1,4 +1,4 @@
-//! What subjects may do, at every door.
+//! Authorization at every endpoint.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ drainer   drain            *
 carol     read             *2
 ";
 
-/// A gateway with these rules, where the token of each subject is its name.
+/// Starts a gateway with [`RULES`]. Each subject's token is its name.
 async fn ruled(folder: &Path) -> TestGateway {
     front_with(rules(folder)).await
 }
@@ -30,14 +30,14 @@ fn rules(folder: &Path) -> impl FnOnce(GatewayBuilder) -> GatewayBuilder {
     |gateway| gateway.rights(rights)
 }
 
-/// The request of this subject; nobody's if it has no name.
+/// Builds a request of this subject, or an anonymous one if `who` is empty.
 fn request(method: &str, path: &str, who: &str) -> Request<Full<Bytes>> {
     let request = Request::builder().method(method).uri(path);
     let request = if who.is_empty() { request } else { request.header("authorization", format!("Bearer {who}")) };
     request.body(Full::default()).unwrap()
 }
 
-/// All of a response that does not depend on the time of day.
+/// Returns a response without its `Date` header.
 fn whole(response: Response<Bytes>) -> (StatusCode, Vec<(String, String)>, Bytes) {
     let headers = response.headers().iter().filter(|(name, _)| *name != header::DATE);
     let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned())).collect();
@@ -79,7 +79,7 @@ async fn who_has_no_right_cannot_tell_a_held_key_from_others() {
 async fn rights_are_decided_before_the_node_can_look_anything_up() {
     let folder = tempfile::tempdir().unwrap();
     let front = joining_front(vec!["127.0.0.1:1".to_owned()], rules(folder.path())).await;
-    // It waits for its seed, and a request for data with it.
+    // An authorized request waits, because the node cannot reach its seed.
     let allowed = front.ask(request("GET", "/a/x", "alice"));
     tokio::select! {
         response = allowed => panic!("{response:?}"),

@@ -1,19 +1,18 @@
-//! How a forge proves that it sent the body of a webhook: with the secret that it shares with this
-//! node. GitHub, Gitea, Forgejo and Gogs sign the body (RFC 2104), GitLab sends the secret itself.
-//! Pure.
+//! Authenticates webhooks with a shared secret. GitHub, Gitea, Forgejo and Gogs send an HMAC (RFC 2104); GitLab sends
+//! the secret itself. Pure.
 
 use http::HeaderMap;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-/// Fields with the hexadecimal HMAC-SHA256 of the body, and the prefix before it.
+/// The headers with a hexadecimal HMAC-SHA256, and the prefix of each value.
 const SIGNATURES: [(&str, &str); 4] = [
     ("x-hub-signature-256", "sha256="),
     ("x-gitea-signature", ""),
     ("x-forgejo-signature", ""),
     ("x-gogs-signature", ""),
 ];
-/// The field in which GitLab sends the secret.
+/// The header in which GitLab sends the secret.
 const TOKEN: &str = "x-gitlab-token";
 
 /// The secret that forges share with this node; `Debug` does not show it.
@@ -24,7 +23,7 @@ impl WebhookSecret {
         Self(secret.trim().as_bytes().to_vec())
     }
 
-    /// Whether the sender of `body` knows the secret.
+    /// Returns whether the sender of `body` knows the secret.
     pub(crate) fn has_signed(&self, headers: &HeaderMap, body: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         let signs = |(name, before): &(&str, &str)| {
