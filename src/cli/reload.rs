@@ -155,6 +155,9 @@ impl Reloader {
                 apply(running, &plan, &secrets)?;
             }
         }
+        if let Some(Err(error)) = self.running.get().map(|running| running.gateway.reload_rights()) {
+            error!(%error, "cannot reload the access rules and tokens; keeping the previous ones");
+        }
         applied.sort_unstable();
         snapshots.applied = table;
         Ok(Reloaded { applied, need_restart: need_restart.into_iter().collect() })

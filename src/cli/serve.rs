@@ -119,7 +119,7 @@ pub(crate) fn check(options: &CheckOptions) -> Result<(), Failure> {
         return Ok(output::line(&format!("{:#}", Sources::schema()))?);
     }
     let settings = options.sources.read()?;
-    if options.whose.explain(&settings.own.auth)?.is_some() {
+    if options.whose.explain(settings.own.auth.rules.as_deref(), &settings.own.provider)?.is_some() {
         return Ok(());
     }
     let text = settings.to_text()?;

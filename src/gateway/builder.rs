@@ -287,7 +287,7 @@ impl GatewayBuilder {
     /// Lets a key's origin authorize the clients that [`rights`](Self::rights) does not know. See
     /// [`Provider::authorize`].
     ///
-    /// [`Provider::admits`]: crate::provider::Provider::admits
+    /// [`Provider::authorize`]: crate::provider::Provider::authorize
     #[must_use]
     pub fn origin_rights(mut self, settings: OriginRights) -> Self {
         self.origin_rights = Some(settings);

@@ -61,6 +61,7 @@ mod files;
 mod first;
 mod floods;
 mod full;
+mod gateway;
 mod git;
 pub(crate) mod harness;
 mod https;

@@ -50,7 +50,6 @@ async fn start(folder: &Folder, upstream: &Upstream) -> Cluster {
             node.with("--rules", &folder.write("rules", "* read *\nwatcher monitor *"));
             node.with("--tokens", &folder.write("tokens", &tokens));
             node.with("--jwt-keys", &folder.write("keys", &jwt::key_set(1)));
-            node.with("--admin-token-file", &folder.write("admin", "old-admin"));
         },
     )
     .await
@@ -61,18 +60,20 @@ async fn open_streams_get_nothing_after_a_revocation() {
     let (folder, upstream) = (Folder::new(), Upstream::start().await);
     let cluster = start(&folder, &upstream).await;
     let node = &cluster.nodes[0];
+    let admin_file = node.data.join("admin.token");
+    let old_admin = std::fs::read_to_string(&admin_file).unwrap();
     let streams = [
         ("a narrowed rule", true, open(node, "/-/events", "alice").await),
         ("a removed token", false, open(node, "/-/events", "bob").await),
         ("a removed right", false, open(node, "/-/requests", "watcher").await),
         ("a withdrawn key", false, open(node, "/-/events", &jwt::token(1, &json!({}))).await),
-        ("a rotated admin token", false, open(node, "/-/events", "old-admin").await),
+        ("a rotated admin token", false, open(node, "/-/events", old_admin.trim()).await),
     ];
     folder.write("rules", "alice read open/*\nbob read *\nci read *");
     folder.write("tokens", &["alice", "watcher"].map(|name| token_line(name, name)).join("\n"));
     folder.write("keys", &jwt::key_set(2));
-    folder.write("admin", "new-admin");
-    node.ask(&["reload", "--admin-token-file", &folder.write("previous", "old-admin")]).await.unwrap();
+    std::fs::write(&admin_file, "new-admin").unwrap();
+    node.ask(&["reload", "--admin-token-file", &folder.write("previous", old_admin.trim())]).await.unwrap();
     let after_reload = status(node, "/-/keys", "bob").await;
     eventually("the token is revoked", async || status(node, "/-/keys", "bob").await == 401).await;
     for path in ["/secret/1", "/open/1"] {

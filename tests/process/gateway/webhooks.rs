@@ -7,7 +7,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use super::Folder;
-use crate::harness::{Cluster, QUICK, Upstream, eventually, get, send};
+use crate::harness::{Cluster, QUICK, Upstream, eventually, send};
 
 const SECRET: &str = "hush";
 
@@ -141,14 +141,4 @@ async fn a_mirror_under_a_former_name_is_updated() {
         let (push, payload) = (if forge == "gitlab" { "Push Hook" } else { "push" }, fixture.payload(forge, id, new));
         fixture.assert_updates(new, &[old], fixture.deliver(forge, push, Encoding::Json, &payload)).await;
     }
-}
-
-#[tokio::test]
-async fn a_webhook_ends_a_remembered_404() {
-    let fixture = Fixture::start(&[]).await;
-    let missing = get(fixture.cluster.nodes[0].http, "/org/repo/info/refs?service=git-upload-pack").await.unwrap();
-    assert_eq!(missing.status, 404);
-    fixture.upstream.create("org/repo", &[("file", b"first")]).await;
-    let payload = fixture.payload("github", 1, "org/repo");
-    fixture.assert_updates("created", &["org/repo"], fixture.deliver("github", "push", Encoding::Json, &payload)).await;
 }

@@ -74,5 +74,5 @@ pub(super) async fn spellings(client: &Client, key: &Key) -> BTreeSet<Key> {
     }
     let candidates = prefixes.into_iter().filter_map(|text| Key::new(text).ok()).chain([key.clone()]);
     // A running first fetch may have missed the push, and a failed one may succeed now.
-    candidates.filter(|key| !client.holders(key).is_empty() || client.has_pin(key)).collect()
+    candidates.filter(|key| !client.locate(key).holders.is_empty() || client.has_pin(key)).collect()
 }
