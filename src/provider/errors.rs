@@ -79,7 +79,7 @@ pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
 }
 
 /// Why an update did not happen. Whatever the variant, the previous state of the key still stands.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateError {
     /// The origin reports that it has no such key. All clients get 404, and the node remembers this

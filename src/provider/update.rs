@@ -48,6 +48,7 @@ pub trait PeerFetch: Send + Sync + 'static {
 pub struct UpdateContext {
     reason: UpdateReason,
     peers: Vec<NodeName>,
+    parent_holders: Vec<NodeName>,
     fetch: Arc<dyn PeerFetch>,
     changed: Arc<OnceLock<bool>>,
     progress: Progress,
@@ -96,7 +97,17 @@ impl UpdateContext {
     #[must_use]
     pub fn new(reason: UpdateReason, peers: Vec<NodeName>, fetch: Arc<dyn PeerFetch>) -> Self {
         let (changed, progress, asked_at, copied) = Default::default();
-        Self { reason, peers, fetch, changed, progress, asked_at, copied, is_damaged: false }
+        Self {
+            reason,
+            peers,
+            parent_holders: Vec::new(),
+            fetch,
+            changed,
+            progress,
+            asked_at,
+            copied,
+            is_damaged: false,
+        }
     }
 
     /// Why the update runs.
@@ -165,6 +176,15 @@ impl UpdateContext {
     #[must_use]
     pub fn with_damage(self, is_damaged: bool) -> Self {
         Self { is_damaged, ..self }
+    }
+
+    /// Returns the other nodes that hold the [parent](super::Provider::parent_of) of the key.
+    pub(crate) fn parent_holders(&self) -> &[NodeName] {
+        &self.parent_holders
+    }
+
+    pub(crate) fn with_parent_holders(self, parent_holders: Vec<NodeName>) -> Self {
+        Self { parent_holders, ..self }
     }
 
     pub(crate) fn with_progress(self, progress: Progress) -> Self {

@@ -31,6 +31,9 @@ mod path;
 mod process;
 mod protocol;
 mod provider;
+mod push;
+mod repository;
+mod resource;
 mod serve;
 mod setup;
 #[cfg(test)]
@@ -39,6 +42,7 @@ mod tests;
 pub use self::{
     config::{GitConfig, GitError},
     process::tools::{Input, Output, Process, Run, Running, Tools, Usage},
+    push::PushPolicy,
     setup::Git,
 };
 pub use super::programs::{Port, Stream, limit_supervisor};

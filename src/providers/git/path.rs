@@ -3,7 +3,7 @@
 //! Clients add their own tails to the URL that a user typed (gitprotocol-http(5)), and users write
 //! it with or without `.git`; all of these name one key.
 
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, request::Parts};
 
 use super::{
     lfs::{OBJECTS, Pointer},
@@ -18,10 +18,7 @@ const TAILS: [&str; 6] =
 /// The mirror as one file.
 const BUNDLE: &str = "/info/bundle";
 /// Paths of Git LFS begin with this.
-const LARGE_FILES: &str = "/info/lfs/";
-
-const NO_LOCKS: &str = "this is a mirror, which keeps no locks of Git LFS: lock files at the origin, after \
-    `git config remote.origin.pushurl URL` with its URL, and list the locks there with `git -c lfs.url=URL/info/lfs lfs locks`";
+const LFS: &str = "/info/lfs/";
 
 /// The key of `path`, as it is in the request line.
 pub(crate) fn key_of(path: &str, origins: &Origins) -> Result<Key, KeyError> {
@@ -76,8 +73,8 @@ fn without_tail(path: &str) -> &str {
     if let Some(repository) = TAILS.iter().find_map(|tail| path.strip_suffix(tail)) {
         return repository;
     }
-    if let Some(tail) = large_files(path) {
-        return &path[..path.len() - tail.len() - LARGE_FILES.len()];
+    if let Some(tail) = lfs_endpoint(path) {
+        return &path[..path.len() - tail.len() - LFS.len()];
     }
     match path.rfind("/objects/") {
         Some(at) if is_object(&path[at + "/objects/".len()..]) => &path[..at],
@@ -96,7 +93,7 @@ fn is_object(tail: &str) -> bool {
 }
 
 /// `objects/batch`, `locks`, `locks/verify` and the like.
-fn is_large_files(tail: &str) -> bool {
+fn is_lfs_endpoint(tail: &str) -> bool {
     ["objects", "locks", "verify"].contains(&tail.split('/').next().unwrap_or_default())
 }
 
@@ -113,6 +110,10 @@ pub(crate) enum GitRequest {
     Batch,
     /// An object of Git LFS.
     Object,
+    /// Either request of a push.
+    Push,
+    /// A request to the LFS locking API.
+    Locks,
     /// Another request of Git LFS, which is refused, and the answer.
     RefusedLfs(StatusCode, &'static str),
     /// A request that is refused, and the answer.
@@ -125,9 +126,9 @@ pub(crate) enum GitRequest {
 pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitRequest {
     let service = query.unwrap_or("").split('&').find_map(|pair| pair.strip_prefix("service="));
     if path.ends_with("/git-receive-pack") || service == Some("git-receive-pack") {
-        return GitRequest::Refused(StatusCode::FORBIDDEN, "this is a mirror: it accepts no pushes\n");
+        return GitRequest::Push;
     }
-    if let Some(tail) = large_files(path) {
+    if let Some(tail) = lfs_endpoint(path) {
         return classify_lfs(method, tail);
     }
     let read = *method == Method::GET || *method == Method::HEAD;
@@ -145,8 +146,8 @@ pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitR
 }
 
 /// The part of a path of Git LFS that tells what it is for.
-fn large_files(path: &str) -> Option<&str> {
-    path.rfind(LARGE_FILES).map(|at| &path[at + LARGE_FILES.len()..]).filter(|tail| is_large_files(tail))
+pub(super) fn lfs_endpoint(path: &str) -> Option<&str> {
+    path.rfind(LFS).map(|at| &path[at + LFS.len()..]).filter(|tail| is_lfs_endpoint(tail))
 }
 
 fn classify_lfs(method: &Method, tail: &str) -> GitRequest {
@@ -154,10 +155,23 @@ fn classify_lfs(method: &Method, tail: &str) -> GitRequest {
     match *method {
         Method::POST if tail == "objects/batch" => GitRequest::Batch,
         Method::GET | Method::HEAD if object().is_some() => GitRequest::Object,
-        // By this status, git-lfs knows that there are no locks, and pushes without them.
-        _ if tail.starts_with("locks") => GitRequest::RefusedLfs(StatusCode::NOT_IMPLEMENTED, NO_LOCKS),
+        _ if tail.starts_with("locks") => GitRequest::Locks,
         _ => GitRequest::RefusedLfs(StatusCode::NOT_FOUND, "this mirror serves only the batch API of Git LFS"),
     }
+}
+
+/// Returns the URL of an LFS endpoint, as git-lfs derives it from the URL of a repository.
+pub(super) fn lfs_url(repository: &str, endpoint: &str) -> String {
+    let repository = repository.trim_end_matches('/');
+    format!("{}.git{LFS}{endpoint}", repository.strip_suffix(".git").unwrap_or(repository))
+}
+
+/// Returns the scheme and host by which the client reached the cluster.
+pub(super) fn node_url(request: &Parts) -> Option<String> {
+    // With several proxies, the first value is the client's.
+    let header = |name: &str| request.headers.get(name)?.to_str().ok()?.split(',').next().map(str::trim);
+    let scheme = header("x-forwarded-proto").filter(|scheme| *scheme == "https").unwrap_or("http");
+    Some(format!("{scheme}://{}", header("x-forwarded-host").or_else(|| header("host"))?))
 }
 
 #[cfg(test)]
@@ -231,6 +245,39 @@ mod tests {
     }
 
     #[test]
+    fn a_client_behind_proxies_gets_links_to_the_first_one() {
+        for (headers, expected) in [
+            (&[("host", "n1:81")][..], Some("http://n1:81")),
+            (&[("host", "n1"), ("x-forwarded-proto", "https")], Some("https://n1")),
+            (
+                &[("host", "n1"), ("x-forwarded-host", "git.corp, b"), ("x-forwarded-proto", "https, http")],
+                Some("https://git.corp"),
+            ),
+            (&[("host", "n1"), ("x-forwarded-proto", "javascript")], Some("http://n1")),
+            (&[], None),
+        ] {
+            let request = http::Request::post("/a.git/info/lfs/objects/batch");
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+            assert_eq!(node_url(&request.body(()).unwrap().into_parts().0).as_deref(), expected, "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn the_lfs_server_is_where_git_lfs_expects_it() {
+        for url in ["https://h.example/a/b", "https://h.example/a/b.git", "https://h.example/a/b.git/"] {
+            assert_eq!(lfs_url(url, "locks"), "https://h.example/a/b.git/info/lfs/locks");
+        }
+    }
+
+    #[test]
+    fn pushes_and_locks_are_recognized() {
+        assert_eq!(classify(&Method::GET, "/a/info/refs", Some("service=git-receive-pack")), GitRequest::Push);
+        assert_eq!(classify(&Method::POST, "/a/git-receive-pack", None), GitRequest::Push);
+        assert_eq!(classify(&Method::GET, "/a/info/lfs/locks", Some("path=x")), GitRequest::Locks);
+        assert_eq!(classify(&Method::POST, "/a/info/lfs/locks/verify", None), GitRequest::Locks);
+    }
+
+    #[test]
     fn hostile_paths_are_refused() {
         for path in [
             "/",
@@ -296,8 +343,6 @@ mod tests {
         assert_eq!(classify(post, "/a.git/info/lfs/objects/batch", None), GitRequest::Batch);
         assert_eq!(classify(get, &object, None), GitRequest::Object);
         for (method, path, status) in [
-            (post, "/a/info/lfs/locks/verify", 501),
-            (get, "/a/info/lfs/locks", 501),
             (get, "/a/info/lfs/objects/batch", 404),
             (get, &object[..object.len() - 2], 404),
             (&Method::PUT, &object, 404),
@@ -306,8 +351,6 @@ mod tests {
             assert_eq!(found.as_u16(), status, "{path}");
         }
         for (method, path, query, status) in [
-            (get, "/a/info/refs", Some("service=git-receive-pack"), 403),
-            (post, "/a/git-receive-pack", None, 403),
             (get, "/a/info/refs", None, 403),
             (get, "/a/HEAD", None, 403),
             (get, "/a/git-upload-pack", None, 405),

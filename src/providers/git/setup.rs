@@ -7,19 +7,20 @@ use tokio::sync::OnceCell;
 use super::{
     app::Tokens,
     config::{GitConfig, GitError},
-    lfs::Known,
+    lfs::LfsObjects,
     mirror::{
         describing::Describing, indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers,
         store::Mirrors,
     },
     origin::{client::OriginClient, templates::Origins},
     process::{program::Program, ssh::Ssh, system::System, tools::Tools},
+    push::PushPolicy,
     serve::{backend::Backend, pack_cache::PackCache},
 };
 use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
-    providers::{key_store::KeyStore, parts::Incoming},
+    providers::key_store::KeyStore,
 };
 
 /// The part of the requests at a time that is reserved for other nodes.
@@ -41,9 +42,8 @@ pub struct Git {
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
     pub(super) describing: Describing,
-    pub(super) lfs_known: Known,
-    /// Objects of Git LFS that are being fetched.
-    pub(super) lfs_incoming: Incoming,
+    pub(super) lfs: LfsObjects,
+    pub(super) push: PushPolicy,
     /// Empty repositories, by the format of their objects' names.
     pub(super) empty_repositories: [OnceCell<PathBuf>; 2],
 }
@@ -99,6 +99,7 @@ impl Git {
             private_origins: config.private_origins,
             program: program.clone(),
         });
+        let lfs = LfsObjects::new(origin.clone(), store.clone());
         let indexing = Indexing::new(&program, &store, &readers);
         let mirrors = Mirrors {
             program,
@@ -110,8 +111,14 @@ impl Git {
             queries: RepoQueries::default(),
             indexing,
         };
-        let (describing, lfs_known, lfs_incoming, empty_repositories) = Default::default();
-        Ok(Self { origin, mirrors, backend, exports, describing, lfs_known, lfs_incoming, empty_repositories })
+        let (describing, push, empty_repositories) = Default::default();
+        Ok(Self { origin, mirrors, backend, exports, describing, lfs, push, empty_repositories })
+    }
+
+    /// Sets what happens to pushes, LFS uploads and LFS locks. By default they are redirected to the origin.
+    #[must_use]
+    pub fn with_push(self, push: PushPolicy) -> Self {
+        Self { push, ..self }
     }
 
     /// Where the mirror of `key` is, or would be.

@@ -41,7 +41,7 @@ pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Op
 }
 
 /// A response without a content, with a text that says why.
-pub(crate) fn plain(status: StatusCode, text: &'static str) -> Response<Body> {
+pub(crate) fn plain(status: StatusCode, text: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(full(text));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

@@ -1,32 +1,31 @@
-//! Git LFS: the contents of large files, each with a key of its own. The repository has only a pointer to each.
+//! Git LFS. Each object is a key of its own, placed independently of its repository.
 //!
 //! ```text
-//!   git-lfs   POST org/repo.git/info/lfs/objects/batch  -->  holder of org/repo  -- are they there? -->  origin
-//!             links to the node that was asked          <--
-//!
-//!             GET org/repo.git/info/lfs/objects/OID/SIZE  -->  holder of that object, or the node that fetches it
+//!   git-lfs   POST org/repo.git/info/lfs/objects/batch    -->  holder of org/repo  -- batch -->  origin
+//!             links to the entry node                     <--
+//!             GET org/repo.git/info/lfs/objects/OID/SIZE  -->  holder of the object, or the node that fetches it
 //! ```
 //!
-//! An object never changes, and its name is its hash. So a node fetches it once, and any copy is as good as the
-//! origin's. Clients upload to the origin, which has the locks, too.
+//! An object is named by its hash, so it is fetched once and never revalidated. Uploads and locks go to the origin; see `push`.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `pointer` | the name of an object, and its key (pure) |
+//! | `pointer` | the name and key of an object (pure) |
 //! | `messages` | the batch API, as a server and as a client (pure) |
-//! | `batch`, `known` | answering a client that asks where its objects are |
-//! | `origin` | the LFS server of an origin |
-//! | `copy` | the copy on this machine: fetched, served and checked |
+//! | `origin` | requests to an origin's LFS server |
+//! | `batch_cache` | recent batches and their results (pure) |
+//! | `batch` | responding to batch requests, and requesting links in batches |
+//! | `object` | fetching, serving and verifying one object |
 
 mod batch;
-mod copy;
-mod known;
+mod batch_cache;
 mod messages;
+mod object;
 mod origin;
 mod pointer;
 
 pub(super) use self::{
-    known::Known,
-    messages::refusal,
+    messages::{is_upload, refusal},
+    object::LfsObjects,
     pointer::{OBJECTS, Pointer},
 };

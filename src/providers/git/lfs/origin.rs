@@ -1,24 +1,23 @@
-//! The LFS server of an origin. It is where git-lfs expects it, below the URL of the repository, and gets the
-//! same credentials.
+//! The LFS server of an origin, at git-lfs's default location below the repository URL.
 //!
 //! ```text
 //!   POST URL.git/info/lfs/objects/batch   -->  origin
-//!   a link, and fields for its request    <--
+//!   links, with headers for each          <--
 //!   GET LINK                              -->  origin, or another host such as an object store
 //! ```
 //!
-//! A link is like a redirect: it may lead to a private network only if the operator allows that. The node's own
-//! credentials go to the host of the repository alone, and the fields of a link to the host of the link.
+//! The egress policy applies to links as to redirects. The node's credentials go only to the repository's host, and the headers
+//! of a link only to the link's host.
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use headers::{ContentRange, HeaderMapExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyDataStream;
 use url::Url;
 
 use super::{
-    messages::{self, Download, MEDIA_TYPE, Missing},
+    messages::{self, Download, MEDIA_TYPE, ObjectError},
     pointer::Pointer,
 };
 use crate::{
@@ -26,182 +25,144 @@ use crate::{
     provider::{Body, UpdateError},
     providers::{
         credentials::take_user,
+        egress_policy::{REDIRECTS_MAX, is_same_host, redirect_refusal},
         git::{
             origin::{
-                client::{pin, redirected},
+                client::{OriginClient, pin},
                 template::Remote,
             },
-            setup::Git,
+            path::lfs_url,
         },
-        later::asks_for_patience,
-        parts::{Arriving, resumable},
-        reach::{REDIRECTS_MAX, is_same_host, redirect_refusal},
+        origin_error::{OriginError, host},
+        parts::Arriving,
     },
     util::body::buffer_prefix,
 };
 
-/// Longest answer about objects: a thousand signed links with their fields.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The size limit of a batch response: a thousand signed links with their headers.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// The LFS server for one repository.
-pub(super) struct Server<'g> {
-    git: &'g Git,
+/// The LFS server of one repository.
+pub(super) struct Server<'a> {
+    origin: &'a OriginClient,
     pub(super) remote: Remote,
     /// The URL of the repository.
     url: Url,
 }
 
-impl Git {
-    /// The LFS server of the origin.
+impl<'a> Server<'a> {
+    /// Resolves the address and the credentials.
     ///
     /// # Errors
-    /// The origin cannot be reached by HTTP, or may not be reached.
-    pub(super) async fn lfs_server(&self, repository: &Key) -> Result<Server<'_>, UpdateError> {
-        let mut remote = self.origin.allowed(repository)?;
+    /// The repository is not allowed, has no HTTP origin, or the node cannot get its credentials.
+    pub(super) async fn new(origin: &'a OriginClient, repository: &Key) -> Result<Self, UpdateError> {
+        let mut remote = origin.allowed(repository)?;
         if !remote.scheme.is_http() {
-            return Err(UpdateError::Forbidden("its origin is not reached by HTTP, and so has no Git LFS".to_owned()));
+            return Err(UpdateError::Forbidden("Git LFS needs an HTTP or HTTPS origin".to_owned()));
         }
-        let url = self.origin.prepare(&mut remote).await?;
-        Ok(Server { git: self, remote, url })
+        let url = origin.prepare(&mut remote).await?;
+        Ok(Self { origin, remote, url })
     }
 
-    /// Fails unless the origin has `object`.
-    pub(in crate::providers::git) async fn is_object_at_origin(
-        &self,
-        repository: &Key,
-        object: &Pointer,
-    ) -> Result<(), UpdateError> {
-        self.lfs_server(repository).await?.place_of(object).await.map(drop)
-    }
-}
-
-impl Server<'_> {
-    /// Where the origin has each of `objects`.
+    /// Returns a link or an error for each of `objects`, in their order.
     ///
     /// # Errors
-    /// It does not say so.
-    pub(super) async fn find(&self, objects: &[Pointer]) -> Result<Vec<Result<Download, Missing>>, UpdateError> {
-        let request = Request::post(batch_url(&self.url))
+    /// The request fails as a whole.
+    pub(super) async fn batch(&self, objects: &[Pointer]) -> Result<Vec<Result<Download, ObjectError>>, UpdateError> {
+        let request = Request::post(lfs_url(self.url.as_str(), "objects/batch"))
             .header(header::ACCEPT, MEDIA_TYPE)
             .header(header::CONTENT_TYPE, MEDIA_TYPE)
-            .body(Bytes::from(messages::question(objects)));
+            .body(Bytes::from(messages::request(objects)));
         let request = request.map_err(|error| UpdateError::Failed(error.to_string()))?;
-        let (_, answer) = self.git.origin.exchange(request, &self.remote).await?;
-        let body = found(answer)?.into_body();
-        let unusable = |reason: String| UpdateError::Unavailable(format!("the answer of the LFS server: {reason}"));
-        match buffer_prefix(body, ANSWER_BYTES_MAX).await.map_err(|error| unusable(error.to_string()))?.into_bytes() {
-            Ok(bytes) => messages::read_answer(&bytes, objects).map_err(|error| unusable(error.to_string())),
-            Err(_) => Err(unusable("it is too long".to_owned())),
+        let (url, response) = self.origin.exchange(request, &self.remote).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            self.origin.tokens.invalidate(&self.url);
+        }
+        let body = buffer_prefix(successful(&url, response)?.into_body(), RESPONSE_BYTES_MAX).await;
+        let body =
+            body.map_err(|error| UpdateError::Unavailable(format!("LFS batch response interrupted: {error}")))?;
+        let bytes = body.into_bytes().map_err(|_| self.unusable("a batch response that is too large"))?;
+        messages::parse_response(&bytes, objects).map_err(|_| self.unusable("an invalid batch response"))
+    }
+
+    /// Classifies the error of one object in a batch response.
+    pub(super) fn classify(&self, error: &ObjectError) -> UpdateError {
+        match StatusCode::from_u16(error.code) {
+            _ if error.is_missing() => UpdateError::NotFound,
+            Ok(status) => OriginError::from_response(&self.url, status, &HeaderMap::new()).into(),
+            Err(_) => self.unusable("neither a link nor a valid error for the object"),
         }
     }
 
-    /// The content of an object. If it breaks off, it continues with a new link.
+    /// Streams the object at `link`, starting at `offset`.
     ///
     /// # Errors
-    /// The origin does not have it, or does not give it.
-    pub(super) async fn read<'s>(&'s self, object: &'s Pointer) -> Result<Arriving<'s>, UpdateError> {
-        let from = move |at| self.read_from(object, at).boxed();
-        Ok(resumable(object.oid.clone(), from(0).await?, from))
-    }
-
-    async fn place_of(&self, object: &Pointer) -> Result<Download, UpdateError> {
-        let place = self.find(std::slice::from_ref(object)).await?.pop();
-        place.ok_or(UpdateError::NotFound)?.map_err(|missing| match missing.code {
-            404 | 410 | 422 => UpdateError::NotFound,
-            code => UpdateError::Unavailable(format!("the LFS server answered {code}: {}", missing.message)),
-        })
-    }
-
-    async fn read_from(&self, object: &Pointer, at: u64) -> Result<Arriving<'_>, UpdateError> {
-        let download = self.place_of(object).await?;
-        let answer = found(self.download(&download, at).await?)?;
-        let begins = answer.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range());
-        if begins.map_or(0, |(first, _)| first) != at {
-            return Err(UpdateError::Unavailable("the origin does not give the rest of an object".to_owned()));
+    /// The request fails, or the server ignores the offset.
+    pub(super) async fn read(&self, link: &Download, offset: u64) -> Result<Arriving<'static>, UpdateError> {
+        let response = self.follow(link, offset).await?;
+        let range = response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range());
+        if range.map_or(0, |(first, _)| first) != offset {
+            return Err(self.unusable("the wrong range of an object"));
         }
-        let broken = |error| UpdateError::Unavailable(format!("an object of Git LFS broke off: {error}"));
-        Ok(BodyDataStream::new(answer.into_body()).map_err(broken).boxed())
+        let interrupted = |error| UpdateError::Unavailable(format!("LFS download interrupted: {error}"));
+        Ok(BodyDataStream::new(response.into_body()).map_err(interrupted).boxed())
     }
 
-    /// The answer to a GET of `download`, from this byte on.
-    async fn download(&self, download: &Download, from: u64) -> Result<Response<Body>, UpdateError> {
-        let unusable = |error: &str| UpdateError::Unavailable(format!("the link of the LFS server: {error}"));
-        let mut link = Url::parse(&download.href).map_err(|error| unusable(&error.to_string()))?;
-        let mut fields = fields_of(download).ok_or_else(|| unusable("its fields are not valid"))?;
-        if let Some(user) = take_user(&mut link).map_err(unusable)? {
-            fields.insert(header::AUTHORIZATION, user);
+    async fn follow(&self, download: &Download, offset: u64) -> Result<Response<Body>, UpdateError> {
+        let invalid = || self.unusable("an invalid link");
+        let mut link = Url::parse(&download.href).map_err(|_| invalid())?;
+        let mut headers = headers_of(download).ok_or_else(invalid)?;
+        if let Some(user) = take_user(&mut link).map_err(|_| invalid())? {
+            headers.insert(header::AUTHORIZATION, user);
         }
-        let (mut before, mut at) = (self.url.clone(), link.clone());
+        let (mut previous, mut url) = (self.url.clone(), link.clone());
         for _ in 0..=REDIRECTS_MAX {
-            if let Some(reason) = redirect_refusal(&before, &at, &self.url, self.git.origin.private_origins) {
-                return Err(UpdateError::Forbidden(format!("the LFS server of the origin cannot be used: {reason}")));
+            if let Some(reason) = redirect_refusal(&previous, &url, &self.url, self.origin.private_origins) {
+                return Err(UpdateError::Forbidden(format!("cannot follow the LFS server's link: {reason}")));
             }
-            let answer = self.get(&at, if is_same_host(&link, &at) { fields.clone() } else { HeaderMap::new() }, from);
-            let answer = answer.await?;
-            let target = answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection());
-            let Some(target) = target else { return Ok(answer) };
-            let next = target.to_str().ok().and_then(|target| at.join(target).ok());
-            before = std::mem::replace(&mut at, next.ok_or_else(|| redirected("it has no target"))?);
+            let headers = if is_same_host(&link, &url) { headers.clone() } else { HeaderMap::new() };
+            let response = self.get(&url, headers, offset).await?;
+            let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
+            let Some(location) = location else { return Ok(successful(&url, response)?) };
+            let next = location.to_str().ok().and_then(|location| url.join(location).ok());
+            previous = std::mem::replace(&mut url, next.ok_or_else(invalid)?);
         }
-        Err(redirected("too often"))
+        Err(self.unusable("a link with too many redirects"))
     }
 
-    async fn get(&self, at: &Url, fields: HeaderMap, from: u64) -> Result<Response<Body>, UpdateError> {
-        let is_origins = is_same_host(&self.url, at);
-        let addresses = match is_origins {
+    async fn get(&self, url: &Url, mut headers: HeaderMap, offset: u64) -> Result<Response<Body>, UpdateError> {
+        let is_origin = is_same_host(&self.url, url);
+        let addresses = match is_origin {
             true => self.remote.addresses.clone(),
-            false if self.git.origin.private_origins => Vec::new(),
-            false => pin(at).await?,
+            false if self.origin.private_origins => Vec::new(),
+            false => pin(url).await?,
         };
-        let mut request = Request::get(at.as_str())
-            .body(Bytes::new())
-            .map_err(|error| UpdateError::Unavailable(format!("the link of the LFS server: {error}")))?;
-        *request.headers_mut() = fields;
-        if let Some(own) = self.remote.authorization.as_ref().filter(|_| is_origins) {
-            request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| own.clone());
+        if let Some(own) = self.remote.authorization.as_ref().filter(|_| is_origin) {
+            headers.entry(header::AUTHORIZATION).or_insert_with(|| own.clone());
         }
-        if from > 0 {
-            let rest = HeaderValue::from_str(&format!("bytes={from}-")).expect("digits are visible");
-            request.headers_mut().insert(header::RANGE, rest);
+        if offset > 0 {
+            headers
+                .insert(header::RANGE, HeaderValue::from_str(&format!("bytes={offset}-")).expect("digits are valid"));
         }
-        self.git.origin.program.tools.ask(request, &addresses).await.map_err(UpdateError::Unavailable)
+        let mut request =
+            Request::get(url.as_str()).body(Bytes::new()).map_err(|_| self.unusable("an invalid link"))?;
+        *request.headers_mut() = headers;
+        self.origin.program.tools.ask(request, &addresses).await.map_err(UpdateError::Unavailable)
+    }
+
+    fn unusable(&self, what: &str) -> UpdateError {
+        UpdateError::Unavailable(format!("the LFS server at {} returned {what}", host(&self.url)))
     }
 }
 
-/// Where git-lfs asks for the objects of the repository at `url`.
-fn batch_url(url: &Url) -> String {
-    let url = url.as_str().trim_end_matches('/');
-    format!("{}.git/info/lfs/objects/batch", url.strip_suffix(".git").unwrap_or(url))
+fn headers_of(download: &Download) -> Option<HeaderMap> {
+    let parse = |(name, value): (&String, &String)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?));
+    download.header.iter().flatten().map(parse).collect()
 }
 
-fn fields_of(download: &Download) -> Option<HeaderMap> {
-    let field = |(name, value): (&String, &String)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?));
-    download.header.iter().flatten().map(field).collect()
-}
-
-/// The answer, if it has what was asked for.
-fn found(answer: Response<Body>) -> Result<Response<Body>, UpdateError> {
-    if let Some(later) = asks_for_patience(answer.status(), answer.headers()) {
-        return Err(later);
-    }
-    match answer.status() {
-        status if status.is_success() => Ok(answer),
-        StatusCode::NOT_FOUND | StatusCode::GONE => Err(UpdateError::NotFound),
-        status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            Err(UpdateError::Forbidden(format!("the LFS server of the origin answered {status}")))
-        }
-        status => Err(UpdateError::Unavailable(format!("the LFS server of the origin answered {status}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lfs_server_is_where_git_lfs_expects_it() {
-        for url in ["https://h.example/a/b", "https://h.example/a/b.git", "https://h.example/a/b.git/"] {
-            assert_eq!(batch_url(&Url::parse(url).unwrap()), "https://h.example/a/b.git/info/lfs/objects/batch");
-        }
+fn successful(url: &Url, response: Response<Body>) -> Result<Response<Body>, OriginError> {
+    match response.status() {
+        status if status.is_success() => Ok(response),
+        status => Err(OriginError::from_response(url, status, response.headers())),
     }
 }

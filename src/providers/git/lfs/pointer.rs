@@ -60,11 +60,6 @@ impl Pointer {
         Some((Key::new(repository).ok()?, Self::parse(name)?))
     }
 
-    /// Its SHA-256.
-    pub(crate) fn oid(&self) -> &str {
-        &self.oid
-    }
-
     /// The key of this object of `repository`.
     ///
     /// # Errors

@@ -1,0 +1,152 @@
+//! The operations on the key of a repository.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+
+use super::{
+    fetch::OriginOperation,
+    lfs,
+    origin::template::{Remote, Scheme, url_encoded},
+    path::{self, GitRequest},
+    resource::{Caller, Resource},
+    serve::bundle::{self, Bundle},
+    setup::Git,
+};
+use crate::{
+    key::{Key, NodeName},
+    provider::{
+        AtLeast, Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, Unchecked, UpdateContext,
+        UpdateError, VERSION,
+    },
+    providers::{key_store::KEY_FILE, parts::plain, programs::Bridge},
+};
+
+/// One repository, mirrored or not.
+pub(super) struct Repository<'a> {
+    pub(super) git: &'a Git,
+    pub(super) key: &'a Key,
+}
+
+#[async_trait]
+impl Resource for Repository<'_> {
+    async fn fetch(&self, context: &UpdateContext) -> Result<bool, UpdateError> {
+        self.git.fetch(self.key, self.git.origin.allowed(self.key)?, context).await
+    }
+
+    async fn copy_from(&self, peer: &NodeName, context: &UpdateContext) -> Result<bool, UpdateError> {
+        let Self { git, key } = *self;
+        let bridge = Bridge::new(git.mirrors.program.tools.listen().await?, context, peer, key);
+        let remote = Remote {
+            url: format!("{}{}.git", bridge.origin(), url_encoded(key)),
+            origin: bridge.origin(),
+            authorization: Some(bridge.authorization()),
+            scheme: Scheme::Http,
+            addresses: Vec::new(),
+            proxied: false,
+            host_from_key: false,
+        };
+        tokio::select! {
+            outcome = git.mirrors.update_from(key, &remote, context) => outcome,
+            never = bridge.run() => match never {},
+        }
+    }
+
+    fn updated(&self) {
+        self.git.mirrors.indexing.begin(self.git.mirrors.store.key_dir(self.key));
+    }
+
+    /// Looks for HEAD, which a repository without commits lacks.
+    async fn probe_origin(&self) -> Result<(), UpdateError> {
+        let has_head = self.git.reach(self.key, self.git.origin.allowed(self.key)?, OriginOperation::Probe).await?;
+        if has_head { Ok(()) } else { Err(UpdateError::NotFound) }
+    }
+
+    async fn serve(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        let Self { git, key } = *self;
+        let key_dir = git.mirrors.store.key_dir(key);
+        if !git.mirrors.store.holds(key, KEY_FILE).await? {
+            return Err(ServeError::NotHeld);
+        }
+        // Read before the references: they may change in between, but not become older.
+        let version = git.mirrors.store.settled_version(key).await;
+        let kind = path::classify(request.method(), request.uri().path(), request.uri().query());
+        let (backend, named) = match (caller, version, &kind) {
+            (Caller::Peer, ..) => (&git.exports, version),
+            (Caller::Client, None, GitRequest::Advertisement | GitRequest::UploadPack) => {
+                (&git.backend, git.mirrors.unsettled_version(key).await)
+            }
+            (Caller::Client, ..) => (&git.backend, version),
+        };
+        let pack_cache = &git.mirrors.pack_cache;
+        let durable = &git.mirrors.store.durable;
+        let mut response = match kind {
+            GitRequest::Advertisement => pack_cache.exchange(backend, key_dir, "/info/refs", version, request).await?,
+            GitRequest::UploadPack => match bundle::asks_for_bundles(request).await? {
+                (_, true) => bundle::list(Bundle::is_offered(durable, &key_dir).await?),
+                (request, false) => {
+                    unchecked(pack_cache.exchange(backend, key_dir, "/git-upload-pack", version, request).await?)
+                }
+            },
+            GitRequest::Bundle => unchecked(Bundle::respond(durable, &key_dir, &request.into_parts().0).await?),
+            GitRequest::Batch => return git.lfs.batches.respond(key, request).await,
+            GitRequest::Object if caller == Caller::Peer => {
+                return Ok(git.lfs.batches.export(key, request.uri().path()));
+            }
+            GitRequest::Push => return Ok(plain(StatusCode::FORBIDDEN, "this mirror accepts no pushes\n")),
+            GitRequest::Locks => {
+                return Ok(lfs::refusal(StatusCode::NOT_IMPLEMENTED, "this mirror keeps no LFS locks"));
+            }
+            GitRequest::Object => return Ok(lfs::refusal(StatusCode::NOT_FOUND, "this is the key of a repository")),
+            GitRequest::RefusedLfs(status, text) => return Ok(lfs::refusal(status, text)),
+            GitRequest::Refused(status, text) => return Ok(refusal(status, text)),
+        };
+        response.headers_mut().extend(named.map(|version| (VERSION, AtLeast::Version(version).to_value())));
+        Ok(response)
+    }
+
+    async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
+        self.git.respond_early(self.key, request).await
+    }
+
+    /// Returns whether the mirror has the object, and references that are at least as new.
+    async fn has_part(&self, object: &str) -> Result<bool, ProviderError> {
+        self.git.mirrors.has_object(self.key, object).await
+    }
+
+    async fn version(&self) -> Result<Option<DataVersion>, ProviderError> {
+        self.git.mirrors.data_version(self.key).await
+    }
+
+    async fn verify(&self, throttle: &ScrubThrottle) -> Result<(), ServeError> {
+        self.git.mirrors.verify(self.key, throttle).await
+    }
+
+    async fn describe(&self) -> Result<Description, ProviderError> {
+        let Self { git, key } = *self;
+        // Looked up first: a mirror that is touched while it is described is described anew.
+        let updated_ms = git.mirrors.store.touched_ms(key).await;
+        let describe = async {
+            Ok(Description {
+                version: Some(git.mirrors.version(key).await.map_err(ProviderError::new)?),
+                bytes: Some(git.mirrors.store.bytes(key).await?),
+                updated_ms,
+            })
+        };
+        git.describing.of(key, updated_ms, describe).await
+    }
+}
+
+/// Objects are sent as they are packed.
+fn unchecked(mut response: Response<Body>) -> Response<Body> {
+    response.extensions_mut().insert(Unchecked);
+    response
+}
+
+pub(super) fn refusal(status: StatusCode, text: &'static str) -> Response<Body> {
+    let mut response = plain(status, text);
+    if status == StatusCode::METHOD_NOT_ALLOWED {
+        response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("POST"));
+    }
+    response
+}
