@@ -215,7 +215,7 @@ impl Cluster<'_> {
             LogFormat::Text => format!("{} | ", name(index)),
             LogFormat::Json => String::new(),
         };
-        let variables = self.options.provider.to_variables();
+        let variables = self.options.provider.to_variables()?;
         let started =
             child::start(index, &self.arguments(index)?, &variables, prefix, self.sender.clone(), self.stop.clone())?;
         self.children.push(started);

@@ -6,13 +6,17 @@ use std::{
 };
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use datad_gossip::{
     key::Key,
     provider::Provider,
-    providers::{AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials},
+    providers::{
+        AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials, files::Symlinks,
+        git::PushPolicy,
+    },
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{failure::Failure, limits, secret};
 
@@ -47,6 +51,12 @@ pub(crate) struct ProviderOptions {
     #[arg(long, env = "DATAD_FILES_HIDDEN", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) files_hidden: Option<bool>,
+    /// With --files DIR: where symbolic links may point [default: folder with --auth or --allow, otherwise source]
+    #[arg(long, env = "DATAD_FILES_SYMLINKS", value_name = "SCOPE")]
+    pub(crate) files_symlinks: Option<SymlinkScope>,
+    /// With --git: how to handle pushes, LFS uploads and LFS locks [default: redirect]
+    #[arg(long, env = "DATAD_GIT_PUSH", value_name = "MODE")]
+    pub(crate) git_push: Option<PushMode>,
     /// With --git: other origins for keys that begin with PREFIX, such as `git.corp/=ssh://git@git.corp/{key}.git`, where
     /// `{key}` stands for what follows PREFIX
     #[arg(long, env = "DATAD_GIT_ORIGIN", value_name = "PREFIX=TEMPLATE", num_args = 1.., value_delimiter = ',')]
@@ -65,6 +75,9 @@ pub(crate) struct ProviderOptions {
     /// The variable may hold the lines themselves
     #[arg(long, env = "DATAD_ORIGIN_CREDENTIALS", value_name = "F", hide_env_values = true)]
     pub(crate) origin_credentials: Option<String>,
+    /// PEM file with CA certificates to trust for origins, in addition to the system's. Applies to git, LFS, web servers and S3
+    #[arg(long, env = "DATAD_ORIGIN_CA", value_name = "FILE")]
+    pub(crate) origin_ca: Option<PathBuf>,
     /// Allow hosts in keys and redirects to be this machine or in private networks. Hosts in these
     /// options may be anywhere
     #[arg(long, env = "DATAD_PRIVATE_ORIGINS", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
@@ -75,6 +88,24 @@ pub(crate) struct ProviderOptions {
     #[arg(num_args = 1.., value_delimiter = ',')]
     #[serde(alias = "git_allow")]
     pub(crate) allow: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum SymlinkScope {
+    /// Only below the folder that contains the link.
+    Folder,
+    /// Anywhere in the source directory.
+    Source,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum PushMode {
+    /// Redirect the client to an HTTP(S) origin, unless it sends a token of this cluster.
+    Redirect,
+    /// Refuse, and explain how to push to the origin.
+    Refuse,
 }
 
 /// The checked options: where the data comes from.
@@ -111,9 +142,17 @@ pub(crate) struct Upstream {
     credentials: OriginCredentials,
     /// Whether hosts that strangers chose may be in private networks.
     private: bool,
+    push: PushPolicy,
+    /// `None`: depends on the allow list.
+    symlinks: Option<Symlinks>,
 }
 
 impl Upstream {
+    /// Confines symbolic links by default if clients have individual rights.
+    pub(crate) fn with_rights(self, has_rights: bool) -> Self {
+        Self { symlinks: self.symlinks.or(has_rights.then_some(Symlinks::WithinFolder)), ..self }
+    }
+
     /// Uses the credentials of `other` from now on, also in the provider that was opened with these.
     pub(crate) fn take_credentials(&self, other: &Self) {
         self.credentials.replace(&other.credentials);
@@ -185,7 +224,17 @@ impl ProviderOptions {
 
     /// How this node connects to origins.
     pub(crate) fn upstream(&self) -> Result<Upstream, Failure> {
-        Ok(Upstream { credentials: self.credentials()?, private: self.private_origins.unwrap_or_default() })
+        let push = if self.git_push == Some(PushMode::Refuse) { PushPolicy::Refuse } else { PushPolicy::Redirect };
+        let symlinks = self.files_symlinks.map(|scope| match scope {
+            SymlinkScope::Folder => Symlinks::WithinFolder,
+            SymlinkScope::Source => Symlinks::WithinSource,
+        });
+        Ok(Upstream {
+            credentials: self.credentials()?,
+            private: self.private_origins.unwrap_or_default(),
+            push,
+            symlinks,
+        })
     }
 
     fn credentials(&self) -> Result<OriginCredentials, Failure> {
@@ -193,7 +242,10 @@ impl ProviderOptions {
             (_, Some(path)) => secret::read(path)?,
             (text, None) => text.clone().unwrap_or_default(),
         };
-        Ok(OriginCredentials::parse(&text).map_err(anyhow::Error::from)?)
+        let credentials = OriginCredentials::parse(&text).map_err(anyhow::Error::from)?;
+        let Some(path) = &self.origin_ca else { return Ok(credentials) };
+        let option = || format!("--origin-ca {}", path.display());
+        Ok(credentials.with_ca(&std::fs::read(path).with_context(option)?).with_context(option)?)
     }
 
     /// The file with the credentials, unless the option has the credentials themselves.
@@ -217,49 +269,17 @@ impl ProviderOptions {
 
     /// The options for another process of this program: as variables, for they may have a password,
     /// and every user can read arguments.
-    pub(crate) fn to_variables(&self) -> Vec<(String, String)> {
-        let mut variables = Vec::new();
-        let mut option = |name: &str, value: &str| variables.push((format!("DATAD_{name}"), value.to_owned()));
-        if let Some(template) = &self.git {
-            option("GIT", template);
+    pub(crate) fn to_variables(&self) -> anyhow::Result<Vec<(String, String)>> {
+        fn text(value: &Value) -> String {
+            match value {
+                Value::String(text) => text.clone(),
+                Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(","),
+                other => other.to_string(),
+            }
         }
-        if let Some(others) = &self.git_origin {
-            option("GIT_ORIGIN", &others.join(","));
-        }
-        if let Some(source) = &self.files {
-            option("FILES", source);
-        }
-        if let Some(folders) = &self.files_prefix {
-            option("FILES_PREFIX", &folders.join(","));
-        }
-        if let Some(program) = &self.exec {
-            option("EXEC", program);
-        }
-        if let Some(url) = &self.data_url {
-            option("DATA_URL", url);
-        }
-        if let Some(bytes) = self.git_cache_bytes {
-            option("GIT_CACHE_BYTES", &bytes.to_string());
-        }
-        if let Some(config) = &self.git_ssh_config {
-            option("GIT_SSH_CONFIG", &config.to_string_lossy());
-        }
-        if let Some(depth) = self.key_depth {
-            option("KEY_DEPTH", &depth.to_string());
-        }
-        if let Some(hidden) = self.files_hidden {
-            option("FILES_HIDDEN", &hidden.to_string());
-        }
-        if let Some(private) = self.private_origins {
-            option("PRIVATE_ORIGINS", &private.to_string());
-        }
-        if let Some(credentials) = &self.origin_credentials {
-            option("ORIGIN_CREDENTIALS", credentials);
-        }
-        if let Some(patterns) = &self.allow {
-            option("ALLOW", &patterns.join(","));
-        }
-        variables
+        let options = serde_json::to_value(self).context("an option is not valid UTF-8")?;
+        let set = options.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+        Ok(set.map(|(name, value)| (format!("DATAD_{}", name.to_ascii_uppercase()), text(value))).collect())
     }
 }
 
@@ -301,14 +321,18 @@ pub(crate) fn open(
             config.serving_max = config.serving_max.min(limits::shares().exchanges);
             config.cache_bytes = cache_bytes.unwrap_or(config.cache_bytes);
             (config.ssh_config, config.supervisor) = (ssh_config, this_program());
-            Ok(Arc::new(Git::open(config).context("cannot serve git repositories")?))
+            Ok(Arc::new(Git::open(config).context("cannot serve git repositories")?.with_push(upstream.push)))
         }
         Origin::Files { source, key_depth, hidden } => {
             let mut config = FilesConfig::new(source, data.join("files"));
             (config.hidden, config.credentials) = (hidden, upstream.credentials);
             config.private_origins = upstream.private;
             (config.allow, config.key_depth, config.except) = (allow, key_depth, except);
-            Ok(Arc::new(Files::open(config).context("cannot serve files")?))
+            let files = Files::open(config).context("cannot serve files")?;
+            Ok(Arc::new(match upstream.symlinks {
+                Some(symlinks) => files.with_symlinks(symlinks),
+                None => files,
+            }))
         }
         Origin::Both { git, files, folders } => {
             let git = open(*git, allow.clone(), upstream.clone(), data, except.clone())?;
@@ -379,11 +403,14 @@ mod tests {
             data_url: Some("unix:s".into()),
             key_depth: Some(3),
             files_hidden: Some(true),
+            files_symlinks: Some(SymlinkScope::Source),
+            git_push: Some(PushMode::Refuse),
+            origin_ca: Some("ca.pem".into()),
             private_origins: Some(true),
             origin_credentials: Some("host user password".into()),
             allow: Some(vec!["a/*".into(), "b".into()]),
         };
-        let variables = options.to_variables();
+        let variables = options.to_variables().unwrap();
         let command = ProviderOptions::augment_args(clap::Command::new("x"));
         for argument in command.get_arguments() {
             let name = argument.get_env().unwrap().to_str().unwrap();

@@ -102,7 +102,7 @@ impl Plan {
             is_open: own.auth.auth.unwrap_or_default() == Auth::None && own.http_tls_client_ca.is_none(),
             allow: AllowList::new(own.provider.allow.iter().flatten()),
             http: own.http.unwrap_or(SocketAddr::from(([127, 0, 0, 1], PORT))),
-            upstream: own.provider.upstream()?,
+            upstream: own.provider.upstream()?.with_rights(own.auth.auth.unwrap_or_default() != Auth::None),
             except: own.secrets().map(Path::to_owned).collect(),
             advertise_http: own.advertise_http,
             admin_token_file: own.admin_token_file,

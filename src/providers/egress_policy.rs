@@ -23,17 +23,38 @@ pub(crate) const REDIRECTS_MAX: usize = 5;
 
 /// Words that are a path component of sign-in pages, or the first label of hosts that only serve
 /// those.
-const SIGN_IN: &[&str] =
-    &["login", "log_in", "log-in", "signin", "sign_in", "sign-in", "logon", "sso", "saml", "saml2", "oauth", "oauth2"];
+const SIGN_IN: &[&str] = &[
+    "login",
+    "log_in",
+    "log-in",
+    "signin",
+    "sign_in",
+    "sign-in",
+    "logon",
+    "sso",
+    "saml",
+    "saml2",
+    "oauth",
+    "oauth2",
+    "openid-connect",
+    "_signin",
+];
 
-/// Whether a redirect to `url` leads to a sign-in page, by the usual names of such pages.
+/// Returns whether a redirect leads to a URL that looks like a sign-in page. Words that the original URL also has, such as the
+/// name of a package, do not count.
+pub(crate) fn leads_to_sign_in(from: &Url, to: &Url) -> bool {
+    sign_in_words(to).any(|word| sign_in_words(from).all(|requested| requested != word))
+}
+
 pub(crate) fn is_sign_in(url: &Url) -> bool {
-    let is_word = |part: &str| {
-        let part = part.split('.').next().unwrap_or_default();
-        SIGN_IN.iter().any(|word| part.eq_ignore_ascii_case(word))
-    };
-    let host = url.domain().is_some_and(|name| is_word(name) || name.starts_with("accounts."));
-    host || url.path_segments().is_some_and(|mut parts| parts.any(is_word))
+    sign_in_words(url).next().is_some()
+}
+
+fn sign_in_words(url: &Url) -> impl Iterator<Item = &'static str> {
+    let parts = url.domain().into_iter().chain(url.path().split('/'));
+    let stems = parts.filter_map(|part| part.split(['.', ';']).next());
+    let accounts = url.domain().is_some_and(|name| name.starts_with("accounts.")).then_some("accounts");
+    stems.filter_map(|stem| SIGN_IN.iter().copied().find(|word| stem.eq_ignore_ascii_case(word))).chain(accounts)
 }
 
 /// Whether `ip` is not an address of the public internet.

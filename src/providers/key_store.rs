@@ -24,7 +24,6 @@ use futures::{
 };
 use sha2::{Digest, Sha256};
 
-pub(crate) use crate::durable::blocking;
 use crate::{
     durable::{Durable, Space},
     key::{KEY_BYTES_MAX, Key},

@@ -237,7 +237,7 @@ async fn operations_accept_a_repository_as_users_write_it() {
 async fn a_request_that_is_refused_does_not_fetch_a_repository() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"one")]).await;
-    let cluster = cluster(&upstream, QUICK).await;
+    let cluster = Cluster::start(3, QUICK, &["--git", &upstream.git_template(), "--git-push", "refuse"]).await;
     let lfs = "/some/repo.git/info/lfs";
     let refused = |port: u16| async move {
         for (method, path, status) in [

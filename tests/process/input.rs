@@ -58,7 +58,7 @@ async fn invalid_repository_paths_are_refused_before_any_request_or_write() {
 async fn pushes_and_the_dumb_protocol_are_refused_without_a_request_to_the_origin() {
     let upstream = Upstream::start().await;
     upstream.create("some/repo", &[("file", b"one")]).await;
-    let cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template()]).await;
+    let cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template(), "--git-push", "refuse"]).await;
     let port = cluster.nodes[0].http;
     assert_eq!(raw(port, "GET", "/some/repo/info/refs?service=git-upload-pack").await.0, 200);
     cluster.until_held("some/repo", 2).await;

@@ -46,7 +46,7 @@ async fn large_files_cloned_everywhere_at_once_are_fetched_once() {
     }
     let holders = cluster.until_held(&key_of(&oids[0], one.len()), 2).await;
     assert_eq!([&oids[0], &oids[1]].map(|oid| upstream.reads(&object_path(oid))), [1, 1]);
-    assert!(upstream.batches() <= 4, "one for each object, and one for the clients of each holder of the repository");
+    assert!(upstream.batches() <= 3, "at most one for each node");
 
     // Any part of it, from any node, is the same.
     let path = format!("{LFS}/objects/{}/{}", oids[0], one.len());
@@ -158,7 +158,7 @@ async fn uploads_and_locks_are_explained_and_disturb_no_other() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("README", b"hello")]).await;
     upstream.commit_large(REPO, &[("one.bin", b"one")]).await;
-    let cluster = cluster(&upstream).await;
+    let cluster = Cluster::start(3, QUICK, &["--git", &upstream.git_template(), "--git-push", "refuse"]).await;
     let clone = Checkout::clone_large(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap();
     let pulled = clone.git(&["-c", "alias.pull-all=!git lfs pull 2>&1 && git lfs fetch --all 2>&1", "pull-all"]).await;
     let pulled = pulled.unwrap().to_lowercase();
@@ -166,13 +166,13 @@ async fn uploads_and_locks_are_explained_and_disturb_no_other() {
 
     let refused = batch(cluster.nodes[0].http, "upload", &"0".repeat(64), 1).await;
     assert_eq!(refused.status, StatusCode::FORBIDDEN);
-    assert!(json_of(&refused)["message"].as_str().unwrap().contains("pushurl"));
+    assert!(json_of(&refused)["message"].as_str().unwrap().contains("pushInsteadOf"));
     std::fs::write(clone.path.join("two.bin"), "two").unwrap();
     clone.git(&["add", "two.bin"]).await.unwrap();
     clone.git(&["commit", "--quiet", "--message=two"]).await.unwrap();
     for args in [&["lfs", "push", "origin", "main"][..], &["lfs", "lock", "one.bin"], &["lfs", "locks"]] {
         let complaint = clone.git(args).await.expect_err("this is a mirror");
-        assert!(complaint.contains("remote.origin.pushurl"), "{args:?}: {complaint}");
+        assert!(complaint.contains("pushInsteadOf"), "{args:?}: {complaint}");
     }
     // git-lfs asks the origin, once it is told to.
     let origin = format!("{}/git/{REPO}.git", upstream.url());

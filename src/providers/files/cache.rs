@@ -254,7 +254,7 @@ mod tests {
         let Written { sha256, sums, .. } =
             draft.write(stream::iter(parts), Expected { size: Some(size), sha256: None }, None).await?;
         let (content_type, validator) = ("text/plain".to_owned(), String::new());
-        let object = Object { size, sha256, modified: 0, content_type, validator, sums, fields: BTreeMap::new() };
+        let object = Object { size, sha256, modified: 0, content_type, validator, sums, headers: BTreeMap::new() };
         let manifest = Manifest::new(key(name), [(String::new(), object)].into());
         let version = alone().version(manifest.version());
         Ok(cache.commit(&key(name), draft, manifest, version).await?)

@@ -9,7 +9,7 @@ use crate::providers::parts::Arriving;
 
 /// What the source reports about an object without its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Upstream {
+pub(crate) struct Metadata {
     /// In bytes; `None` if the source does not know it before the end.
     pub(crate) size: Option<u64>,
     /// Seconds since the Unix epoch; 0 if the source does not report it.
@@ -18,9 +18,18 @@ pub(crate) struct Upstream {
     pub(crate) validator: String,
 }
 
-/// The content of an object, and what the source reports about it.
+impl Metadata {
+    /// Returns whether this proves that the object has not changed since `held` was recorded.
+    pub(super) fn matches(&self, held: &Self) -> bool {
+        !self.validator.is_empty()
+            && (self.size.is_none() || self.size == held.size)
+            && (self.modified, &self.validator) == (held.modified, &held.validator)
+    }
+}
+
+/// An object as it arrives from a source.
 pub(crate) struct Content {
-    pub(crate) upstream: Upstream,
+    pub(crate) metadata: Metadata,
     pub(crate) representation: Representation,
     pub(crate) bytes: Arriving<'static>,
 }
@@ -32,8 +41,8 @@ pub(crate) struct Representation {
     /// Whether the content type is specific to this object, and not what a store reports for all
     /// objects.
     pub(crate) is_exact: bool,
-    /// Further HTTP fields, by their names in lower case: the encoding, how long it may be cached.
-    pub(crate) fields: BTreeMap<String, String>,
+    /// Further HTTP headers, by their names in lower case: the encoding, how long it may be cached.
+    pub(crate) headers: BTreeMap<String, String>,
 }
 
 /// Seconds since the Unix epoch.

@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 
 use super::{
     cache::Draft,
-    content::{Content, Representation, Upstream},
+    content::{Content, Metadata, Representation},
     head::head_of,
     manifest::{Manifest, Object},
     setup::Files,
@@ -61,11 +61,8 @@ impl Held {
 }
 
 impl Object {
-    /// Whether the source still reports the same about this object as when it was read.
-    fn is_current(&self, upstream: &Upstream) -> bool {
-        !upstream.validator.is_empty()
-            && upstream.size.is_none_or(|size| size == self.size)
-            && (self.modified, &self.validator) == (upstream.modified, &upstream.validator)
+    fn metadata(&self) -> Metadata {
+        Metadata { size: Some(self.size), modified: self.modified, validator: self.validator.clone() }
     }
 }
 
@@ -87,71 +84,96 @@ impl Files {
     /// Fetches `key` from the source.
     pub(super) async fn fetch_from_source(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let held = self.held(key, context).await?;
-        let survey = self.survey(key, &held).await?;
         let draft = self.cache.draft()?;
-        let read =
-            stream::iter(survey).map(|(path, upstream)| self.object(key, path, upstream, &held, &draft, context));
-        let objects: BTreeMap<String, Object> = read.buffer_unordered(READS_AT_ONCE).try_collect().await?;
+        let objects = self
+            .objects(key, &held, &draft, context)
+            .await
+            .map_err(|error| self.resolve(error, held.manifest.is_some()))?;
         self.settle(key, &held, draft, objects, context).await
     }
 
-    /// The objects that the key has now; `None` if nothing is known about one before it is read.
-    async fn survey(&self, key: &Key, held: &Held) -> Result<Vec<(String, Option<Upstream>)>, UpdateError> {
-        if self.is_prefix(key) {
-            let found = match self.source.list(key).await {
-                Err(UpdateError::NotFound) => BTreeMap::new(),
-                found => found?,
-            };
-            if !found.is_empty() {
-                return Ok(found.into_iter().map(|(path, upstream)| (path, Some(upstream))).collect());
-            }
+    /// Succeeds if the source has `key`, without downloading it.
+    pub(super) async fn probe_source(&self, key: &Key) -> Result<(), UpdateError> {
+        if self.is_prefix(key) && !self.source.list(key).await?.is_empty() {
+            return Ok(());
         }
-        // Without a copy to compare with, a HEAD before the read would be of no use.
-        let upstream = match held.object("") {
-            Some(_) if self.source.foretells() => Some(self.source.head(key).await?),
-            _ => None,
-        };
-        Ok(vec![(String::new(), upstream)])
+        let manifest = self.cache.manifest(key).await?;
+        match manifest.as_ref().and_then(|manifest| manifest.objects.get("")) {
+            Some(held) => self.source.read_if_changed(key, &held.metadata()).await.map(drop),
+            None => self.source.describe(key).await.map(drop),
+        }
     }
 
-    async fn object(
+    /// Returns the current objects of `key`, and downloads those that changed into `draft`.
+    async fn objects(
         &self,
         key: &Key,
-        path: String,
-        upstream: Option<Upstream>,
         held: &Held,
         draft: &Draft,
         context: &UpdateContext,
-    ) -> Result<(String, Object), UpdateError> {
-        if let (Some(object), Some(upstream)) = (held.object(&path), &upstream)
-            && object.is_current(upstream)
-        {
-            return Ok((path, object.clone()));
+    ) -> Result<BTreeMap<String, Object>, UpdateError> {
+        let listed = if self.is_prefix(key) { self.source.list(key).await? } else { BTreeMap::new() };
+        if listed.is_empty() {
+            return Ok([(String::new(), self.object(key, held.object(""), draft, context).await?)].into());
         }
-        let name = full_name(key, &path)?;
-        let Content { upstream, representation, bytes } = self.source.read(&name).await?;
-        context.expect_bytes(upstream.size.unwrap_or(0));
+        let reads = stream::iter(listed).map(|(path, metadata)| async move {
+            if let Some(object) = held.object(&path).filter(|object| metadata.matches(&object.metadata())) {
+                return Ok(Some((path, object.clone())));
+            }
+            let name = Key::new(format!("{key}/{path}")).expect("a listing has only valid names");
+            match self.object(&name, None, draft, context).await {
+                // One object that was deleted after the listing does not mean that the key is gone.
+                Err(UpdateError::NotFound) => Ok(None),
+                result => result.map(|object| Some((path, object))),
+            }
+        });
+        let objects: Vec<_> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await?;
+        let objects: BTreeMap<_, _> = objects.into_iter().flatten().collect();
+        if objects.is_empty() {
+            return Err(UpdateError::Unavailable(format!(
+                "the origin lists objects below {key} but serves none of them"
+            )));
+        }
+        Ok(objects)
+    }
+
+    /// Downloads one object, unless `held` is still current.
+    async fn object(
+        &self,
+        name: &Key,
+        held: Option<&Object>,
+        draft: &Draft,
+        context: &UpdateContext,
+    ) -> Result<Object, UpdateError> {
+        let Content { metadata, representation, bytes } = match held {
+            Some(held) => match self.source.read_if_changed(name, &held.metadata()).await? {
+                Some(content) => content,
+                None => return Ok(held.clone()),
+            },
+            None => self.source.read(name).await?,
+        };
+        context.expect_bytes(metadata.size.unwrap_or(0));
         let bytes = bytes.inspect_ok(|chunk| context.note_progress(chunk.len() as u64));
-        let content_type = content_type(&name, &representation);
-        let fields = representation.fields;
-        let Upstream { size, modified, validator } = upstream.clone();
+        let content_type = content_type(name, &representation);
+        let headers = representation.headers;
+        let Metadata { size, modified, validator } = metadata.clone();
         // The hash matters only where the source has no tag.
         let (sha256, announced) = ("0".repeat(64), size.unwrap_or(0));
         let mut object =
-            Object { size: announced, sha256, modified, content_type, validator, sums: String::new(), fields };
+            Object { size: announced, sha256, modified, content_type, validator, sums: String::new(), headers };
         let incoming = (size.is_some() && object.has_strong_tag()).then(|| {
             let known = object.clone();
-            self.incoming.begin(&name, move |request| head_of(request, &known))
+            self.incoming.begin(name, move |request| head_of(request, &known))
         });
         let written = draft.write(bytes, Expected { size, sha256: None }, incoming.as_ref()).await?;
         if let Some(incoming) = incoming {
             incoming.end(written.size);
         }
-        if matches!(*self.source, Source::Directory { .. }) && self.source.head(&name).await? != upstream {
+        if matches!(self.source, Source::Directory { .. }) && self.source.describe(name).await?.0 != metadata {
             return Err(UpdateError::Unavailable(format!("{name} changed while it was read")));
         }
         (object.sha256, object.size, object.sums) = (written.sha256, written.size, written.sums);
-        Ok((path, object))
+        Ok(object)
     }
 
     /// Commits if anything changed.
@@ -291,14 +313,6 @@ async fn ask(
 
 fn broken(error: impl std::fmt::Display) -> UpdateError {
     UpdateError::Unavailable(error.to_string())
-}
-
-/// The name of an object in the source.
-fn full_name(key: &Key, path: &str) -> Result<Key, UpdateError> {
-    if path.is_empty() {
-        return Ok(key.clone());
-    }
-    Key::new(format!("{key}/{path}")).map_err(|_| UpdateError::NotFound)
 }
 
 /// The source's content type if it is specific, otherwise the one that the name suggests.

@@ -13,7 +13,7 @@ pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<(Response<
     let (mut response, range) = parts::head_of(request, object.validators());
     let (status, headers) = (response.status(), response.headers_mut());
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
-        for (name, value) in &object.fields {
+        for (name, value) in &object.headers {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;
             headers.insert(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
         }

@@ -17,10 +17,10 @@ pub(crate) fn read_conditions(bytes: &[u8]) {
         let name = HeaderName::from_bytes(&line[..colon]).ok()?;
         Some((name, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?))
     };
-    let fields: HeaderMap = bytes.split(|byte| *byte == b'\n').filter_map(field).collect();
+    let headers: HeaderMap = bytes.split(|byte| *byte == b'\n').filter_map(field).collect();
     for size in [0, 1, 10, u64::MAX] {
         let object = Validators { size, etag: "\"e\"".parse().expect("a tag"), modified: Some(SystemTime::UNIX_EPOCH) };
-        if let Answer::Part(part) = decide(&Method::GET, &fields, &object) {
+        if let Answer::Part(part) = decide(&Method::GET, &headers, &object) {
             assert!(part.start < part.end && part.end <= size);
         }
     }
@@ -41,7 +41,7 @@ pub(crate) fn read_manifest(bytes: &[u8]) {
 pub(crate) fn some_manifest() -> Vec<u8> {
     let (sha256, content_type) = ("0".repeat(64), "text/plain".to_owned());
     let [validator, sums] = [(); 2].map(|()| String::new());
-    let object = Object { size: 0, sha256, modified: 1, content_type, validator, sums, fields: BTreeMap::new() };
+    let object = Object { size: 0, sha256, modified: 1, content_type, validator, sums, headers: BTreeMap::new() };
     let text = Manifest::new(key(), [("c".to_owned(), object)].into()).to_bytes();
     // Without its checksum, which no change would pass.
     [b"{", &text[text.iter().position(|byte| *byte == b',').expect("a second field") + 1..]].concat()

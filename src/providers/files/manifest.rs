@@ -27,11 +27,13 @@ use crate::{
 const FORMAT: u32 = 1;
 /// The beginning of a manifest with a checksum.
 const SUM: &[u8] = b"{\"sum\":\"";
+/// The maximum number of objects in one key.
+pub(super) const OBJECTS_MAX: usize = 1_000_000;
 /// Longest path of an object below its key, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// The fields that an object may have: they describe a representation, and not a connection.
-const FIELDS: [&str; 4] = ["cache-control", "content-disposition", "content-encoding", "content-language"];
+/// The headers that an object may have: they describe a representation, and not a connection.
+const HEADERS: [&str; 4] = ["cache-control", "content-disposition", "content-encoding", "content-language"];
 
 /// All objects of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +65,9 @@ pub(crate) struct Object {
     /// The checksums of its pieces, see `sums`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) sums: String,
-    /// Further HTTP fields that are served as the origin sent them, by their names in lower case.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) fields: BTreeMap<String, String>,
+    /// Further HTTP headers that are served as the origin sent them, by their names in lower case.
+    #[serde(rename = "fields", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) headers: BTreeMap<String, String>,
 }
 
 impl Manifest {
@@ -116,11 +118,11 @@ impl Manifest {
 
 impl Object {
     fn is_sound(&self) -> bool {
-        let is_field = |(name, value): (&String, &String)| {
-            FIELDS.contains(&name.as_str()) && http::HeaderValue::from_str(value).is_ok()
+        let is_header = |(name, value): (&String, &String)| {
+            HEADERS.contains(&name.as_str()) && http::HeaderValue::from_str(value).is_ok()
         };
         let is_type = http::HeaderValue::from_str(&self.content_type).is_ok();
-        is_sha256(&self.sha256) && are_valid(&self.sums, self.size) && is_type && self.fields.iter().all(is_field)
+        is_sha256(&self.sha256) && are_valid(&self.sums, self.size) && is_type && self.headers.iter().all(is_header)
     }
 
     /// Whether the origin gives it a tag that identifies its bytes.
@@ -160,7 +162,7 @@ mod tests {
             content_type,
             validator,
             sums: String::new(),
-            fields: BTreeMap::new(),
+            headers: BTreeMap::new(),
         };
         Manifest::new(key("a"), [("b/c".to_owned(), object)].into())
     }

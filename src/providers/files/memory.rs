@@ -156,7 +156,7 @@ mod tests {
     fn object(size: u64, digit: &str) -> Object {
         let (content_type, validator) = (String::new(), String::new());
         let (sha256, sums) = (digit.repeat(64), "0".to_owned());
-        Object { size, sha256, modified: 0, content_type, validator, sums, fields: BTreeMap::new() }
+        Object { size, sha256, modified: 0, content_type, validator, sums, headers: BTreeMap::new() }
     }
 
     #[test]

@@ -22,7 +22,6 @@
 
 mod cache;
 mod config;
-mod connector;
 mod content;
 mod fetch;
 mod head;
@@ -38,11 +37,11 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod web;
 #[cfg(test)]
 mod web_tests;
 
 pub use self::{
     config::{FilesConfig, FilesError},
     setup::Files,
+    source::Symlinks,
 };

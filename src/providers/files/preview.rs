@@ -8,7 +8,7 @@ use headers::{AcceptRanges, ContentLength, HeaderMapExt, LastModified};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 
 use super::{
-    content::{Representation, Upstream},
+    content::{Metadata, Representation},
     fetch::content_type,
     manifest::Object,
     setup::Files,
@@ -31,26 +31,33 @@ impl Files {
         request: &Parts,
     ) -> Result<Option<Response<Body>>, UpdateError> {
         self.check(key)?;
-        if self.is_prefix(key) || !self.source.foretells() || Key::from_path(request.uri.path()).as_ref() != Ok(key) {
+        if self.is_prefix(key) || !self.source.has_metadata() || Key::from_path(request.uri.path()).as_ref() != Ok(key)
+        {
             return Ok(None);
         }
-        let (upstream, representation) = self.source.describe(key).await?;
-        Ok(head_of(key, upstream, representation, request))
+        let (metadata, representation) = self.source.describe(key).await.map_err(|error| self.resolve(error, false))?;
+        Ok(head_of(key, metadata, representation, request))
     }
 }
 
-fn head_of(key: &Key, upstream: Upstream, representation: Representation, request: &Parts) -> Option<Response<Body>> {
-    let Upstream { size, modified, validator } = upstream;
+fn head_of(key: &Key, metadata: Metadata, representation: Representation, request: &Parts) -> Option<Response<Body>> {
+    let Metadata { size, modified, validator } = metadata;
     let (is_tagged, content_type) = (validator.starts_with('"'), content_type(key, &representation));
     let is_conditional = CONDITIONS.iter().any(|name| request.headers.contains_key(name));
     if is_conditional && (!is_tagged || size.is_none()) {
         return None;
     }
-    let fields = representation.fields;
     // The hash matters only where the source has no tag.
     let sha256 = "0".repeat(64);
-    let known =
-        Object { size: size.unwrap_or(0), sha256, modified, content_type, validator, sums: String::new(), fields };
+    let known = Object {
+        size: size.unwrap_or(0),
+        sha256,
+        modified,
+        content_type,
+        validator,
+        sums: String::new(),
+        headers: representation.headers,
+    };
     let validators = known.validators();
     let status = match decide(&request.method, &request.headers, &validators) {
         Answer::NotModified => StatusCode::NOT_MODIFIED,
@@ -67,7 +74,7 @@ fn head_of(key: &Key, upstream: Upstream, representation: Representation, reques
         headers.typed_insert(LastModified::from(modified));
     }
     headers.typed_insert(AcceptRanges::bytes());
-    for (name, value) in &known.fields {
+    for (name, value) in &known.headers {
         headers.insert(HeaderName::from_bytes(name.as_bytes()).ok()?, HeaderValue::from_str(value).ok()?);
     }
     if status == StatusCode::OK {

@@ -12,7 +12,7 @@ use crate::{
         Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError, ScrubThrottle, ServeError,
         UpdateContext, UpdateError,
     },
-    providers::there_is,
+    providers::exists_at_origin,
 };
 
 #[async_trait]
@@ -26,10 +26,7 @@ impl Provider for Files {
     /// A web server may answer a query with another object; keys are paths, so they cannot stand
     /// for both.
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
-        if self.source.heeds_queries() && uri.query().is_some_and(|query| !query.is_empty()) {
-            let reason = "objects of a web server have only paths; leave out the query, from `?` on";
-            return Err(KeyError::Refused(reason.to_owned()));
-        }
+        self.source.check_query(uri.query()).map_err(KeyError::Refused)?;
         self.key_of(uri.path())
     }
 
@@ -107,7 +104,7 @@ impl Provider for Files {
     /// The requested part of an object, or its beginning, may arrive long before the rest; but not
     /// if it is copied from a directory.
     fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
-        let comes_in_parts = request.method == Method::GET && !matches!(*self.source, Source::Directory { .. });
+        let comes_in_parts = request.method == Method::GET && !matches!(self.source, Source::Directory { .. });
         if comes_in_parts { MissPolicy::Part { on: false } } else { MissPolicy::Wait }
     }
 
@@ -118,16 +115,10 @@ impl Provider for Files {
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         self.check(key)?;
-        if self.is_prefix(key) {
-            let listed = self.source.list(key).await;
-            return there_is(
-                listed.and_then(|found| if found.is_empty() { Err(UpdateError::NotFound) } else { Ok(()) }),
-            );
-        }
-        if !self.source.foretells() {
+        if !self.source.has_metadata() {
             return Ok(None);
         }
-        there_is(self.source.head(key).await)
+        exists_at_origin(self.probe_source(key).await)
     }
 
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {

@@ -37,7 +37,7 @@ impl Files {
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
             return Some(response);
         }
-        None
+        self.source.check_query(request.uri.query()).err().map(|reason| plain(StatusCode::BAD_REQUEST, reason + "\n"))
     }
 
     /// Answers a client.

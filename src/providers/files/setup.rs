@@ -5,12 +5,12 @@ use std::{fmt, path::PathBuf, sync::Arc};
 use super::{
     cache::Cache,
     config::{FilesConfig, FilesError},
-    source::Source,
+    source::{Source, Symlinks},
 };
 use crate::{
     key::Key,
     provider::UpdateError,
-    providers::{AllowList, Origin, key_store::KeyStore, parts::Incoming},
+    providers::{AllowList, Origin, key_store::KeyStore, origin_error::Access, parts::Incoming},
 };
 
 /// A provider of files; see the module.
@@ -29,7 +29,7 @@ use crate::{
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Files {
-    pub(super) source: Arc<Source>,
+    pub(super) source: Source,
     pub(super) key_depth: Option<usize>,
     pub(super) allow: AllowList,
     pub(super) cache: Arc<Cache>,
@@ -51,9 +51,7 @@ impl Files {
     /// # Errors
     /// See [`FilesError`].
     pub fn open(config: FilesConfig) -> Result<Self, FilesError> {
-        Self::open_with(config, |config, except| {
-            Source::open(&config.source, &config.credentials, config.private_origins, except, config.hidden)
-        })
+        Self::open_with(config, Source::open)
     }
 
     /// Keeps what code of the program returns: the results of a slow function, or answers of a service. `data` is the directory for
@@ -64,6 +62,16 @@ impl Files {
     /// See [`FilesError`].
     pub fn keep(origin: impl Origin, data: impl Into<PathBuf>) -> Result<Self, FilesError> {
         Self::open_with(FilesConfig::new("", data), |_, _| Ok(Source::Code(Arc::new(origin))))
+    }
+
+    /// Sets where symbolic links in a source directory may point. The default is [`Symlinks::WithinFolder`] while the allow
+    /// list has patterns, and [`Symlinks::WithinSource`] otherwise. Choose the former if clients have rights by folder.
+    #[must_use]
+    pub fn with_symlinks(mut self, symlinks: Symlinks) -> Self {
+        if let Source::Directory(directory) = &mut self.source {
+            directory.symlinks = Some(symlinks);
+        }
+        self
     }
 
     fn open_with(
@@ -81,7 +89,7 @@ impl Files {
         }
         let source = source(&config, &except)?;
         Ok(Self {
-            source: Arc::new(source),
+            source,
             key_depth: config.key_depth,
             allow: config.allow,
             cache: Arc::new(Cache::new(shelf)),
@@ -96,6 +104,16 @@ impl Files {
             return Err(UpdateError::Forbidden("a key must not have more components than the key depth".to_owned()));
         }
         Ok(())
+    }
+
+    /// Decides whether an error of the source is a credentials problem.
+    pub(super) fn resolve(&self, error: UpdateError, holds_copy: bool) -> UpdateError {
+        let access = Access { sent_credentials: self.source.is_authenticated(), holds_copy };
+        match (&self.source, error) {
+            // A sign-in page.
+            (Source::Web(_), UpdateError::Forbidden(reason)) if access.is_expected() => UpdateError::Denied(reason),
+            (_, error) => access.resolve(error),
+        }
     }
 
     /// Whether `key` stands for everything below it.

@@ -52,9 +52,9 @@ fn open(url: &str) -> (tempfile::TempDir, Files) {
     (dir, files)
 }
 
-async fn ask(files: &Files, fields: &[(&str, &str)]) -> (Response<()>, String) {
+async fn ask(files: &Files, headers: &[(&str, &str)]) -> (Response<()>, String) {
     let mut request = Request::builder().method(Method::GET).uri("/a");
-    for (name, value) in fields {
+    for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let (parts, body) = files.serve(&key("a"), request.body(empty()).unwrap()).await.unwrap().into_parts();
@@ -64,7 +64,7 @@ async fn ask(files: &Files, fields: &[(&str, &str)]) -> (Response<()>, String) {
 
 #[tokio::test]
 async fn an_object_of_unknown_length_is_read_to_its_end_and_its_fields_are_passed_on() {
-    let fields = [
+    let headers = [
         ("content-type", "application/octet-stream"),
         ("content-encoding", "gzip"),
         ("content-language", "de"),
@@ -73,14 +73,14 @@ async fn an_object_of_unknown_length_is_read_to_its_end_and_its_fields_are_passe
         ("etag", "\"v1\""),
         ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT"),
     ];
-    let said: String = fields.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let said: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let answer = format!("HTTP/1.1 200 OK\r\n{said}transfer-encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n");
     let (url, asked) = origin(move |_, _| answer.clone().into_bytes()).await;
     let (_dir, files) = open(&url);
     files.update(&key("a"), alone()).await.unwrap();
     let (response, text) = ask(&files, &[]).await;
     assert_eq!((text.as_str(), &response.headers()["content-length"]), ("hello", &"5".parse().unwrap()));
-    for (name, value) in fields {
+    for (name, value) in headers {
         assert_eq!(response.headers()[name], value, "{name}");
     }
     let (unchanged, _) = ask(&files, &[("if-none-match", "\"v1\"")]).await;
@@ -89,7 +89,10 @@ async fn an_object_of_unknown_length_is_read_to_its_end_and_its_fields_are_passe
         (304, &"max-age=60".parse().unwrap())
     );
     files.update(&key("a"), alone()).await.unwrap();
-    assert!(asked.lock().unwrap()[1].starts_with("head "), "the tag is compared, although there is no length");
+    assert!(
+        asked.lock().unwrap()[1].contains("if-none-match: \"v1\""),
+        "the tag is compared, although there is no length"
+    );
     assert_eq!(asked.lock().unwrap().len(), 2);
 }
 
@@ -190,14 +193,14 @@ async fn a_redirect_to_a_sign_in_page_is_a_refusal() {
     for to in ["/users/sign_in?back=/a", "/login.html", "/-/../oauth2/authorize"] {
         let (url, asked) = origin(move |_, head| {
             let found = format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\n\r\n");
-            let page = "HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nform".to_owned();
+            let page = "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 4\r\n\r\nform".to_owned();
             if head.starts_with("get /a ") { found } else { page }.into_bytes()
         })
         .await;
         let (_dir, files) = open(&url);
         let outcome = files.update(&key("a"), alone()).await;
         assert!(matches!(outcome, Err(UpdateError::Forbidden(_))), "{to}: {outcome:?}");
-        assert_eq!(asked.lock().unwrap().len(), 1, "{to}");
+        assert_eq!(asked.lock().unwrap().len(), 2, "{to}");
     }
 }
 
@@ -212,16 +215,6 @@ async fn requests_that_differ_in_their_query_get_the_same_answer_only_if_the_sou
     assert_eq!(folder.key_of_request(&uri("/q?a=1")).unwrap(), key("q"));
 }
 
-#[test]
-fn no_store_limits_how_long_an_object_may_take() {
-    use object_store::ClientConfigKey as C;
-    for options in [source::timeouts(), source::s3_options()] {
-        let limit = options.get_config_value(&C::Timeout);
-        assert!(limit.is_none_or(|limit| limit.is_empty()), "{:?}", options.get_config_value(&C::Timeout));
-        assert!(options.get_config_value(&C::ReadTimeout).is_some(), "but how long it may stand still is limited");
-    }
-}
-
 #[tokio::test]
 async fn an_error_of_a_web_server_does_not_mean_that_it_lacks_an_object() {
     let statuses = ["200 OK", "404 Not Found", "503 Service Unavailable", "403 Forbidden"];
@@ -234,5 +227,49 @@ async fn an_error_of_a_web_server_does_not_mean_that_it_lacks_an_object() {
     assert!(matches!(files.is_at_origin(&key("a")).await, Ok(Some(false))));
     assert!(!matches!(files.is_at_origin(&key("a")).await, Ok(Some(_))));
     assert!(!matches!(files.is_at_origin(&key("a")).await, Ok(Some(true))));
-    assert!(asked.lock().unwrap().iter().all(|head| head.starts_with("head ")), "nothing is fetched");
+    assert!(asked.lock().unwrap()[..3].iter().all(|head| head.starts_with("head ")), "GET follows only a failed HEAD");
+}
+
+#[tokio::test]
+async fn a_copy_can_be_confirmed_at_an_origin_that_refuses_head() {
+    for validator in ["etag: \"v1\"", "last-modified: Thu, 01 Jan 2026 00:00:00 GMT", "x-no-validator: 1"] {
+        let (url, _) = origin(move |_, head| {
+            let status = match head {
+                _ if head.starts_with("head ") => 403,
+                _ if head.contains("\nif-") => 304,
+                _ => 200,
+            };
+            format!("HTTP/1.1 {status} X\r\n{validator}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").into_bytes()
+        })
+        .await;
+        let (_dir, files) = open(&url);
+        for is_new in [true, false] {
+            assert_eq!(files.is_at_origin(&key("a")).await.unwrap(), Some(true), "{validator}");
+            let context = alone();
+            files.update(&key("a"), context.clone()).await.unwrap();
+            assert_eq!(context.changed(), Some(is_new), "{validator}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_denial_is_a_credentials_problem_once_a_copy_is_held() {
+    for denial in ["401 Unauthorized", "403 Forbidden", "203 X\r\ncontent-type: text/html"] {
+        let (url, _) = origin(move |number, _| {
+            let status = if number == 0 { "200 OK" } else { denial };
+            format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").into_bytes()
+        })
+        .await;
+        let (_dir, files) = open(&url);
+        files.update(&key("a.zip"), alone()).await.unwrap();
+        assert!(matches!(files.update(&key("a.zip"), alone()).await, Err(UpdateError::Denied(_))), "{denial}");
+    }
+}
+
+#[test]
+fn web_servers_of_cloud_providers_are_not_taken_for_object_stores() {
+    // Opening a source sends no request.
+    for url in ["https://account.blob.core.windows.net/container", "https://files.eu-west-1.elb.amazonaws.com/a"] {
+        assert!(matches!(open(url).1.source, source::Source::Web(_)), "{url}");
+    }
 }

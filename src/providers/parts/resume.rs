@@ -75,6 +75,7 @@ where
                     self.bytes = bytes;
                     return Ok(());
                 }
+                Err(error @ UpdateError::Later { .. }) => return Err(error),
                 Err(error) => tracing::debug!(path = self.name, %error, "no rest"),
             }
         }

@@ -328,7 +328,7 @@ async fn answer_at_once(state: Arc<State>, request: Request<Incoming>) -> io::Re
         return repository(&state, path, request).await;
     }
     match path.strip_prefix("/files/") {
-        Some(path) => Ok(file(&state, path, request.method())),
+        Some(path) => Ok(file(&state, path, &request)),
         None => Ok(plain(StatusCode::NOT_FOUND)),
     }
 }
@@ -365,16 +365,22 @@ fn plain(status: StatusCode) -> Response<Full<Bytes>> {
     response
 }
 
-fn file(state: &State, path: &str, method: &Method) -> Response<Full<Bytes>> {
+fn file(state: &State, path: &str, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let mut asked = state.asked.lock().unwrap();
-    if *method == Method::GET {
+    let etag = |content: &Bytes| format!("\"{}\"", content.len());
+    if let (Some((content, _)), Some(held)) = (asked.files.get(path), request.headers().get(header::IF_NONE_MATCH))
+        && *held == etag(content)
+    {
+        return plain(StatusCode::NOT_MODIFIED);
+    }
+    if request.method() == Method::GET {
         *asked.reads.entry(path.to_owned()).or_default() += 1;
     }
     let Some((content, content_type)) = asked.files.get(path).cloned() else { return plain(StatusCode::NOT_FOUND) };
     let response = Response::builder()
         .header(header::CONTENT_TYPE, content_type)
         .header(header::LAST_MODIFIED, MODIFIED)
-        .header(header::ETAG, format!("\"{}\"", content.len()))
+        .header(header::ETAG, etag(&content))
         .header(header::CONTENT_LENGTH, content.len());
     // hyper sends no body in answer to a HEAD.
     response.body(Full::new(content)).unwrap()

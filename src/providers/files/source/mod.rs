@@ -1,0 +1,188 @@
+//! Where objects come from.
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `directory` | a local directory, and its rules for links and hidden files |
+//! | `web`, `redirects` | a web server |
+//! | `wrong_content` | successful responses that are not the requested file (pure) |
+//! | `store` | what goes through `object_store`: S3, and WebDAV listings |
+//! | `s3` | S3's URLs, queries and XML (pure) |
+
+mod directory;
+mod redirects;
+mod s3;
+mod store;
+mod web;
+mod wrong_content;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::{FutureExt, StreamExt, stream};
+use url::Url;
+
+pub use self::directory::Symlinks;
+use self::{directory::Directory, store::Store, web::Web};
+use super::{
+    config::{FilesConfig, FilesError},
+    content::{Content, Metadata, Representation},
+    manifest::OBJECTS_MAX,
+};
+use crate::{
+    key::Key,
+    provider::UpdateError,
+    providers::{Origin, credentials::scrub, parts::resumable},
+};
+
+/// A source of objects. Each method fails with [`UpdateError::NotFound`] only if the source definitely lacks the object.
+#[derive(Clone)]
+pub(super) enum Source {
+    Directory(Directory),
+    Web(Arc<Web>),
+    Store(Arc<Store>),
+    /// A function of the embedding program, which has no metadata without the content.
+    Code(Arc<dyn Origin>),
+}
+
+impl Source {
+    /// Opens a directory or a URL. `except` lists canonical paths that a directory never serves.
+    ///
+    /// # Errors
+    /// [`FilesError::Source`].
+    pub(super) fn open(config: &FilesConfig, except: &[PathBuf]) -> Result<Self, FilesError> {
+        let directory = |path: &Path| Directory::open(path, except, config).map(Self::Directory);
+        let opened = match config.source.contains("://").then(|| Url::parse(&config.source)) {
+            None => directory(Path::new(&config.source)),
+            Some(Err(error)) => Err(format!("invalid URL: {error}")),
+            Some(Ok(url)) => match url.scheme() {
+                "file" => {
+                    url.to_file_path().map_err(|()| "not a local path".to_owned()).and_then(|path| directory(&path))
+                }
+                _ if s3::is_bucket(&url) => Store::s3(url, config.credentials.ca())
+                    .map(|store| Self::Store(store.into()))
+                    .map_err(|error| error.to_string()),
+                "http" | "https" => Web::open(url, config).map(|web| Self::Web(web.into())),
+                _ => Store::other(url).map(|store| Self::Store(store.into())),
+            },
+        };
+        opened.map_err(|reason| FilesError::Source { source_name: scrub(&config.source), reason: scrub(&reason) })
+    }
+
+    /// Rejects a query for which the origin could return something other than the cached object.
+    pub(super) fn check_query(&self, query: Option<&str>) -> Result<(), String> {
+        match (self, query.unwrap_or_default()) {
+            (Self::Directory(_) | Self::Code(_), _) | (_, "") => Ok(()),
+            (Self::Web(_), _) => Err("files of a web server are cached by path only: remove the query".to_owned()),
+            (Self::Store(_), query) => s3::check_query(query),
+        }
+    }
+
+    /// Returns whether metadata is available without the content.
+    pub(super) fn has_metadata(&self) -> bool {
+        !matches!(self, Self::Code(_))
+    }
+
+    /// Returns whether the source knows the node's identity, which only HTTP requests can lack.
+    pub(super) fn is_authenticated(&self) -> bool {
+        match self {
+            Self::Web(web) => web.sends_credentials(),
+            Self::Store(store) => store.is_signed,
+            Self::Directory(_) | Self::Code(_) => true,
+        }
+    }
+
+    /// Returns whether `path` is excluded as a hidden file.
+    pub(super) fn hides(&self, path: &str) -> bool {
+        matches!(self, Self::Directory(directory) if directory.hides(Path::new(path)))
+    }
+
+    /// Returns the metadata of an object.
+    pub(super) async fn describe(&self, path: &Key) -> Result<(Metadata, Representation), UpdateError> {
+        let head = match self {
+            Self::Directory(directory) => return Ok((directory.metadata(path).await?, Representation::default())),
+            Self::Web(web) => Some(web.head(path).await),
+            Self::Store(store) => Some(store.head(path).await),
+            Self::Code(_) => None,
+        };
+        match head {
+            Some(result @ (Ok(_) | Err(UpdateError::Later { .. } | UpdateError::NotFound))) => result,
+            // Links are often signed for GET only, and S3 explains its errors only in a body.
+            _ => self.read(path).await.map(|content| (content.metadata, content.representation)),
+        }
+    }
+
+    /// Starts to download an object.
+    pub(super) async fn read(&self, path: &Key) -> Result<Content, UpdateError> {
+        match self {
+            Self::Directory(directory) => directory.read(path).await,
+            Self::Web(web) => Ok(self.resumable(path, web.read(path).await?)),
+            Self::Store(store) => Ok(self.resumable(path, store.read(path).await?)),
+            Self::Code(origin) => {
+                let bytes = origin.fetch(path.clone()).await?;
+                let metadata = Metadata { size: Some(bytes.len() as u64), modified: 0, validator: String::new() };
+                let bytes = stream::once(std::future::ready(Ok(bytes))).boxed();
+                Ok(Content { metadata, representation: Representation::default(), bytes })
+            }
+        }
+    }
+
+    /// Starts to download an object, or returns `None` if it still matches `held`.
+    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Option<Content>, UpdateError> {
+        let has_validator = !held.validator.is_empty();
+        let resumable = |content| self.resumable(path, content);
+        let content = match self {
+            Self::Web(web) if has_validator => web.read_if_changed(path, held).await?.map(resumable),
+            Self::Store(store) if has_validator => store.read_if_changed(path, &held.validator).await?.map(resumable),
+            _ => Some(self.read(path).await?),
+        };
+        // Some servers ignore conditions. Dropping the content cancels the download.
+        Ok(content.filter(|content| !content.metadata.matches(held)))
+    }
+
+    /// Makes a download resume after an interruption, if it has a strong `ETag`.
+    fn resumable(&self, path: &Key, content: Content) -> Content {
+        let etag = content.metadata.validator.clone();
+        if !etag.starts_with('"') {
+            return content;
+        }
+        let (source, path, name) = (self.clone(), path.clone(), path.to_string());
+        let rest = move |offset| {
+            let (source, path, etag) = (source.clone(), path.clone(), etag.clone());
+            async move { source.read_from(&path, offset, &etag).await.map(|rest| rest.bytes) }.boxed()
+        };
+        Content { bytes: resumable(name, content.bytes, rest), ..content }
+    }
+
+    async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {
+        match self {
+            Self::Web(web) => web.read_from(path, offset, etag).await,
+            Self::Store(store) => store.read_from(path, offset, etag).await,
+            Self::Directory(_) | Self::Code(_) => unreachable!("only HTTP sources have ETags"),
+        }
+    }
+
+    /// Lists the objects below `prefix` by relative path, except those that no request can name.
+    ///
+    /// # Errors
+    /// The listing fails, or has more than [`OBJECTS_MAX`] objects.
+    pub(super) async fn list(&self, prefix: &Key) -> Result<BTreeMap<String, Metadata>, UpdateError> {
+        let listed = match self {
+            Self::Directory(directory) => directory.list(prefix).await,
+            Self::Web(web) => web.webdav.list(prefix).await,
+            Self::Store(store) => store.list(prefix).await,
+            Self::Code(_) => Ok(Vec::new()),
+        };
+        match listed {
+            Ok(objects) if objects.len() > OBJECTS_MAX => {
+                Err(UpdateError::Failed(format!("{prefix} has more than {OBJECTS_MAX} objects: raise the key depth")))
+            }
+            Err(UpdateError::NotFound) => Ok(BTreeMap::new()),
+            listed => {
+                Ok(listed?.into_iter().filter(|(path, _)| Key::new(format!("{prefix}/{path}")).is_ok()).collect())
+            }
+        }
+    }
+}

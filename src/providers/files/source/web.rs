@@ -1,0 +1,159 @@
+//! A web server as a source.
+//!
+//! `object_store` requires a length, invents missing dates and hides the headers of errors, so it is used only for WebDAV
+//! listings.
+
+use futures::{StreamExt, TryStreamExt};
+use headers::{ContentLength, ContentRange, Header, HeaderMapExt, LastModified};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use object_store::client::{HttpClient, HttpRequestBody, HttpResponse};
+use url::Url;
+
+use super::{
+    redirects::RedirectingClient,
+    store::Store,
+    wrong_content::{is_complete, is_substitute_page},
+};
+use crate::{
+    key::Key,
+    provider::UpdateError,
+    providers::{
+        files::{
+            config::FilesConfig,
+            content::{Content, Metadata, Representation, seconds_of},
+        },
+        origin_error::{OriginError, host, transport_error},
+    },
+};
+
+/// A folder on a web server.
+pub(in crate::providers::files) struct Web {
+    client: RedirectingClient,
+    pub(super) webdav: Store,
+}
+
+impl Web {
+    pub(super) fn open(url: Url, config: &FilesConfig) -> Result<Self, String> {
+        let client = RedirectingClient::new(url, config)?;
+        let webdav =
+            Store::webdav(client.origin.clone(), HttpClient::new(client.clone())).map_err(|error| error.to_string())?;
+        Ok(Self { client, webdav })
+    }
+
+    pub(super) fn sends_credentials(&self) -> bool {
+        self.client.authorization().is_some()
+    }
+
+    pub(super) async fn head(&self, path: &Key) -> Result<(Metadata, Representation), UpdateError> {
+        let (url, response) = self.send(Method::HEAD, path, Vec::new()).await?;
+        complete(url, response).map(|content| (content.metadata, content.representation))
+    }
+
+    pub(super) async fn read(&self, path: &Key) -> Result<Content, UpdateError> {
+        let (url, response) = self.send(Method::GET, path, Vec::new()).await?;
+        complete(url, response)
+    }
+
+    /// Sends a conditional GET. Without an `ETag` it tries HEAD first, because `If-Modified-Since` misses a rollback to an older
+    /// file and a change within one second.
+    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Option<Content>, UpdateError> {
+        let validator = header_value(&held.validator)?;
+        let is_date = LastModified::decode(&mut std::iter::once(&validator)).is_ok();
+        if is_date {
+            match self.head(path).await {
+                Ok((current, _)) if current.matches(held) => return Ok(None),
+                Ok(_) => return self.read(path).await.map(Some),
+                Err(error @ UpdateError::Later { .. }) => return Err(error),
+                Err(error) => tracing::debug!(%path, %error, "HEAD failed; trying a conditional GET"),
+            }
+        }
+        let condition = if is_date { header::IF_MODIFIED_SINCE } else { header::IF_NONE_MATCH };
+        let (url, response) = self.send(Method::GET, path, vec![(condition, validator)]).await?;
+        (response.status() != StatusCode::NOT_MODIFIED).then(|| complete(url, response)).transpose()
+    }
+
+    /// Reads the rest of an object, if it still has this `ETag`.
+    pub(super) async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {
+        let (etag, range) = (header_value(etag)?, header_value(&format!("bytes={offset}-"))?);
+        let headers = vec![(header::IF_MATCH, etag.clone()), (header::IF_RANGE, etag.clone()), (header::RANGE, range)];
+        let (url, response) = self.send(Method::GET, path, headers).await?;
+        if response.status() != StatusCode::PARTIAL_CONTENT {
+            return Err(OriginError::from_response(&url, response.status(), response.headers()).into());
+        }
+        let is_rest = response.headers().typed_get::<ContentRange>().is_some_and(|range| {
+            let reaches_end = |last: u64| range.bytes_len().is_none_or(|length| last.checked_add(1) == Some(length));
+            range.bytes_range().is_some_and(|(first, last)| first == offset && reaches_end(last))
+        });
+        if !is_rest || response.headers().get(header::ETAG) != Some(&etag) {
+            return Err(UpdateError::Unavailable(format!("{} cannot resume the download", host(&url))));
+        }
+        Ok(content_of(url, response))
+    }
+
+    /// Returns the final URL and its response.
+    async fn send(
+        &self,
+        method: Method,
+        path: &Key,
+        headers: Vec<(HeaderName, HeaderValue)>,
+    ) -> Result<(Url, HttpResponse), UpdateError> {
+        let (url, mut request) = (self.url(path), Request::new(HttpRequestBody::empty()));
+        *request.method_mut() = method;
+        request.headers_mut().extend(headers);
+        let (response, mut redirects) = self.client.send(&url, request).await?;
+        if response.status().is_success() && is_substitute_page(&url, &redirects, response.status(), response.headers())
+        {
+            let reason = "returned HTML instead of the file, probably a sign-in page";
+            return Err(UpdateError::Forbidden(format!("{} {reason}", host(&url))));
+        }
+        Ok((redirects.pop().unwrap_or(url), response))
+    }
+
+    fn url(&self, path: &Key) -> Url {
+        let mut url = self.client.origin.clone();
+        url.set_query(None);
+        url.set_fragment(None);
+        if let Ok(mut segments) = url.path_segments_mut() {
+            segments.pop_if_empty().extend(path.components());
+        }
+        url
+    }
+}
+
+/// Returns the content of a response that has a whole object.
+fn complete(url: Url, response: HttpResponse) -> Result<Content, UpdateError> {
+    match response.status() {
+        status if is_complete(status, response.headers()) => Ok(content_of(url, response)),
+        status if status.is_success() => Err(UpdateError::Unavailable(format!(
+            "{} responded with {status}, but not with the whole file",
+            host(&url)
+        ))),
+        status => Err(OriginError::from_response(&url, status, response.headers()).into()),
+    }
+}
+
+fn content_of(url: Url, response: HttpResponse) -> Content {
+    let (head, body) = response.into_parts();
+    let bytes =
+        body.bytes_stream().map_err(move |error| UpdateError::Unavailable(transport_error(&url, &error))).boxed();
+    Content { metadata: metadata_of(&head.headers), representation: representation_of(&head.headers), bytes }
+}
+
+fn metadata_of(headers: &HeaderMap) -> Metadata {
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let modified = headers.typed_get::<LastModified>().map_or(0, |modified| seconds_of(modified.into()));
+    let validator = text(header::ETAG).or_else(|| text(header::LAST_MODIFIED)).unwrap_or_default().to_owned();
+    Metadata { size: headers.typed_get::<ContentLength>().map(|length| length.0), modified, validator }
+}
+
+fn representation_of(headers: &HeaderMap) -> Representation {
+    let entry = |name: HeaderName| Some((name.as_str().to_owned(), headers.get(&name)?.to_str().ok()?.to_owned()));
+    let content_type = entry(header::CONTENT_TYPE).map(|(_, value)| value);
+    let kept = [header::CONTENT_ENCODING, header::CONTENT_LANGUAGE, header::CONTENT_DISPOSITION, header::CACHE_CONTROL];
+    Representation { content_type, is_exact: true, headers: kept.into_iter().filter_map(entry).collect() }
+}
+
+fn header_value(text: &str) -> Result<HeaderValue, UpdateError> {
+    HeaderValue::from_str(text)
+        .map_err(|_| UpdateError::Failed("the stored validator is not a valid header".to_owned()))
+}
