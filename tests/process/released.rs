@@ -16,12 +16,15 @@ async fn document(node: &Serve, path: &str) -> Value {
 }
 
 /// Checks the content that `tests/fixtures/make` stores in the data folder `name`.
-async fn check_content(node: &Serve, name: &str) {
+async fn check_content(node: &Serve, release: &str, name: &str) {
     let pinned = if name == "git" { "org/repo" } else { "a" };
     let pins = document(node, "/-/pins").await;
     let pins: Vec<Value> = pins.as_array().unwrap().iter().map(|pin| json!([pin["key"], pin["replicas"]])).collect();
     assert_eq!(pins, [json!([pinned, 3]), json!(["pattern/*", 1])], "{name}");
-    if name == "git" {
+    if name == "git" && release == "0.2.0" {
+        // That release stored no LFS objects.
+        assert_eq!(Checkout::clone(node.http, "/org/repo", &["--branch=v1"]).await.unwrap().read("name"), "content");
+    } else if name == "git" {
         let checkout = Checkout::clone_large(node.http, "/org/repo", &["--branch=v1"]).await.unwrap();
         assert_eq!([checkout.read("name"), checkout.read("large.bin")], ["content", "large file content"]);
     } else {
@@ -47,15 +50,20 @@ async fn check_data_folders(release: &str) {
         let mut cluster =
             Cluster::start_with(1, QUICK, provider, |node| node.use_data(&folder.path().join(name))).await;
         let node = &mut cluster.nodes[0];
-        check_content(node, name).await;
+        check_content(node, release, name).await;
         // Whatever the first start migrated must open too.
         node.kill9();
         node.restart().await;
-        check_content(node, name).await;
+        check_content(node, release, name).await;
     };
     check("git", &["--git", &origin.git_template()]).await;
     check("files", &["--files", &origin.files_url()]).await;
     check("depth", &["--files", empty.path().to_str().unwrap(), "--key-depth=1"]).await;
+}
+
+#[tokio::test]
+async fn data_folders_of_0_2_0_open_without_the_origin() {
+    check_data_folders("0.2.0").await;
 }
 
 #[tokio::test]
@@ -146,7 +154,7 @@ async fn released_routes_fields_and_metrics_still_exist() {
 
     // Each documented route is also served: an unsupported method gets the list of the supported ones.
     let routes = released.iter().filter_map(|line| line.strip_prefix("route ")?.split_once(' '));
-    for (method, path) in routes.filter(|(_, path)| path.starts_with("/-/")).chain([("GET", "/-/")]) {
+    for (method, path) in routes {
         let request = Request::patch(path.replace(['{', '}'], "")).header("authorization", node.authorization());
         let response = send(node.http, request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
         assert!(response.header("allow").contains(method), "{method} {path}: {response:?}");
