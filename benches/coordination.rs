@@ -1,5 +1,4 @@
-//! Gossip and etcd beside each other, in one run: how fast keys on a node's disk become known to
-//! another node, and what it costs that one to look them up.
+//! Compares gossip with etcd: how fast a node learns of another node's keys, and what a lookup costs.
 //!
 //! ```sh
 //! cargo bench --features etcd --bench coordination        # needs Debian's etcd-server and etcd-client

@@ -1,5 +1,5 @@
-//! The registry: lookups of a million keys beside a bare map and a locked one; changes; catch-up
-//! over the wire format.
+//! The registry: lookups among a million keys, compared with a plain and a locked map; changes; and catch-up over the
+//! wire format.
 
 #![allow(
     clippy::disallowed_methods,

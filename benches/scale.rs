@@ -1,6 +1,4 @@
-//! A hundred nodes' worth of claims in one process: what they take, how long it takes to learn
-//! them, what a pass of the balancer holds up, what lookups cost meanwhile, and how large gossip
-//! is.
+//! A hundred nodes' claims in one process: memory, catch-up time, balancer stalls, lookup latency and gossip size.
 //!
 //! ```sh
 //! cargo bench --bench scale                       # everything but the disk: some minutes and 4 GB
@@ -109,7 +107,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// The ledgers of all nodes, encoded, and where what is learned of them goes.
+/// The encoded ledgers of all nodes, and the state that is built from them.
 struct Learned {
     index: IndexWriter,
     names: Vec<NodeName>,
@@ -126,7 +124,7 @@ impl Learned {
         }
     }
 
-    /// As the registry does with what comes in.
+    /// Applies a delta as the registry does.
     fn take(&mut self, node: usize, encoded: &[u8]) {
         let (mut delta, _): (Delta, _) =
             bincode::serde::decode_from_slice(encoded, bincode::config::standard()).unwrap();
@@ -185,7 +183,7 @@ fn memory() {
     drop(index);
 }
 
-/// All of a ledger, in the parts in which it travels.
+/// Encodes a whole ledger as deltas.
 fn encode(ledger: &Ledger) -> Vec<Vec<u8>> {
     let (mut position, mut parts) = (Position::default(), Vec::new());
     while let Some(delta) = ledger.delta_since(&position, SLICE) {
@@ -306,8 +304,7 @@ fn catch_up() {
     drop(holding);
 }
 
-/// Asks for what the page in the browser shows, as often as it does. Returns how long that takes, in the middle and at
-/// most.
+/// Polls like the status page, and returns the median and maximum latency.
 async fn refreshes(client: &Client) -> String {
     let mut took = Vec::new();
     for _ in 0..100 {
@@ -368,7 +365,7 @@ fn measured_runtime() -> Runtime {
         .unwrap()
 }
 
-/// The longest and the longest but a few polls of a task, as far as the buckets tell.
+/// Estimates the longest task poll, and a high percentile, from the runtime's histogram.
 fn longest_poll(runtime: &Runtime) -> String {
     let metrics = runtime.metrics();
     let counts: Vec<u64> = (0..metrics.poll_time_histogram_num_buckets())
@@ -387,8 +384,7 @@ fn longest_poll(runtime: &Runtime) -> String {
     format!("{:.1?} ({:.1?})", beyond(0), beyond(all / 100_000))
 }
 
-/// What the page of a node takes with a hundred members. They come in groups, and gossip as between regions: all of them
-/// share this machine.
+/// Measures the status page with 100 members. They join in groups and gossip slowly, because they share this machine.
 fn page() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -1,5 +1,4 @@
-//! A 4 KiB answer from another node: through the key transport, beside a bare hyper client and
-//! beside raw quinn; and one of 1 GiB beside raw quinn.
+//! Compares the key transport with plain hyper and raw quinn for 4 KiB responses, and with raw quinn for 1 GiB.
 //!
 //! All run on one runtime over loopback, 32 small requests at a time, so the numbers are only good
 //! as ratios. The bare client speaks plain HTTP/1.1 over kept-alive TCP connections: no TLS, no
@@ -225,7 +224,7 @@ fn transport(criterion: &mut Criterion) {
             timed(&runtime, shares(iterations).map(|count| through_quinn(quic.clone(), count)))
         });
     });
-    // As a request makes them at the nodes that it passes, while nothing subscribes to them.
+    // The spans of one request across its nodes, without a subscriber.
     group.bench_function("its spans, without a trace", |bencher| {
         bencher.iter(|| {
             for _ in 0..SPANS {

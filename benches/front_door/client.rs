@@ -9,35 +9,40 @@ use std::{
 
 use crate::process::command;
 
-/// Has wrk print what it counted in a form for programs.
+/// Makes wrk print its results in a parsable form.
 const REPORT: &str = "done = function(all, times)
   local failed = all.errors
   print('counted', all.requests, all.bytes, failed.connect + failed.read + failed.write + failed.status + failed.timeout,
     times:percentile(99))
 end";
 
-/// What came back within some seconds.
+/// The results of a wrk run.
 pub(crate) struct Load {
     pub(crate) requests: f64,
     pub(crate) bytes: f64,
-    /// The milliseconds that 99 % of the requests do not exceed.
-    pub(crate) late_ms: f64,
+    /// The 99th percentile of the latency.
+    pub(crate) p99_ms: f64,
 }
 
-/// Requests one file from one address again and again.
-pub(crate) fn load(folder: &Path, address: SocketAddr, path: &str, connections: u32, seconds: u32) -> Load {
+/// Runs wrk. `requests` is Lua code that defines what it sends.
+pub(crate) fn load(folder: &Path, address: SocketAddr, requests: &str, connections: u32, seconds: u32) -> Load {
     let script = folder.join("report.lua");
-    fs::write(&script, REPORT).unwrap();
+    fs::write(&script, format!("{requests}\n{REPORT}")).unwrap();
     let mut wrk = command("wrk");
-    wrk.args(["--threads=2", &format!("--connections={connections}"), &format!("--duration={seconds}s")]);
-    let output = wrk.arg("--script").arg(script).arg(format!("http://{address}/{path}")).output().unwrap();
+    wrk.args([
+        "--threads=2",
+        "--timeout=30s",
+        &format!("--connections={connections}"),
+        &format!("--duration={seconds}s"),
+    ]);
+    let output = wrk.arg("--script").arg(script).arg(format!("http://{address}/")).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let counted = text.lines().find_map(|line| line.strip_prefix("counted"));
     let counted: Vec<f64> =
         counted.unwrap_or_default().split_whitespace().filter_map(|word| word.parse().ok()).collect();
-    let [requests, bytes, failed, late_us] = counted[..] else { panic!("wrk printed no count: {text}") };
+    let [requests, bytes, failed, p99_us] = counted[..] else { panic!("wrk printed no count: {text}") };
     assert!(failed == 0.0, "requests failed: {text}");
-    Load { requests, bytes, late_ms: late_us / 1e3 }
+    Load { requests, bytes, p99_ms: p99_us / 1e3 }
 }
 
 /// Requests one file, and returns the head of the response and the length of its body.

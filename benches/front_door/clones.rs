@@ -1,7 +1,6 @@
-//! `git clone`, of a repository that is made on the spot.
+//! `git clone` of a generated repository.
 //!
-//! Its processor time is not compared: fcgiwrap does not wait for its children, so the system does
-//! not add up theirs.
+//! CPU time is not compared: fcgiwrap does not wait for its children, so theirs is not accounted.
 
 use std::{
     fmt::Write,
@@ -15,7 +14,7 @@ use std::{
 use crate::{
     Options,
     cluster::Cluster,
-    process::{command, processor_seconds},
+    process::{command, cpu_seconds},
     rivals::{fcgiwrap, nginx},
     turns::{Row, Side, compare, line},
 };
@@ -25,7 +24,7 @@ const COMMITS: u32 = 600;
 const FILES: u32 = 400;
 const CHANGES: u32 = 4;
 const LINES: u32 = 60;
-/// The most clones at a time.
+/// The highest concurrency.
 const CLONES_MAX: usize = 16;
 
 pub(crate) fn measure(options: &Options) {
@@ -34,7 +33,7 @@ pub(crate) fn measure(options: &Options) {
     make_repository(&folder.join("origin/made.git"));
     let _cgi = fcgiwrap(folder, CLONES_MAX);
     let (_nginx, [origin]) = nginx(folder, "nginx", |[address]| backend(folder, address));
-    let cluster = Cluster::start(folder, ["--git", &format!("http://{origin}/{{key}}.git")]);
+    let cluster = Cluster::start(folder, ["--git", &format!("http://{origin}/{{key}}.git")], options);
     let (holder, _) = cluster.keep("made/info/refs?service=git-upload-pack");
 
     print_cost(folder, &cluster);
@@ -54,13 +53,12 @@ pub(crate) fn measure(options: &Options) {
     }
 }
 
-/// Clones the same repository 32 times at all nodes, and compares what the clones after the first one cost the
-/// servers with what that one did.
+/// Clones a repository 32 times across all nodes, and compares the CPU time of later clones with that of the first.
 fn print_cost(folder: &Path, cluster: &Cluster) {
     let cost = |count: usize, address: &SocketAddr| {
-        let before = processor_seconds(&[&cluster.process]);
+        let before = cpu_seconds(&[&cluster.process]);
         clone(folder, &format!("http://{address}/made"), None, count);
-        processor_seconds(&[&cluster.process]) - before
+        cpu_seconds(&[&cluster.process]) - before
     };
     let nodes = cluster.addresses();
     let first = cost(1, &nodes[0]);
@@ -70,8 +68,8 @@ fn print_cost(folder: &Path, cluster: &Cluster) {
     line(["git clone, each of 31 more", "the first one", &ms(each), &ms(first), "", &share]);
 }
 
-/// The server of an nginx that has git's own program answer.
-fn backend(folder: &Path, address: &SocketAddr) -> String {
+/// Returns an nginx server block for `git http-backend`.
+pub(crate) fn backend(folder: &Path, address: &SocketAddr) -> String {
     let programs = command("git").arg("--exec-path").output().unwrap().stdout;
     let (programs, folder) = (String::from_utf8(programs).unwrap(), folder.display());
     let variables = [
@@ -104,7 +102,7 @@ fn clone(folder: &Path, url: &str, option: Option<&str>, count: usize) -> f64 {
     count as f64
 }
 
-/// A git that reads no settings of this machine or its user.
+/// Returns a git command that ignores system and user settings.
 pub(crate) fn git() -> Command {
     let mut git = command("git");
     git.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1").env("no_proxy", "127.0.0.1");

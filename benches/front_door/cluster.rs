@@ -1,4 +1,4 @@
-//! A cluster of three nodes, each a process of the release build.
+//! A cluster of three node processes.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +9,7 @@ use std::{
 };
 
 use crate::{
+    Options,
     client::get,
     process::{Process, server},
 };
@@ -17,22 +18,28 @@ const NODES: usize = 3;
 
 pub(crate) struct Cluster {
     pub(crate) process: Process,
-    /// Where clients reach each node, by its name.
+    /// HTTP addresses by node name.
     nodes: BTreeMap<String, SocketAddr>,
 }
 
 impl Cluster {
-    /// Starts the nodes, with their data in `folder`, and waits until they serve `origin`: an option of
-    /// `dev` and its value.
-    pub(crate) fn start(folder: &Path, origin: [&str; 2]) -> Self {
+    /// Starts the nodes with their data in `folder`, and waits until they are ready. `origin` is an option of `dev` and
+    /// its value.
+    pub(crate) fn start(folder: &Path, origin: [&str; 2], options: &Options) -> Self {
+        Self::start_with(folder, origin, options, &[])
+    }
+
+    /// Like [`Cluster::start`], with further settings as environment variables.
+    pub(crate) fn start_with(folder: &Path, origin: [&str; 2], options: &Options, variables: &[(&str, &str)]) -> Self {
         let [out, log] = ["cluster.out", "cluster.log"].map(|name| folder.join(name));
-        let mut dev = server(env!("CARGO_BIN_EXE_datad-gossip"));
+        let mut dev = server(&options.program);
+        dev.envs(variables.iter().copied());
         dev.args(["dev", "--http=127.0.0.1:0", "--replicas=1"]).args(origin).arg("--data").arg(folder.join("data"));
-        // A node would soon have a copy of what it is asked for that often.
+        // Otherwise hot keys would be copied to the node that should forward them.
         dev.env("DATAD_HOT_RATE", "0");
-        // At the end, nothing is worth handing over.
+        // Skip the handoff at shutdown.
         dev.env("DATAD_DRAIN_TIMEOUT", "0s");
-        // Commands in another terminal do not talk to this cluster.
+        // Hide this cluster from commands in other terminals.
         dev.env("XDG_RUNTIME_DIR", folder);
         let [stdout, stderr] = [&out, &log].map(|file| File::create(file).unwrap());
         let mut process = Process::start(dev.stdin(Stdio::null()).stdout(stdout).stderr(stderr));
@@ -47,8 +54,7 @@ impl Cluster {
         self.nodes.values().copied().collect()
     }
 
-    /// Has the cluster fetch a file, and returns the address of the node that keeps it, and that of
-    /// another one.
+    /// Makes the cluster fetch a key, and returns the addresses of its holder and of another node.
     pub(crate) fn keep(&self, path: &str) -> (SocketAddr, SocketAddr) {
         let any = self.addresses()[0];
         get(any, path);
@@ -59,7 +65,7 @@ impl Cluster {
     }
 }
 
-/// A node in a line `ready NAME http://ADDRESS pid PID`.
+/// Parses a line `ready NAME http://ADDRESS pid PID`.
 fn ready(line: &str) -> Option<(String, SocketAddr)> {
     let mut words = line.strip_prefix("ready ")?.split(' ');
     Some((words.next()?.to_owned(), words.next()?.strip_prefix("http://")?.parse().ok()?))

@@ -1,8 +1,7 @@
-//! One client makes 500 clones at once, and another one a single clone after the other: how much longer those take
-//! than without the first client.
+//! Fairness: how much one client's 500 concurrent clones slow down another client's sequential clones.
 //!
-//! Both send the requests of git by themselves and drop what comes back, so that the clients take little of the
-//! processors that they share with the servers. No two requests are the same, so git runs for each.
+//! The clients send raw requests and discard the responses, to leave the CPU to the servers. All requests differ, so
+//! git runs for each.
 
 use std::{
     io::{Read, Write},
@@ -26,12 +25,12 @@ use crate::{
 const CROWD: usize = 500;
 /// The clones of the second client in each turn.
 const SINGLE: usize = 50;
-/// How long a client waits that was refused.
+/// The backoff after a rejection.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the first client has been there when the second one comes.
+/// The first client's head start.
 const AHEAD: Duration = Duration::from_secs(5);
 
-/// A client, by the address that it comes from.
+/// The clients' source addresses.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
 const SECOND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
@@ -41,7 +40,7 @@ pub(crate) fn measure(options: &Options) {
     make_repository(&origin.join("made.git"));
     let head = git().arg("--git-dir").arg(origin.join("made.git")).args(["rev-parse", "main"]).output().unwrap();
     let head = String::from_utf8(head.stdout).unwrap().trim().to_owned();
-    let cluster = Cluster::start(folder, ["--git", &format!("file://{}/{{key}}.git", origin.display())]);
+    let cluster = Cluster::start(folder, ["--git", &format!("file://{}/{{key}}.git", origin.display())], options);
     let (holder, _) = cluster.keep("made/info/refs?service=git-upload-pack");
 
     let number = AtomicU32::new(0);
@@ -65,7 +64,7 @@ pub(crate) fn measure(options: &Options) {
         thread::scope(|scope| {
             for _ in 0..CROWD {
                 scope.spawn(|| {
-                    // It would come from other machines, so it gives way to the servers of this one.
+                    // Real clients would not compete with the servers for CPU.
                     nice(19).unwrap();
                     while !is_over.load(Ordering::Relaxed) {
                         if !clone(FIRST, &[], &is_over) {
@@ -79,14 +78,14 @@ pub(crate) fn measure(options: &Options) {
             is_over.store(true, Ordering::Relaxed);
         });
     }
-    let (alone, beside) = (slowest_of_a_hundred(alone), slowest_of_a_hundred(beside));
+    let (alone, beside) = (p99(alone), p99(beside));
     let ms = |time: Duration| format!("{:.0} ms", time.as_secs_f64() * 1_000.0);
     let ratio = format!("{:.2}", beside.as_secs_f64() / alone.as_secs_f64());
     line(["a clone beside 500 of another client", "the same alone", &ms(beside), &ms(alone), &ratio, ""]);
 }
 
-/// The time that 99 of 100 clones do not exceed.
-fn slowest_of_a_hundred(mut times: Vec<Duration>) -> Duration {
+/// Returns the 99th percentile.
+fn p99(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     times[times.len() * 99 / 100]
 }

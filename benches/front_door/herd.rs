@@ -1,5 +1,4 @@
-//! Many clients request one file that nothing has yet: how often its origin is asked, and when the
-//! last client has its answer.
+//! A thundering herd on a cold file: the number of origin fetches, and the time until the last client is served.
 //!
 //! The clients of the cluster are spread over all nodes. On the other side, HAProxy sends them all to
 //! one cache of nginx, which has `proxy_cache_lock on`; without HAProxy, each cache would fetch.
@@ -24,14 +23,14 @@ pub(crate) fn measure(options: &Options) {
     for number in 0..options.rounds {
         fs::write(source.join(file(number)), vec![7; BYTES]).unwrap();
     }
-    // A tenth of a second for each file: long enough for all clients to come meanwhile.
+    // Each file takes 100 ms, so all clients arrive during the fetch.
     let pace = "limit_rate 10m; sendfile_max_chunk 64k;";
     let (_origins, [for_cluster, for_nginx]) = nginx(folder, "origins", |[one, other]| {
         let root = source.display();
         let server = |address, log| format!("server {{ listen {address}; root {root}; access_log {log}; {pace} }}\n");
         server(one, "cluster") + &server(other, "nginx")
     });
-    let cluster = Cluster::start(folder, ["--files", &format!("http://{for_cluster}/")]);
+    let cluster = Cluster::start(folder, ["--files", &format!("http://{for_cluster}/")], options);
     let (cache, caches) = nginx::<3>(folder, "cache", |addresses| {
         format!(
             "proxy_cache_path stored keys_zone=files:1m;\n\
@@ -69,7 +68,7 @@ fn herd(addresses: &[SocketAddr], number: u32) -> f64 {
     1.0
 }
 
-/// How often files were fetched, according to the log of an origin.
+/// Counts the fetches in an origin's access log.
 fn fetches(log: &Path) -> f64 {
     fs::read_to_string(log).unwrap().matches("\"GET /cold-").count() as f64
 }

@@ -1,17 +1,17 @@
-//! The front door of a cluster beside what is usually built for the same purpose from Debian's
-//! packages, in one run.
+//! Compares a three-node cluster with the usual alternatives from Debian's packages.
 //!
-//! | row | a cluster of three nodes | beside |
+//! | row | a cluster of three nodes | baseline |
 //! | --- | --- | --- |
 //! | a size | a file from its holder | nginx |
 //! | a size | a file from another node | HAProxy, which picks one of three TLS ports of nginx by the URL |
+//! | `SIZE-distinct` | the same two rows for some 400 files, where no response can be reused | the same |
+//! | `validation` | `git ls-remote` with its check, and the origin's load under 200 concurrent listings | the origin, 50 ms away |
 //! | `herd` | 64 clients request one cold file at all three nodes | the same, with `proxy_cache_lock on` |
 //! | `clone` | `git clone` from a node with the repository | nginx, fcgiwrap and git's own `http-backend` |
 //! | `crowd` | a clone while another client makes 500 | the same without the other client |
 //!
-//! All of these are processes on this machine, and share its processors with the clients. Seconds
-//! would tell more about the machine than about the programs, so both sides take turns, and the
-//! result is the median of the ratios of neighbouring turns.
+//! Servers and clients share this machine, so absolute numbers mostly describe the hardware. The two sides therefore
+//! alternate, and the result is the median ratio of adjacent turns.
 //!
 //! ```sh
 //! apt-get install nginx haproxy wrk fcgiwrap git                   # as root, on Debian
@@ -27,37 +27,49 @@ mod cluster;
 mod crowd;
 mod files;
 mod herd;
+mod latency;
 mod process;
 mod rivals;
 mod turns;
+mod validation;
+
+use std::path::PathBuf;
 
 use clap::Parser;
+
+use crate::files::Workload::{Distinct, Repeated};
 
 /// Starts both sides, prints their rows, and stops them.
 type Measure = fn(&Options);
 
-const ROWS: [(&str, Measure); 7] = [
-    ("4KiB", |options| files::measure("4KiB", 4 << 10, options)),
-    ("64KiB", |options| files::measure("64KiB", 64 << 10, options)),
-    ("1MiB", |options| files::measure("1MiB", 1 << 20, options)),
-    ("100MiB", |options| files::measure("100MiB", 100 << 20, options)),
+const ROWS: [(&str, Measure); 10] = [
+    ("4KiB", |options| files::measure("4KiB", 4 << 10, Repeated, options)),
+    ("64KiB", |options| files::measure("64KiB", 64 << 10, Repeated, options)),
+    ("1MiB", |options| files::measure("1MiB", 1 << 20, Repeated, options)),
+    ("100MiB", |options| files::measure("100MiB", 100 << 20, Repeated, options)),
+    ("4KiB-distinct", |options| files::measure("4KiB-distinct", 4 << 10, Distinct, options)),
+    ("64KiB-distinct", |options| files::measure("64KiB-distinct", 64 << 10, Distinct, options)),
+    ("validation", validation::measure),
     ("herd", herd::measure),
     ("clone", clones::measure),
     ("crowd", crowd::measure),
 ];
 
-/// Measures a cluster beside nginx, HAProxy and git's http-backend.
+/// Compares a cluster with nginx, HAProxy and git's http-backend.
 #[derive(Parser)]
 struct Options {
     /// The rows to measure [default: all]
     #[arg(value_parser = ROWS.map(|(name, _)| name))]
     rows: Vec<String>,
-    /// How often each side has its turn
+    /// Turns for each side
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long a turn takes, for rows with a size
+    /// Duration of a turn, for rows that use wrk
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
+    /// The program to measure
+    #[arg(long, env = "DATAD_TEST_PROGRAM", default_value = env!("CARGO_BIN_EXE_datad-gossip"))]
+    program: PathBuf,
     /// Cargo passes this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,

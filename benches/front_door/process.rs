@@ -1,5 +1,4 @@
-//! The processes of both sides: where their programs are, their ports, their processor time, and
-//! their end.
+//! Finds, starts and stops server processes, and measures their CPU time.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +18,7 @@ use rustix::{
 };
 
 /// How long a program may take to start, and to stop before it is killed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const STEP: Duration = Duration::from_millis(20);
 
 /// The programs that have to be installed, and their packages in Debian.
@@ -32,8 +31,7 @@ const PROGRAMS: [(&str, &str); 6] = [
     ("setpriv", "util-linux"),
 ];
 
-/// Ends this program with a message if one of the others is missing; without an error, so that a
-/// plain `cargo bench` goes on with the other benchmarks.
+/// Exits if a required program is missing. The status is 0, so that `cargo bench` continues with other benchmarks.
 pub(crate) fn require_programs() {
     let missing: Vec<&str> =
         PROGRAMS.iter().filter(|(name, _)| find(name).is_none()).map(|(_, package)| *package).collect();
@@ -43,14 +41,14 @@ pub(crate) fn require_programs() {
     }
 }
 
-/// Where a program is. Debian has servers in folders that only root searches.
+/// Finds a program, also in the folders that only root has in its `PATH`.
 fn find(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     folders.map(|folder| folder.join(name)).find(|file| file.is_file())
 }
 
-/// Where one of the programs is that [`require_programs`] has found.
+/// Returns the path of a required program.
 pub(crate) fn path(name: &str) -> PathBuf {
     find(name).expect("it was there when this program started")
 }
@@ -89,7 +87,7 @@ impl Process {
             if let Some(value) = ready() {
                 return value;
             }
-            let runs = self.0.try_wait().unwrap().is_none() && started.elapsed() < PATIENCE;
+            let runs = self.0.try_wait().unwrap().is_none() && started.elapsed() < TIMEOUT;
             assert!(runs, "a server did not start: {}", fs::read_to_string(log).unwrap_or_default());
             sleep(STEP);
         }
@@ -106,7 +104,7 @@ impl Drop for Process {
         let pid = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw).unwrap();
         let _ = kill_process(pid, Signal::TERM);
         let started = Instant::now();
-        while matches!(self.0.try_wait(), Ok(None)) && started.elapsed() < PATIENCE {
+        while matches!(self.0.try_wait(), Ok(None)) && started.elapsed() < TIMEOUT {
             sleep(STEP);
         }
         let _ = self.0.kill();
@@ -114,8 +112,8 @@ impl Drop for Process {
     }
 }
 
-/// The processor time that these processes and their children have used, in seconds.
-pub(crate) fn processor_seconds(processes: &[&Process]) -> f64 {
+/// Returns the CPU seconds used by these processes and their descendants.
+pub(crate) fn cpu_seconds(processes: &[&Process]) -> f64 {
     let all = all_processes();
     let mut pids: Vec<u32> = processes.iter().map(|process| process.0.id()).collect();
     let mut ticks = 0;
@@ -126,8 +124,7 @@ pub(crate) fn processor_seconds(processes: &[&Process]) -> f64 {
     ticks as f64 / clock_ticks_per_second() as f64
 }
 
-/// All processes of this machine: the parent of each, and its processor time with that of its
-/// children that have ended.
+/// Returns each process's parent and CPU ticks, including those of its exited children.
 fn all_processes() -> BTreeMap<u32, (u32, u64)> {
     let entries = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

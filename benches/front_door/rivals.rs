@@ -1,8 +1,7 @@
 //! The other side: nginx, HAProxy and fcgiwrap, each with a configuration of its own in a temporary
 //! folder.
 //!
-//! They are set up as well as these nodes: connections are kept, no access log is written, and TLS
-//! between machines is mutual.
+//! They are tuned like the nodes: keep-alive connections, no access log, and mutual TLS between servers.
 
 use std::{
     fs::{self, File},
@@ -14,8 +13,7 @@ use std::{
 
 use crate::process::{Process, free_addresses, path, server};
 
-/// What comes before the servers. Temporary files stay in the folder too; `user` matters to root
-/// alone, whose workers could not read it otherwise.
+/// The start of `nginx.conf`. `user` matters only for root, whose workers could not read the folder otherwise.
 const NGINX: &str = "daemon off;
 user root;
 worker_processes auto;
@@ -54,8 +52,7 @@ pub(crate) fn nginx<const COUNT: usize>(
     (process, addresses)
 }
 
-/// The TLS half of an nginx server that listens at these addresses: mutual, with one certificate for
-/// both sides, which signs itself and is written here.
+/// Writes a self-signed certificate for both ends, and returns nginx's directives for mutual TLS on `addresses`.
 pub(crate) fn tls(folder: &Path, addresses: &[SocketAddr]) -> String {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let pem = folder.join(CERTIFICATE);

@@ -1,5 +1,4 @@
-//! Both sides take turns, and the ratio of each pair of turns counts: what else the machine does
-//! hits both.
+//! Alternates between the two sides and compares adjacent turns, so that background noise affects both.
 
 use std::time::Instant;
 
@@ -15,7 +14,7 @@ pub(crate) struct Row<'a> {
 
 /// One side: the processes that serve, and what its clients do in one turn.
 pub(crate) struct Side<'a, F> {
-    /// None if their processor time cannot be told.
+    /// Empty if their CPU time cannot be measured.
     pub(crate) servers: &'a [&'a Process],
     /// Gets the number of the turn, and returns how much was done, in any unit.
     pub(crate) turn: F,
@@ -37,15 +36,15 @@ impl Turn {
 
 impl<F: FnMut(u32) -> f64> Side<'_, F> {
     fn take(&mut self, number: u32) -> Turn {
-        let (before, started) = (process::processor_seconds(self.servers), Instant::now());
+        let (before, started) = (process::cpu_seconds(self.servers), Instant::now());
         let done = (self.turn)(number);
         let seconds = started.elapsed().as_secs_f64();
-        Turn { done, seconds, processor: process::processor_seconds(self.servers) - before }
+        Turn { done, seconds, processor: process::cpu_seconds(self.servers) - before }
     }
 }
 
 pub(crate) fn print_head() {
-    line(["", "beside", "cluster", "the other", "speed (least, most)", "processor time"]);
+    line(["", "baseline", "cluster", "baseline", "speed (min, max)", "CPU time"]);
 }
 
 pub(crate) fn line([what, beside, ours, theirs, speed, processor]: [&str; 6]) {
@@ -53,8 +52,8 @@ pub(crate) fn line([what, beside, ours, theirs, speed, processor]: [&str; 6]) {
     println!("{}", line.trim_end());
 }
 
-/// Has both sides take turns, and prints the median rate of each, and how many times as fast the
-/// cluster is; then how many times as much processor time its servers take for the same work.
+/// Runs both sides in turn. Prints their median rates, the cluster's relative speed, and its relative CPU time for the
+/// same work.
 pub(crate) fn compare(
     row: &Row<'_>,
     rounds: u32,
@@ -66,7 +65,7 @@ pub(crate) fn compare(
     let rate = |turns: &[Turn]| (row.show)(median(&sorted(turns.iter().map(Turn::rate))));
     let speed = sorted(ours.iter().zip(&theirs).map(|(ours, theirs)| ours.rate() / theirs.rate()));
     let speed = format!("{:.2} ({:.2}, {:.2})", median(&speed), speed[0], speed[speed.len() - 1]);
-    // Of all turns together, because the system counts it in hundredths of a second.
+    // Summed over all turns, because the resolution is 10 ms.
     let each = |turns: &[Turn]| {
         turns.iter().map(|turn| turn.processor).sum::<f64>() / turns.iter().map(|turn| turn.done).sum::<f64>()
     };

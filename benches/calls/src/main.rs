@@ -5,10 +5,10 @@
 //! cargo run --release --manifest-path benches/calls/Cargo.toml -- datad-gossip    # it alone, for a profile
 //! ```
 //!
-//! For each of the three, a second process answers with what it gets. They take turns, and each has the machine for itself
-//! meanwhile. The table has the median of all rounds.
+//! For each system, a second process echoes the calls. The systems run in turn, and the table shows the median of all
+//! rounds.
 //!
-//! What is not equal:
+//! The systems differ in these ways:
 //!
 //! - **Encryption.** Calls of datad-gossip are encrypted, and both ends prove who they are (QUIC with TLS 1.3). Those of
 //!   `kameo` are too (libp2p: Noise over TCP, as its own `bootstrap` has it). Those of `ractor_cluster` are plain TCP, its
@@ -38,14 +38,14 @@ use tokio::{
 const SYSTEMS: [&str; 3] = ["datad-gossip", "ractor_cluster", "kameo"];
 const ROUNDS: usize = 5;
 const TURN: Duration = Duration::from_secs(2);
-/// How many calls wait for their replies at the same time.
+/// The levels of concurrency.
 const AT_ONCE: [usize; 2] = [1, 64];
-/// How long two processes may take to find each other.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before looking again whether they have.
+/// The timeout for the two processes to find each other.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The polling interval until then.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a call sends and gets back.
+/// The payload of a call.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, kameo::Reply)]
 enum Load {
     Number(u64),
@@ -55,20 +55,20 @@ enum Load {
 /// Sends a load to the other process, and returns its reply.
 type Call = Arc<dyn Fn(Load) -> BoxFuture<'static, anyhow::Result<Load>> + Send + Sync>;
 
-/// A way to call, with its name in the table.
+/// A system under test, with its name in the table.
 struct Way {
     name: &'static str,
     call: Call,
 }
 
-/// Tells the first process where this one is, and lets it answer until that one ends.
+/// Prints this process's address, and serves until its parent exits.
 async fn answer_at(address: String) -> anyhow::Result<()> {
     println!("{address}");
     tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink())).await??;
     Ok(())
 }
 
-/// The second process of a system, and where it is.
+/// Starts a system's server process, and returns its address.
 async fn start(system: &str) -> anyhow::Result<(Child, String)> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["answer", system]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
@@ -78,7 +78,7 @@ async fn start(system: &str) -> anyhow::Result<(Child, String)> {
     Ok((process, address.with_context(|| format!("{system} does not start"))?))
 }
 
-/// Tries until there is a result: the two processes take a moment to know each other.
+/// Retries until the processes have found each other.
 async fn found<T>(look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
     let looking = async {
         loop {
@@ -88,7 +88,7 @@ async fn found<T>(look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.context("the processes do not find each other")
+    tokio::time::timeout(TIMEOUT, looking).await.context("the processes do not find each other")
 }
 
 async fn compare(only: Option<&str>) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ pub(crate) const HEAD: &str = "\
 | what is sent | through | calls a second | beside ractor_cluster | median | 99 % |
 | --- | --- | --- | --- | --- | --- |";
 
-/// The way that the others are compared with.
+/// The baseline.
 const COMPARED: &str = "ractor_cluster";
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {
@@ -15,7 +15,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Prints a row for each way. A round has a turn for each of them, in the same order.
+/// Prints a row for each system. Every round runs them in the same order.
 pub(crate) fn print(sent: &str, ways: &[Way], rounds: &[Vec<Turn>]) {
     let compared = ways.iter().position(|way| way.name == COMPARED);
     for (place, way) in ways.iter().enumerate() {

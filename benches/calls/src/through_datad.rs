@@ -21,7 +21,7 @@ impl Message for Load {
     const NAME: &'static str = "echo";
 }
 
-/// Replies to each request with the same.
+/// Echoes each request.
 struct Echo;
 
 struct Order(Load, RpcReplyPort<Load>);

@@ -18,7 +18,7 @@ use crate::{Load, Way, answer_at, found};
 /// The name by which the other process finds the actor.
 const NAME: &str = "echo";
 
-/// Replies to each request with the same.
+/// Echoes each request.
 #[derive(Actor, RemoteActor)]
 struct Echo;
 
@@ -31,13 +31,13 @@ impl Message<Load> for Echo {
     }
 }
 
-/// The connections of `kameo::remote::bootstrap`, without its search for others in the local network.
+/// Builds the swarm of `kameo::remote::bootstrap`, without mDNS.
 fn swarm() -> anyhow::Result<Swarm<Behaviour>> {
     let builder = SwarmBuilder::with_new_identity().with_tokio();
     let builder = builder.with_tcp(tcp::Config::default(), noise::Config::new, yamux::Config::default)?;
     let builder =
         builder.with_behaviour(|key| Behaviour::new(key.public().to_peer_id(), messaging::Config::default()))?;
-    // Its connection lasts while others have their turns.
+    // The connection must stay open while the other systems run.
     let mut swarm =
         builder.with_swarm_config(|config| config.with_idle_connection_timeout(Duration::from_secs(3600))).build();
     swarm.behaviour().try_init_global()?;

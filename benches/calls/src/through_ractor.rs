@@ -14,7 +14,7 @@ use crate::{Load, Way, answer_at, found};
 /// The group by which the other node finds the actor.
 const GROUP: &str = "echo";
 
-/// Replies to each request with the same.
+/// Echoes each request.
 struct Echo;
 
 #[derive(RactorClusterMessage)]
@@ -45,7 +45,7 @@ impl Actor for Echo {
 
 /// Starts a node, and returns its port too.
 async fn node(name: &str) -> anyhow::Result<(ActorRef<NodeServerMessage>, u16)> {
-    // The node does not tell which port it has, so it gets one that is free.
+    // The node does not report its port, so choose a free one for it.
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
     let (name, host) = (name.to_owned(), "localhost".to_owned());
     let server = NodeServer::new(port, "cookie".to_owned(), name, host, None, Some(NodeConnectionMode::Isolated));

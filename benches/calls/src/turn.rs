@@ -1,4 +1,4 @@
-//! One turn of a way to call: as many calls as it makes in a given time.
+//! One timed run of a system.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use tokio::time::Instant;
 
 use crate::{Load, Way};
 
-/// What a turn has measured.
+/// The results of a run.
 pub(crate) struct Turn {
-    /// Calls a second.
+    /// Calls per second.
     pub(crate) speed: f64,
-    /// The time that half of the calls do not exceed.
+    /// The median latency.
     pub(crate) median: Duration,
-    /// The time that 99 % of the calls do not exceed.
+    /// The 99th percentile of the latency.
     pub(crate) longest: Duration,
 }
 
-/// Has `at_once` tasks call, each one again as soon as it has its reply.
+/// Runs `at_once` callers in a closed loop.
 pub(crate) async fn take(way: &Way, load: &Load, at_once: usize, time: Duration) -> anyhow::Result<Turn> {
     let begin = Instant::now();
     let callers = (0..at_once).map(|_| {
