@@ -155,6 +155,18 @@ impl PathTransport {
             None => Key::from_path(uri.path()),
         }
     }
+
+    /// See [`Provider::redirect_write`](provider::Provider::redirect_write).
+    #[cfg(feature = "gateway")]
+    pub(crate) fn redirect_write(
+        &self,
+        key: &Key,
+        request: &http::request::Parts,
+        body: &[u8],
+        has_cluster_token: bool,
+    ) -> Option<Response<Body>> {
+        self.shared.context.provider.as_ref()?.redirect_write(key, request, body, has_cluster_token)
+    }
 }
 
 impl std::fmt::Debug for PathTransport {

@@ -28,6 +28,8 @@ pub(crate) struct Measured {
     pub(crate) fetches: BTreeMap<Source, Fetches>,
     /// How often requests asked a node, and why.
     pub(crate) attempts: [(Nature, u64); 4],
+    /// Origin checks by result.
+    pub(crate) validations: Vec<(&'static str, u64)>,
     pub(crate) links: BTreeMap<NodeName, Link>,
     pub(crate) actors: [Actor; 7],
     pub(crate) provider: Vec<Metric>,
@@ -59,6 +61,7 @@ impl Client {
             fetches: counts.fetches(),
             attempts: [Nature::First, Nature::Hedge, Nature::Failover, Nature::Retry]
                 .map(|nature| (nature, counts.attempts(nature))),
+            validations: shared.routing.validations.counts(),
             links: shared.peers.net.links(),
             actors: [
                 actor("membership", ActorKind::Membership, ports.membership.waiting()),

@@ -79,7 +79,7 @@ impl ClientLimits {
         match self.requests.load(Ordering::Relaxed) {
             0 => usize::MAX,
             _ if *caller == Caller::Operator => usize::MAX,
-            most => most,
+            max => max,
         }
     }
 
@@ -97,11 +97,11 @@ impl ClientLimits {
             return Ok(());
         }
         let (now, cost) = (Instant::now(), MINUTE.div_f64(per_minute as f64));
-        let mut accounts = self.new_keys.lock().expect("no panic under this lock");
+        let mut limiter = self.new_keys.lock().expect("no panic under this lock");
         // The burst is one minute's worth of keys.
-        let wait = (accounts.delay(caller, now) + cost).saturating_sub(MINUTE);
+        let wait = (limiter.delay(caller, now) + cost).saturating_sub(MINUTE);
         if wait.is_zero() {
-            accounts.acquire(caller, cost, now);
+            limiter.acquire(caller, cost, now);
         }
         if wait.is_zero() { Ok(()) } else { Err(wait) }
     }
@@ -117,8 +117,8 @@ impl ClientLimits {
             return Duration::ZERO;
         }
         let cost = Duration::from_secs_f64(bytes as f64 / per_second as f64);
-        let mut accounts = self.bytes.lock().expect("no panic under this lock");
-        accounts.acquire(caller, cost, Instant::now()).saturating_sub(BURST)
+        let mut limiter = self.bytes.lock().expect("no panic under this lock");
+        limiter.acquire(caller, cost, Instant::now()).saturating_sub(BURST)
     }
 }
 

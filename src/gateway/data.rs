@@ -9,7 +9,8 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header, uri::PathAndQuery};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header, request::Parts, uri::PathAndQuery};
 use tower::Service;
 
 use super::{
@@ -24,16 +25,19 @@ use super::{
 use crate::{
     core::membership::MemberState,
     key::Key,
-    provider::{AT_LEAST, CLIENT},
-    request::ServedBy,
+    provider::{self, AT_LEAST, CLIENT},
+    request::{FetchQuota, ServedBy},
     util::{
-        body::{GuardedBody, ThrottledBody},
+        body::{BufferedBody, GuardedBody, ThrottledBody},
         fair_semaphore::Full,
     },
 };
 
 /// How long a request waits for the node to join the cluster before it gets 503.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits for the body that is read before authorization. Only its body distinguishes an LFS upload from a download.
+const PEEK_BYTES_MAX: usize = 256 << 10;
+const PEEK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a data request. It holds a permit until its response body ends.
 pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Response {
@@ -63,35 +67,60 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     {
         return Ok(response);
     }
-    let mut request = request.map(|body| IdleTimeoutBody::new(body, state.client_idle_timeout));
+    let mut request = request.map(|body| provider::body(IdleTimeoutBody::new(body, state.client_idle_timeout)));
     to_origin_form(&mut request)?;
     let key = match state.transport.key_of_request(request.uri()) {
         Ok(key) => key,
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| error.into()),
     };
-    // Authorize before any lookup, so that neither a denial nor its timing reveals whether the key is held.
-    let read_as = state.client.read_as(&key);
-    authorize(state, principal, &read_as, request.headers()).await?;
-    joined(state).await?;
-    if state.client_limits.limits_new_keys() && !state.client.is_there_or_comes(&key) {
-        state.client_limits.new_key(&principal.caller).map_err(|wait| {
-            state.count_throttled(&principal.caller, "new_keys");
-            Problem::too_many("you have asked for too many keys that no node has yet", wait)
-        })?;
+    let (mut parts, body) = request.into_parts();
+    headers::strip_request(&mut parts.headers);
+    let (json, body) = peek_json(&parts, body).await?;
+    // Before authorization: after a 401, git would send this cluster's token, and the push could not be redirected.
+    if let Some(mut response) =
+        state.transport.redirect_write(&key, &parts, &json, has_cluster_token(state, principal, &parts.headers))
+    {
+        headers::add_sandbox_headers(response.headers_mut());
+        return Ok(response.map(Body::new));
     }
-    headers::strip_request(request.headers_mut());
-    if read_as != key {
+    let mut request = Request::from_parts(parts, body);
+    // Authorize before any lookup, so that neither a denial nor its timing reveals whether the key is held.
+    let acl_key = state.client.read_as(&key);
+    authorize(state, principal, &acl_key, request.headers()).await?;
+    joined(state).await?;
+    if state.client_limits.limits_new_keys() {
+        let quota = fetch_quota(state, &principal.caller);
+        if !state.client.is_there_or_comes(&key) {
+            (quota.0)()
+                .map_err(|wait| Problem::too_many("you have asked for too many keys that no node has yet", wait))?;
+        }
+        request.extensions_mut().insert(quota);
+    }
+    if acl_key != key {
         // git-lfs repeats the user's header, but that version refers to the repository.
         request.headers_mut().remove(AT_LEAST);
     }
-    if principal.rights.is_some() || has_cluster_token(state, request.headers()) {
+    if principal.rights.is_some() || has_cluster_token(state, principal, request.headers()) {
         // Providers and peers must not see credentials that were meant for this node.
         request.headers_mut().remove(header::AUTHORIZATION);
     }
     if principal.caller != Caller::Operator {
         request.headers_mut().insert(CLIENT, principal.caller.header_value());
     }
-    let is_private = principal.is_private(&read_as);
+    let mut response = forward(state, principal, key, request).await?;
+    if principal.is_private(&acl_key) {
+        headers::mark_private(response.headers_mut());
+    }
+    Ok(response)
+}
+
+/// Sends an authorized request through the router, and prepares the response for the client.
+async fn forward(
+    state: &Arc<State>,
+    principal: &Principal,
+    key: Key,
+    request: Request<provider::Body>,
+) -> Result<Response, Problem> {
     let entry = state.request_feed.begin(&key);
     let response = state.client.transport_for_key(key).call(request).await;
     if let Some(entry) = entry {
@@ -107,14 +136,15 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     })?;
     headers::strip_response(response.headers_mut());
     headers::add_sandbox_headers(response.headers_mut());
-    if is_private {
-        headers::mark_private(response.headers_mut());
-    }
-    if let Some(answered) = response.extensions().get::<ServedBy>().cloned() {
-        headers::describe(response.headers_mut(), &answered);
+    if let Some(served_by) = response.extensions().get::<ServedBy>().cloned() {
+        headers::describe(response.headers_mut(), &served_by);
     }
     let response = response.map(Body::new);
-    Ok(if state.client_limits.limits_bytes(&principal.caller) { paced(state, principal, response) } else { response })
+    Ok(if state.client_limits.limits_bytes(&principal.caller) {
+        throttle(state, principal, response)
+    } else {
+        response
+    })
 }
 
 /// Checks the right to read `key`, by the rules or at its origin.
@@ -129,23 +159,49 @@ async fn authorize(state: &State, principal: &Principal, key: &Key, headers: &He
     }
 }
 
-fn has_cluster_token(state: &State, headers: &HeaderMap) -> bool {
-    headers.get_all(header::AUTHORIZATION).iter().any(|value| state.auth.is_cluster_token(value))
+/// Returns whether any `Authorization` header is meant for this cluster.
+fn has_cluster_token(state: &State, principal: &Principal, headers: &HeaderMap) -> bool {
+    // Where only this cluster's tokens are accepted, an unknown one may be valid on another node.
+    let is_any_ours = principal.rights.is_some() && state.origin.is_none();
+    headers.get_all(header::AUTHORIZATION).iter().any(|value| is_any_ours || state.auth.is_cluster_token(value))
+}
+
+/// Returns a copy of a small `+json` POST body, which is empty for other requests, and the unconsumed body.
+async fn peek_json(parts: &Parts, body: provider::Body) -> Result<(Bytes, provider::Body), Problem> {
+    let media_type = || parts.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next();
+    if parts.method != Method::POST
+        || !media_type().is_some_and(|kind| kind.trim().to_ascii_lowercase().ends_with("+json"))
+    {
+        return Ok((Bytes::new(), body));
+    }
+    let mut buffered = BufferedBody::new(body);
+    if let Ok(Err(error)) = tokio::time::timeout(PEEK_TIMEOUT, buffered.fill(PEEK_BYTES_MAX)).await {
+        return Err(Problem::bad_request(format!("cannot read the request body: {error}")));
+    }
+    Ok(buffered.into_bytes().map_or_else(|body| (Bytes::new(), body), |json| (json.clone(), provider::full(json))))
+}
+
+/// Returns a function that charges `caller` for one fetch of uncached data.
+fn fetch_quota(state: &Arc<State>, caller: &Caller) -> FetchQuota {
+    let (state, caller) = (state.clone(), caller.clone());
+    FetchQuota(Arc::new(move || {
+        state.client_limits.new_key(&caller).inspect_err(|_| state.count_throttled(&caller, "new_keys"))
+    }))
 }
 
 /// Throttles a response to its client's byte rate.
-fn paced(state: &Arc<State>, principal: &Principal, response: Response) -> Response {
+fn throttle(state: &Arc<State>, principal: &Principal, response: Response) -> Response {
     /// Small enough for the data to arrive evenly.
     const CHUNK_BYTES: usize = 16 << 10;
     let (state, caller, mut was_throttled) = (state.clone(), principal.caller.clone(), false);
-    let pace = move |bytes| {
+    let limiter = move |bytes| {
         let wait = state.client_limits.sent(&caller, bytes);
         if !wait.is_zero() && !std::mem::replace(&mut was_throttled, true) {
             state.count_throttled(&caller, "bytes");
         }
         wait
     };
-    response.map(|body| Body::new(ThrottledBody::new(body, CHUNK_BYTES, pace)))
+    response.map(|body| Body::new(ThrottledBody::new(body, CHUNK_BYTES, limiter)))
 }
 
 /// Waits until the node has joined. Until then it would fetch keys that its peers already hold.

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::{
     hop,
     key::NodeName,
-    provider::AT_LEAST,
+    provider::{AT_LEAST, FRESH, VALIDATION},
     request::{Found, ServedBy},
 };
 
@@ -51,12 +51,21 @@ pub(crate) fn mark_private(headers: &mut HeaderMap) {
 }
 
 /// Adds the name of the serving node, and `Cache-Status`.
-pub(crate) fn describe(headers: &mut HeaderMap, answered: &ServedBy) {
-    headers.insert(NODE, name_value(&answered.node));
-    let is_miss = answered.found == Found::Fetched;
-    let status = if is_miss { "datad-gossip; fwd=miss; stored" } else { "datad-gossip; hit" };
+pub(crate) fn describe(headers: &mut HeaderMap, served_by: &ServedBy) {
+    headers.insert(NODE, name_value(&served_by.node));
+    let status = match (served_by.found, stale_status(headers)) {
+        (_, Some(stale)) => stale,
+        (Found::Fetched, None) => HeaderValue::from_static("datad-gossip; fwd=miss; stored"),
+        (_, None) => HeaderValue::from_static("datad-gossip; hit"),
+    };
     // Appended, because caches are listed from the origin to the client.
-    headers.append(CACHE_STATUS, HeaderValue::from_static(status));
+    headers.append(CACHE_STATUS, status);
+}
+
+/// Returns the `Cache-Status` of a response whose validation failed. A negative `ttl` means stale (RFC 9211, section 2.4).
+fn stale_status(headers: &HeaderMap) -> Option<HeaderValue> {
+    let reason = headers.get(VALIDATION).filter(|reason| *reason != FRESH)?;
+    HeaderValue::from_bytes(&[b"datad-gossip; hit; ttl=-1; detail=stale-", reason.as_bytes()].concat()).ok()
 }
 
 fn name_value(node: &NodeName) -> HeaderValue {
@@ -72,13 +81,17 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_this_system_are_removed_from_others() {
+    fn clients_cannot_set_internal_headers() {
         let mut map = headers(&[
             ("x-datad-node", "evil"),
             ("x-datad-anything", "1"),
             ("x-other", "1"),
             ("x-datad-at-least", "1"),
         ]);
+        for name in [crate::provider::CLIENT, crate::provider::SECOND_OPINION, crate::provider::VERSION, VALIDATION] {
+            map.append(&name, HeaderValue::from(1));
+            map.append(&name, HeaderValue::from(2));
+        }
         strip_request(&mut map);
         assert_eq!(map.len(), 2);
         assert!(map.contains_key("x-other") && map.contains_key("x-datad-at-least"));
@@ -97,14 +110,21 @@ mod tests {
 
     #[test]
     fn the_response_names_the_node_that_answered_after_the_caches_before_it() {
-        let answered = |found| ServedBy { node: NodeName::new("n1").unwrap(), found };
+        let served_by = |found| ServedBy { node: NodeName::new("n1").unwrap(), found };
         let mut map = headers(&[("cache-status", "Origin; hit"), ("x-datad-node", "forged")]);
-        describe(&mut map, &answered(Found::Fetched));
+        describe(&mut map, &served_by(Found::Fetched));
         assert_eq!(map.get_all("x-datad-node").iter().collect::<Vec<_>>(), ["n1"]);
-        let said: Vec<_> = map.get_all("cache-status").iter().collect();
-        assert_eq!(said, ["Origin; hit", "datad-gossip; fwd=miss; stored"]);
+        let found: Vec<_> = map.get_all("cache-status").iter().collect();
+        assert_eq!(found, ["Origin; hit", "datad-gossip; fwd=miss; stored"]);
         let mut map = HeaderMap::new();
-        describe(&mut map, &answered(Found::Held));
+        describe(&mut map, &served_by(Found::Held));
         assert_eq!(map["cache-status"], "datad-gossip; hit");
+        for (validation, status) in
+            [("fresh", "datad-gossip; hit"), ("timeout", "datad-gossip; hit; ttl=-1; detail=stale-timeout")]
+        {
+            let mut map = headers(&[("x-datad-validation", validation)]);
+            describe(&mut map, &served_by(Found::Held));
+            assert_eq!(map["cache-status"], status);
+        }
     }
 }

@@ -3,6 +3,8 @@
 //! HTTP metrics are updated by each request. The others are defined in `node`, and sampled at each scrape.
 
 mod node;
+#[cfg(all(test, feature = "git"))]
+mod reference;
 
 use std::{
     collections::BTreeSet,
@@ -235,8 +237,8 @@ impl Observed<'_> {
         let Self { requests, started, in_flight } = self;
         let class = usize::from(response.status().as_u16() / 100);
         requests.ended[class.clamp(2, 5) - 2].inc();
-        let cache = response.extensions().get::<ServedBy>().map_or("none", |answered| match answered.found {
-            Found::Held if answered.node == *me => "hit",
+        let cache = response.extensions().get::<ServedBy>().map_or("none", |served_by| match served_by.found {
+            Found::Held if served_by.node == *me => "hit",
             Found::Held => "peer",
             Found::Old => "stale",
             Found::Fetched => "miss",

@@ -138,6 +138,11 @@ const COUNTERS: &[Metric] = &[
     ("origin_fetches", "Fetches from origins that have ended, by the prefix of the keys if it has limits", |now| {
         of_origins(now, |fetches| fetches.ended)
     }),
+    (
+        "validations",
+        "Checks of a copy against its origin, by result: unchanged, changed, or the reason for a failure",
+        |now| by("result", now.node.validations.iter().map(|(result, count)| (*result, *count as f64))),
+    ),
     ("origin_errors", "Fetches from origins that failed", |now| of_origins(now, |fetches| fetches.failed)),
     ("origin_received_bytes", "Data that came from origins", |now| of_origins(now, |fetches| fetches.bytes)),
     ("copies", "Copies from other nodes that have ended, by the reason for them", |now| {
@@ -210,6 +215,13 @@ fn reason_name(reason: UpdateReason) -> &'static str {
         UpdateReason::Refresh => "refresh",
         UpdateReason::Rebalance => "rebalance",
     }
+}
+
+/// Returns the label of a metric, even if it has no samples at the moment.
+#[cfg(all(test, feature = "git"))]
+pub(super) fn label_of(name: &str, snapshot: &Snapshot) -> Option<&'static str> {
+    let (_, _, read) = [CLUSTER, NODE, COUNTERS].into_iter().flatten().find(|metric| metric.0 == name)?;
+    Some(read(snapshot).label).filter(|label| !label.is_empty())
 }
 
 /// Encodes a snapshot.
