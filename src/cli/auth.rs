@@ -37,21 +37,21 @@ pub(crate) enum Auth {
 #[serde(default)]
 pub(crate) struct AuthOptions {
     /// How clients authenticate [default: none]
-    #[arg(long, env = "DATAD_AUTH", value_name = "HOW", help_heading = "Access")]
+    #[arg(long, env = "DATAD_AUTH", value_name = "MODE", help_heading = "Access")]
     pub(crate) auth: Option<Auth>,
     /// File with access rules: lines of WHO RIGHTS KEYS, such as `alice read github.com/our-org/*`. Reloaded when it
     /// changes
-    #[arg(long, env = "DATAD_RULES", value_name = "F", help_heading = "Access")]
+    #[arg(long, env = "DATAD_RULES", value_name = "FILE", help_heading = "Access")]
     pub(crate) rules: Option<PathBuf>,
     /// File with the hashes of client tokens, as printed by `datad-gossip token`. Reloaded when it changes
-    #[arg(long, env = "DATAD_TOKENS", value_name = "F", help_heading = "Access")]
+    #[arg(long, env = "DATAD_TOKENS", value_name = "FILE", help_heading = "Access")]
     pub(crate) tokens: Option<PathBuf>,
     /// Public keys (JWKS) of a JWT issuer: a file, or an https URL. A URL needs --jwt-issuer, and is fetched again when the
     /// issuer rotates its keys
     #[arg(long, env = "DATAD_JWT_KEYS", value_name = "FILE|URL", help_heading = "Access")]
     pub(crate) jwt_keys: Option<PathBuf>,
     /// Audience (`aud`) that JWTs must name, so that tokens for other services are rejected
-    #[arg(long, env = "DATAD_JWT_AUDIENCE", value_name = "A", help_heading = "Access")]
+    #[arg(long, env = "DATAD_JWT_AUDIENCE", value_name = "AUDIENCE", help_heading = "Access")]
     pub(crate) jwt_audience: Option<String>,
     /// Issuer (`iss`) that JWTs must name exactly, such as `https://token.actions.githubusercontent.com`
     #[arg(long, env = "DATAD_JWT_ISSUER", value_name = "ISSUER", help_heading = "Access")]
@@ -80,7 +80,7 @@ impl AuthOptions {
             return if are_given { wrong("--rules, --tokens and --jwt-* need --auth") } else { Ok(None) };
         }
         if self.auth == Some(Auth::Tokens) && self.rules.is_none() {
-            return wrong("--auth tokens needs --rules F, a file with lines such as `alice read github.com/our-org/*`");
+            return wrong("--auth tokens needs --rules, a file with lines such as `alice read github.com/our-org/*`");
         }
         let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone(), jwt: None };
         let rights = match self.jwt().map_err(Failure::Usage)? {
@@ -117,15 +117,14 @@ impl AuthOptions {
             return if are_given { wrong() } else { Ok(None) };
         }
         let Some(template) = &provider.git else {
-            return Err(Failure::Usage("--auth origin needs --git: other origins are not asked about clients".into()));
+            return Err(Failure::Usage("--auth origin needs --git: only git origins can authorize clients".into()));
         };
         // Otherwise a link that names an attacker's host would leak the credentials of anyone who follows it.
         let names_host = |pattern: &String| pattern.split(['*', '?']).next().is_some_and(|plain| plain.contains('/'));
         let hosts = provider.allow.as_deref().unwrap_or_default();
         if template.contains("://{key}") && (hosts.is_empty() || !hosts.iter().all(names_host)) {
             return Err(Failure::Usage(
-                "--auth origin sends the credential of a client to the host that begins a key, so name the hosts that may \
-                 get it, with --allow 'HOST/*'"
+                "--auth origin sends clients' credentials to the host in the key, so list the trusted hosts with --allow 'HOST/*'"
                     .into(),
             ));
         }
@@ -156,19 +155,19 @@ impl AuthOptions {
 Example:
   datad-gossip token alice --out alice.token >> /etc/datad/tokens
 
-The token itself is written nowhere else.")]
+Only the file in --out contains the token; the printed line has its hash.")]
 pub(crate) struct Token {
     /// Subject that the token identifies
     #[arg(value_name = "NAME", value_parser = subject_name)]
     name: String,
     /// File to create for the token, readable only by its owner. It must not exist
-    #[arg(long, value_name = "F")]
+    #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
 
 fn subject_name(text: &str) -> Result<String, String> {
     let is_word = !text.is_empty() && !text.contains(char::is_whitespace) && !text.starts_with(['#', '@']);
-    if is_word { Ok(text.to_owned()) } else { Err("expected a word that begins with neither # nor @".to_owned()) }
+    if is_word { Ok(text.to_owned()) } else { Err("expected one word that does not start with # or @".to_owned()) }
 }
 
 /// Generates a token, and prints its line for the tokens file.

@@ -46,12 +46,12 @@ pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Re
         Ok(permit) => permit,
         Err(Full::ForCaller) => {
             state.count_throttled(&principal.caller, "requests");
-            let detail = format!("you have {max} requests in progress, and no client may have more");
+            let detail = format!("this client has reached its limit of {max} concurrent requests");
             return Problem::too_many(detail, Duration::from_secs(1)).into_response();
         }
         Err(Full::ForAll) => {
             state.count_throttled(&principal.caller, "node");
-            let detail = "this node answers as many requests as it can; try again, or try another node";
+            let detail = "this node is at its limit of concurrent requests; retry, or use another node";
             return Problem::overloaded(detail).into_response();
         }
     };
@@ -92,7 +92,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         let quota = fetch_quota(state, &principal.caller);
         if !state.client.is_there_or_comes(&key) {
             (quota.0)()
-                .map_err(|wait| Problem::too_many("you have asked for too many keys that no node has yet", wait))?;
+                .map_err(|wait| Problem::too_many("this client has exceeded its rate limit for uncached keys", wait))?;
         }
         request.extensions_mut().insert(quota);
     }

@@ -44,7 +44,7 @@ impl Problem {
     }
 
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "bad-request", "The request makes no sense here", detail)
+        Self::new(StatusCode::BAD_REQUEST, "bad-request", "Bad request", detail)
     }
 
     pub(crate) fn too_large(detail: String) -> Self {
@@ -52,35 +52,35 @@ impl Problem {
     }
 
     pub(crate) fn unknown_operation(path: &str) -> Self {
-        let detail = format!("there is no operation {path}; data does not begin with /-/");
-        Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)
+        let detail = format!("there is no endpoint {path}; /-/openapi.json lists the admin API");
+        Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such endpoint", detail)
     }
 
     /// Reports an endpoint that this build lacks.
     #[cfg(not(feature = "metrics"))]
     pub(crate) fn not_built(feature: &str) -> Self {
         let detail = format!("this program was built without the feature `{feature}` of datad-gossip");
-        Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such operation", detail)
+        Self::new(StatusCode::NOT_FOUND, "unknown-operation", "No such endpoint", detail)
     }
 
     pub(crate) fn method(allowed: &'static str) -> Self {
-        let detail = format!("this operation takes {allowed}");
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method", "Wrong method", detail).with_header(header::ALLOW, allowed)
+        let detail = format!("this endpoint accepts {allowed}");
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method", "Method not allowed", detail)
+            .with_header(header::ALLOW, allowed)
     }
 
     pub(crate) fn overloaded(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "Too much at once", detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", "Temporarily unavailable", detail)
             .with_retry_after(Duration::from_secs(1))
     }
 
     /// Reports a per-client limit that applies for the time `after`.
     pub(crate) fn too_many(detail: impl Into<String>, after: Duration) -> Self {
-        Self::new(StatusCode::TOO_MANY_REQUESTS, "too-many", "Too many requests of one client", detail)
-            .with_retry_after(after)
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "too-many", "Too many requests", detail).with_retry_after(after)
     }
 
     pub(crate) fn not_ready(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node does not serve", detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "The node is not ready", detail)
             .with_retry_after(Duration::from_secs(1))
     }
 
@@ -90,10 +90,10 @@ impl Problem {
         let more = drained.remaining.saturating_sub(keys.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let reason = match drained.remaining {
-            0 => "it has not read all keys on its disk yet".to_owned(),
+            0 => "it has not finished scanning its disk".to_owned(),
             _ => format!("no other live node has {}{more}", keys.join(", ")),
         };
-        let detail = format!("{} goes on draining; {reason}. Try again, or force it to leave", drained.node);
+        let detail = format!("{} is still draining: {reason}. Retry, or force it to leave", drained.node);
         Self::new(StatusCode::CONFLICT, "last-holder", "The node is the last holder of some keys", detail)
     }
 
@@ -120,7 +120,7 @@ impl Problem {
 
 impl From<KeyError> for Problem {
     fn from(error: KeyError) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "no-key", "The path does not name a key", error.to_string())
+        Self::new(StatusCode::BAD_REQUEST, "no-key", "Invalid key", error.to_string())
     }
 }
 
@@ -138,13 +138,13 @@ impl From<RouteError> for Problem {
                 Self::new(status, "lacking", "The origin has no such version", detail).about(key)
             }
             RouteError::Forbidden { key, .. } => {
-                Self::new(status, "forbidden", "The key may not be fetched", detail).about(key)
+                Self::new(status, "forbidden", "Fetching this key is not allowed", detail).about(key)
             }
             RouteError::Failed { key, attempts, retry_after } if status == StatusCode::SERVICE_UNAVAILABLE => {
                 Self::overloaded(detail).about(key).after(attempts).with_retry_after(*retry_after)
             }
             RouteError::Failed { key, attempts, retry_after } => {
-                Self::new(status, "no-answer", "No node could answer", detail)
+                Self::new(status, "no-answer", "The key is unavailable", detail)
                     .about(key)
                     .after(attempts)
                     .with_retry_after(*retry_after)
@@ -164,11 +164,11 @@ impl From<IntentError> for Problem {
         let detail = error.to_string();
         match error {
             IntentError::Refused { key, .. } => {
-                Self::new(StatusCode::FORBIDDEN, "forbidden", "The key may not be fetched", detail).about(&key)
+                Self::new(StatusCode::FORBIDDEN, "forbidden", "Fetching this key is not allowed", detail).about(&key)
             }
             IntentError::Replicas(_) | IntentError::Pattern(_) => Self::bad_request(detail),
             IntentError::Full { .. } | IntentError::Disk(_) => {
-                Self::new(StatusCode::INSUFFICIENT_STORAGE, "not-recorded", "It could not be recorded", detail)
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, "not-recorded", "The change could not be stored", detail)
             }
             IntentError::NobodyReached | IntentError::Stopping => Self::not_ready(detail),
         }
@@ -181,7 +181,7 @@ impl From<DrainError> for Problem {
         match error {
             DrainError::NotAlive(_) => Self::new(StatusCode::NOT_FOUND, "no-member", "No such live member", detail),
             DrainError::Unreachable { .. } => {
-                Self::new(StatusCode::BAD_GATEWAY, "no-answer", "The node does not answer", detail)
+                Self::new(StatusCode::BAD_GATEWAY, "no-answer", "The node is unreachable", detail)
                     .with_retry_after(Duration::from_secs(1))
             }
         }

@@ -123,7 +123,7 @@ async fn a_client_goes_on_after_the_last_event_that_it_has_read_and_a_node_that_
     let (open, text) = stream(node.http, &format!("last-event-id: {id}\r\n"), "\"key\":\"two\"").await;
     assert!(!text.contains("\"key\":\"one\""), "{text}");
     assert!(node.sigterm().await.success());
-    assert!(!node.log().contains("did not end in time"), "the stream ends with the node");
+    assert!(!node.log().contains("shutdown timeout reached"), "the stream ends with the node");
     drop(open);
 }
 

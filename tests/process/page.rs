@@ -10,13 +10,13 @@ async fn a_browser_shows_the_members_and_where_a_key_is() {
     get(cluster.nodes[0].http, "/data/a&b.txt").await.unwrap();
     cluster.until_held("data/a&b.txt", 2).await;
     let mut browser = Browser::open(&format!("http://127.0.0.1:{}/-/#data/a%26b.txt", cluster.nodes[0].http)).await;
-    let state = ["every key has its replicas", "● serving", "n3", "● ready", "of 2 replicas", "a&amp;b.txt"];
+    let state = ["all keys are fully replicated", "● serving", "n3", "● ready", "of 2 replicas", "a&amp;b.txt"];
     browser.until_shown(&state).await;
-    browser.until_shown(&["What happened to it", "was fetched from its origin, for a client", "serves"]).await;
+    browser.until_shown(&["Key history", "was fetched from its origin, for a client", "serves"]).await;
 
     cluster.nodes[1].ask(&["pin", "data/*", "--replicas", "3"]).await.unwrap();
     browser.run("document.getElementById('pins').open = true").await;
-    browser.until_shown(&["Nodes that keep it", "data/*", "of 3 replicas"]).await;
+    browser.until_shown(&["Pinned replicas", "data/*", "of 3 replicas"]).await;
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ async fn git_clones_what_its_user_may_read_and_nothing_else() {
     assert_eq!(ask(&["keys"]).await.unwrap().trim(), "org/repo");
     assert!(ask(&["locate", "org/repo"]).await.unwrap().contains("ready"));
     let refused = ask(&["pin", "org/repo"]).await.unwrap_err();
-    assert!(refused.contains("alice has no right to this"), "{refused}");
+    assert!(refused.contains("permission denied for alice"), "{refused}");
     assert!(cluster.nodes[1].log().contains("(alice)"), "the log names who wanted a change");
 
     let rules = folder.path().join("rules");
@@ -298,10 +298,10 @@ async fn a_browser_shows_the_page_after_a_password_and_gives_it_to_no_other_site
     let (cluster, _folder, token) = cluster(1, &upstream, "alice read,update,monitor *\n").await;
     let at = format!("127.0.0.1:{}", cluster.nodes[0].http);
     let mut browser = Browser::open(&format!("http://any:{token}@{at}/-/")).await;
-    browser.until_shown(&["every key has its replicas", "● serving"]).await;
+    browser.until_shown(&["all keys are fully replicated", "● serving"]).await;
     let form = format!("<form method=post action='http://{at}/-/update/org/repo'></form>");
     upstream.put_file("hostile", format!("{form}<script>document.forms[0].submit()</script>"), "text/html");
     browser.go(&format!("{}/hostile", upstream.files_url().trim_end_matches('/'))).await;
-    browser.until_shown(&["a page of another site may not use what this browser remembers"]).await;
+    browser.until_shown(&["cross-site requests may not use"]).await;
     assert_eq!(upstream.advertised("org/repo"), 0);
 }

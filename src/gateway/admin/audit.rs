@@ -70,7 +70,7 @@ impl AuditEntry {
 impl Drop for AuditEntry {
     fn drop(&mut self) {
         let (what, by) = (std::mem::take(&mut self.what), std::mem::take(&mut self.by));
-        let result = self.status.map_or_else(|| "the client went away".to_owned(), |status| status.to_string());
+        let result = self.status.map_or_else(|| "client disconnected".to_owned(), |status| status.to_string());
         info!(target: TARGET, what, by, result, "change");
         if self.status.is_some_and(|status| status.is_success()) {
             self.client.note_change(what, by, None);

@@ -100,7 +100,7 @@ impl KeyGuard {
         again
     }
 
-    /// Waits for `delay`, or until another request comes, which the next try answers as well. Returns whether one came.
+    /// Waits for `delay`, or until a new request arrives. Returns whether one did; the next attempt covers it.
     async fn delay(&self, delay: Duration) -> bool {
         let over = tokio::time::sleep(delay);
         tokio::pin!(over);
@@ -130,7 +130,7 @@ async fn update(client: &Client, key: &Key, delay: Option<Duration>) -> Option<D
     match client.update(key).await {
         Ok(replicas) => {
             for UpdatedReplica { node, error } in replicas {
-                error.iter().for_each(|error| warn!(%key, %node, %error, "replica not updated"));
+                error.iter().for_each(|error| warn!(%key, %node, %error, "failed to update a replica"));
             }
             None
         }
@@ -140,7 +140,7 @@ async fn update(client: &Client, key: &Key, delay: Option<Duration>) -> Option<D
                 _ => None,
             };
             match delay {
-                Some(delay) => info!(%key, %error, ?delay, "update failed; it is tried again"),
+                Some(delay) => info!(%key, %error, ?delay, "update failed; will retry"),
                 None => warn!(%key, %error, "update failed"),
             }
             delay

@@ -24,8 +24,10 @@ use crate::{
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UpdateParams {
+    /// Wait for the update, and return each replica's result instead of 202.
     #[serde(default)]
     wait: bool,
+    /// Wait for this version or commit. The origin is contacted only if the replicas lack it; 404 if it does too.
     #[serde(rename = "at-least")]
     #[schemars(with = "Option<String>")]
     at_least: Option<AtLeast>,
@@ -36,7 +38,7 @@ pub(super) async fn update(
     ToUpdate(key): ToUpdate,
     Parameters(UpdateParams { wait, at_least }): Parameters<UpdateParams>,
 ) -> Result<Response, Problem> {
-    let overloaded = || Problem::overloaded("too many updates are in progress; try again");
+    let overloaded = || Problem::overloaded("too many updates are in progress; retry later");
     if wait || at_least.is_some() {
         let _permit = state.background.permit().ok_or_else(overloaded)?;
         let updated = match at_least {
@@ -53,6 +55,7 @@ pub(super) async fn update(
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PinParams {
+    /// The number of replicas. Defaults to the configured number.
     #[schemars(range(min = 1, max = REPLICAS_MAX))]
     replicas: Option<usize>,
 }
@@ -80,8 +83,10 @@ pub(super) async fn forget(
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DrainParams {
+    /// Leave even if some keys have no other replica.
     #[serde(default)]
     force: bool,
+    /// How long to wait for the handoff, such as `5m`.
     #[serde(default, with = "humantime_serde::option")]
     #[schemars(with = "Option<String>")]
     timeout: Option<Duration>,
@@ -114,7 +119,9 @@ pub(super) async fn reload(Shared(state): Shared<Arc<State>>, _: Operator) -> Re
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LogParams {
+    /// A log level or filter.
     level: String,
+    /// Restore the previous filter after this time, such as `5m`.
     #[serde(rename = "for", default, with = "humantime_serde::option")]
     #[schemars(with = "Option<String>")]
     duration: Option<Duration>,
@@ -130,6 +137,6 @@ pub(super) async fn log(
 }
 
 fn control(state: &State) -> Result<&Controls, Problem> {
-    let missing = || Problem::bad_request("the program of this node changes no settings while it runs");
+    let missing = || Problem::bad_request("this program does not support changing settings at run time");
     state.control.as_ref().ok_or_else(missing)
 }

@@ -40,11 +40,14 @@ const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EventsParams {
+    /// Send only events about keys with this prefix.
     #[serde(default)]
     prefix: String,
+    /// Start this far in the past, such as `1h`.
     #[serde(default, with = "humantime_serde")]
     #[schemars(with = "Option<String>")]
     since: Duration,
+    /// Resume after this event ID. The `Last-Event-ID` header takes precedence.
     after: Option<String>,
 }
 
@@ -90,11 +93,11 @@ pub(super) async fn requests(
 }
 
 fn missed() -> Event {
-    Event::default().event("missed").data("events were lost, because the client was slow")
+    Event::default().event("missed").data("events were dropped because the client fell behind")
 }
 
 fn too_many() -> Problem {
-    Problem::overloaded("too many clients watch this node; try another one")
+    Problem::overloaded("this node has too many open event streams; use another node")
 }
 
 /// Streams `items` as server-sent events. Each one is authorized with the current rights, and the stream ends as soon as a new

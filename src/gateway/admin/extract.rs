@@ -92,7 +92,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Session {
 }
 
 fn principal(parts: &Parts) -> &Principal {
-    parts.extensions.get().expect("the service says who sent each request")
+    parts.extensions.get().expect("the service adds the principal to each request")
 }
 
 /// The parsed query string.
@@ -175,7 +175,7 @@ impl FromRequestParts<Arc<State>> for ToUnpin {
     }
 }
 
-/// The key, if `authorize` lets it pass. Who has no right to all keys does not learn what is wrong with a path, either.
+/// Authorizes a parsed key. A parse error is shown only to a client with the right on all keys.
 fn allowed(key: Result<Key, Problem>, authorize: impl Fn(&str) -> Result<(), Problem>) -> Result<Key, Problem> {
     authorize(key.as_ref().map_or(ALL, Key::as_str))?;
     key

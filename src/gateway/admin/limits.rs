@@ -1,10 +1,10 @@
 //! Limits for the admin API, so that expensive requests cannot slow down the data path or each other.
 //!
-//! | bound | limits |
+//! | limit | applies to |
 //! | --- | --- |
 //! | [`QUERY_BYTES_MAX`], [`BODY_BYTES_MAX`] | the size of a request |
-//! | [`QUERIES_MAX`], [`CHANGES_MAX`] | operations at once, apart from requests for data and from each other |
-//! | [`ConcurrencyLimit`] | operations that walk over all keys, build rings or have other nodes run programs: a few at once, the others wait a moment |
+//! | [`QUERIES_MAX`], [`CHANGES_MAX`] | concurrent reads and changes, separately from data requests |
+//! | [`ConcurrencyLimit`] | requests that scan all keys, build rings or run programs on other nodes |
 //!
 //! The liveness and readiness probes are exempt.
 
@@ -61,7 +61,7 @@ impl Default for AdminLimits {
             changes: Semaphore::new(CHANGES_MAX),
             plans: ConcurrencyLimit::new(PLANS_MAX, "plans"),
             explanations: ConcurrencyLimit::new(EXPLANATIONS_MAX, "explanations"),
-            listings: ConcurrencyLimit::new(LISTINGS_MAX, "lists of keys"),
+            listings: ConcurrencyLimit::new(LISTINGS_MAX, "key listings"),
             webhooks: ConcurrencyLimit::new(WEBHOOKS_MAX, "webhooks"),
             webhook_bytes: Arc::new(Semaphore::new(WEBHOOK_BYTES_MAX)),
         }
@@ -84,7 +84,7 @@ impl ConcurrencyLimit {
     pub(crate) async fn acquire(&self) -> Result<OwnedSemaphorePermit, Problem> {
         match tokio::time::timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
-            _ => Err(Problem::overloaded(format!("too many requests for {} at once; try again", self.what))),
+            _ => Err(Problem::overloaded(format!("too many concurrent {}; retry later", self.what))),
         }
     }
 }
@@ -100,7 +100,7 @@ pub(crate) async fn admit(Shared(limits): Shared<Arc<AdminLimits>>, request: Req
     let is_query = matches!(*request.method(), Method::GET | Method::HEAD);
     let semaphore = if is_query { &limits.queries } else { &limits.changes };
     let Ok(_permit) = semaphore.try_acquire() else {
-        return Problem::overloaded("too many operations are in progress; try again").into_response();
+        return Problem::overloaded("too many concurrent admin requests; retry later").into_response();
     };
     next.run(request).await
 }
@@ -108,12 +108,12 @@ pub(crate) async fn admit(Shared(limits): Shared<Arc<AdminLimits>>, request: Req
 fn check_size(request: &Request) -> Result<(), Problem> {
     let query = request.uri().query().map_or(0, str::len);
     if query > QUERY_BYTES_MAX {
-        let detail = format!("the query has {query} bytes, and may have {QUERY_BYTES_MAX}");
+        let detail = format!("the query has {query} bytes; the limit is {QUERY_BYTES_MAX}");
         return Err(Problem::bad_request(detail));
     }
     let body = request.body().size_hint().lower();
     if body > BODY_BYTES_MAX && request.uri().path() != "/-/webhook" {
-        let detail = format!("the body has {body} bytes, and may have {BODY_BYTES_MAX}; no operation reads one");
+        let detail = format!("the body has {body} bytes; the limit is {BODY_BYTES_MAX}, and this endpoint needs none");
         return Err(Problem::too_large(detail));
     }
     Ok(())

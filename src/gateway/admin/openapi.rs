@@ -39,7 +39,7 @@ impl Operation {
             "summary": summary,
             "parameters": [],
             "responses": { "default": {
-                "description": "What went wrong",
+                "description": "Error",
                 "content": { "application/problem+json": { "schema": { "$ref": format!("#{SCHEMAS}/Problem") } } }
             } }
         }) else {
@@ -73,7 +73,7 @@ impl Operation {
 
     fn response(mut self, status: u16, media: &str, schema: Schema) -> Self {
         let response = &mut self.spec["responses"][status.to_string()];
-        response["description"] = "Done".into();
+        response["description"] = "Success".into();
         let schemas = &mut response["content"][media]["schema"]["anyOf"];
         match schemas.as_array_mut() {
             Some(schemas) => schemas.push(schema.to_value()),
@@ -87,7 +87,7 @@ impl Operation {
     }
 
     fn empty(mut self, status: u16) -> Self {
-        self.spec["responses"][status.to_string()] = json!({ "description": "Done" });
+        self.spec["responses"][status.to_string()] = json!({ "description": "Success" });
         self
     }
 
@@ -100,54 +100,52 @@ fn queries(schemas: &mut Schemas) -> Vec<Operation> {
     let get = |path, summary| Operation::new("get", path, summary);
     let s = schemas;
     vec![
-        get("/-/", "A page for people").text("text/html"),
-        get("/-/status", "The cluster in numbers").json::<api::Status>(s, 200),
-        get("/-/members", "The members").json::<Vec<api::Member>>(s, 200),
-        get("/-/keys", "Known keys in order, or those in a certain state and why")
+        get("/-/", "Show the status page").text("text/html"),
+        get("/-/status", "Get the cluster's status").json::<api::Status>(s, 200),
+        get("/-/members", "List the members").json::<Vec<api::Member>>(s, 200),
+        get("/-/keys", "List keys in order; the `Link` header names the next page")
             .query::<KeysParams>(s)
             .json::<Vec<Key>>(s, 200)
             .json::<Vec<api::Listed>>(s, 200)
             .json::<Vec<api::Shortage>>(s, 200),
-        get("/-/locate/{key}", "The nodes that have a key, and those that should; with `explain`, why")
+        get("/-/locate/{key}", "Get a key's holders and owners")
             .query::<LocateParams>(s)
             .json::<api::Location>(s, 200)
             .json::<api::Explanation>(s, 200),
-        get("/-/events", "What happens, as server-sent events").query::<EventsParams>(s).text("text/event-stream"),
-        get("/-/requests", "Requests for data that this node answers, as server-sent events").text("text/event-stream"),
-        get("/-/history/{key}", "What happened to a key").json::<api::History>(s, 200),
-        get("/-/pins", "The pins").json::<Vec<api::Pin>>(s, 200),
-        get("/-/plan", "What would move if members left or joined").query::<PlanParams>(s).json::<api::Plan>(s, 200),
-        get("/-/healthz", "Whether the process lives").text("text/plain"),
-        get("/-/readyz", "Whether the node serves").text("text/plain"),
-        get("/-/metrics", "Metrics for Prometheus").text("text/plain").text("application/openmetrics-text"),
-        get("/-/openapi.json", "This document").json::<Map<String, Value>>(s, 200),
+        get("/-/events", "Stream the events of all nodes").query::<EventsParams>(s).text("text/event-stream"),
+        get("/-/requests", "Stream this node's data requests").text("text/event-stream"),
+        get("/-/history/{key}", "Get a key's recent events").json::<api::History>(s, 200),
+        get("/-/pins", "List the pins").json::<Vec<api::Pin>>(s, 200),
+        get("/-/plan", "Estimate the data movement of a membership change")
+            .query::<PlanParams>(s)
+            .json::<api::Plan>(s, 200),
+        get("/-/healthz", "Liveness probe").text("text/plain"),
+        get("/-/readyz", "Readiness probe; 503 gives the reason").text("text/plain"),
+        get("/-/metrics", "Get Prometheus metrics").text("text/plain").text("application/openmetrics-text"),
+        get("/-/openapi.json", "Get this document").json::<Map<String, Value>>(s, 200),
     ]
 }
 
 fn changes(schemas: &mut Schemas) -> Vec<Operation> {
     let s = schemas;
     vec![
-        Operation::new(
-            "post",
-            "/-/update/{key}",
-            "Bring a key up to date; with `wait` or `at-least`, answer when it is",
-        )
-        .query::<UpdateParams>(s)
-        .json::<api::UpdatedKey>(s, 200)
-        .json::<api::Started>(s, 202),
-        Operation::new("put", "/-/pins/{key}", "Keep a key, or all keys that match a pattern")
+        Operation::new("post", "/-/update/{key}", "Update a key from its origin")
+            .query::<UpdateParams>(s)
+            .json::<api::UpdatedKey>(s, 200)
+            .json::<api::Started>(s, 202),
+        Operation::new("put", "/-/pins/{key}", "Pin a key or a pattern")
             .query::<PinParams>(s)
             .json::<api::IntentAck>(s, 200),
         Operation::new("delete", "/-/pins/{key}", "Remove a pin").json::<api::IntentAck>(s, 200),
         Operation::new("delete", "/-/keys/{key}", "Forget a key: remove all copies").json::<api::IntentAck>(s, 200),
-        Operation::new("delete", "/-/members/{name}", "Remove a member that is gone for good")
+        Operation::new("delete", "/-/members/{name}", "Remove a dead member; 409 if it is alive")
             .json::<api::RemovedMember>(s, 200),
-        Operation::new("post", "/-/members/{name}/drain", "Have a node hand over its keys and leave")
+        Operation::new("post", "/-/members/{name}/drain", "Drain a node; 409 while it has the last replica of a key")
             .query::<DrainParams>(s)
             .json::<api::Drained>(s, 200),
-        Operation::new("post", "/-/reload", "Read the settings again").json::<api::Reloaded>(s, 200),
-        Operation::new("post", "/-/log", "Change what is logged").query::<LogParams>(s).empty(204),
-        Operation::new("post", "/-/webhook", "What forges send after a push, signed with the secret of webhooks")
+        Operation::new("post", "/-/reload", "Reload the settings").json::<api::Reloaded>(s, 200),
+        Operation::new("post", "/-/log", "Set the log filter").query::<LogParams>(s).empty(204),
+        Operation::new("post", "/-/webhook", "Receive a forge's signed webhook")
             .json::<api::Started>(s, 200)
             .json::<api::Started>(s, 202),
     ]
@@ -180,8 +178,8 @@ pub(super) fn document() -> Value {
         "components": {
             "schemas": schemas.responses.take_definitions(true),
             "securitySchemes": {
-                "token": { "type": "http", "scheme": "bearer", "description": "The admin token, or that of a subject" },
-                "password": { "type": "http", "scheme": "basic", "description": "The same as password" }
+                "token": { "type": "http", "scheme": "bearer", "description": "The admin token, a subject's token or a JWT" },
+                "password": { "type": "http", "scheme": "basic", "description": "The token as the password, with any user name" }
             }
         }
     })

@@ -28,8 +28,10 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(25);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PlanParams {
+    /// Members to remove, separated by commas. A plan may name 64 members.
     #[serde(default)]
     without: String,
+    /// Members to add, as `NAME=WEIGHT`, separated by commas. Weights are limited to 1,000 each and 20,000 in total.
     #[serde(default)]
     with: String,
 }
@@ -51,7 +53,7 @@ pub(super) async fn plan(
         Ok(Ok(Ok(forecast))) => Ok(json_response(api::Plan::from(forecast))),
         Ok(Ok(Err(error @ ForecastError::Interrupted))) => Err(Problem::overloaded(error.to_string())),
         Ok(Ok(Err(error))) => Err(Problem::bad_request(error.to_string())),
-        Ok(Err(_)) => Err(Problem::overloaded(format!("the plan was not made within {PLAN_TIMEOUT:?}"))),
+        Ok(Err(_)) => Err(Problem::overloaded(format!("the plan timed out after {PLAN_TIMEOUT:?}"))),
         Err(error) => {
             Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", "The plan failed", error.to_string()))
         }
@@ -64,23 +66,23 @@ fn change_of(without: &str, with: &str) -> Result<Change, Problem> {
         |list: &str| -> Vec<String> { list.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect() };
     let names = parts(without).len() + parts(with).len();
     if names > PLAN_NAMES_MAX {
-        return Err(Problem::bad_request(format!("a plan may have {PLAN_NAMES_MAX} names; this one has {names}")));
+        return Err(Problem::bad_request(format!("a plan is limited to {PLAN_NAMES_MAX} names; this one has {names}")));
     }
     let name = |text: &str| NodeName::new(text).map_err(|error| Problem::bad_request(format!("{text}: {error}")));
     let without = parts(without).iter().map(|text| name(text)).collect::<Result<_, _>>()?;
     let weighted = |text: &String| {
         let pair = text.split_once('=').and_then(|(node, weight)| Some((node, weight.parse().ok()?)));
         let (node, weight) =
-            pair.ok_or_else(|| Problem::bad_request(format!("{text}: expected something like node-4=100")))?;
+            pair.ok_or_else(|| Problem::bad_request(format!("{text}: expected NAME=WEIGHT, such as node-4=100")))?;
         if weight > WEIGHT_MAX {
-            return Err(Problem::bad_request(format!("{text}: a weight is 0 to {WEIGHT_MAX}")));
+            return Err(Problem::bad_request(format!("{text}: the weight must be 0 to {WEIGHT_MAX}")));
         }
         Ok((name(node)?, weight))
     };
     let with: Vec<(NodeName, u32)> = parts(with).iter().map(weighted).collect::<Result<_, _>>()?;
     let weight: u64 = with.iter().map(|(_, weight)| u64::from(*weight)).sum();
     if weight > PLAN_WEIGHT_MAX {
-        let detail = format!("the weights in a plan may come to {PLAN_WEIGHT_MAX}; these come to {weight}");
+        let detail = format!("the weights add up to {weight}; the limit is {PLAN_WEIGHT_MAX}");
         return Err(Problem::bad_request(detail));
     }
     Ok(Change { without, with })

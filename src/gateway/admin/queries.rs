@@ -51,14 +51,20 @@ pub(super) async fn pins(Shared(state): Shared<Arc<State>>, Reader(principal): R
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct KeysParams {
+    /// List only keys with this prefix.
     #[serde(default)]
     prefix: String,
+    /// Start after this key.
     after: Option<Key>,
+    /// The page size. Defaults to 1,000.
     #[schemars(range(min = 1, max = KEYS_MAX))]
     limit: Option<usize>,
+    /// List under-replicated keys, with reasons.
     #[serde(default)]
     under_replicated: bool,
+    /// List keys in this state, with their holders.
     state: Option<KeyState>,
+    /// With `state`: include each key's size.
     #[serde(default)]
     sizes: bool,
 }
@@ -91,10 +97,12 @@ pub(super) async fn keys(
 ) -> Result<Response, Problem> {
     let limit = page.limit.unwrap_or(KEYS_DEFAULT);
     if !(1..=KEYS_MAX).contains(&limit) {
-        return Err(Problem::bad_request(format!("`limit` has to be 1 to {KEYS_MAX}")));
+        return Err(Problem::bad_request(format!("`limit` must be 1 to {KEYS_MAX}")));
     }
     if page.after.is_some() && (page.under_replicated || page.state.is_some()) {
-        return Err(Problem::bad_request("such keys come in one page: use `prefix` to narrow it down"));
+        return Err(Problem::bad_request(
+            "`after` cannot be combined with `state` or `under_replicated`; use `prefix`",
+        ));
     }
     if page.state.is_some() || page.under_replicated {
         principal.authorize(Right::Monitor, ALL)?;
@@ -153,6 +161,7 @@ async fn visible_keys(
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LocateParams {
+    /// Include the reasons for the placement, and each node's report.
     #[serde(default)]
     explain: bool,
 }

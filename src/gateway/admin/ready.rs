@@ -21,7 +21,7 @@ pub(super) async fn readyz(Shared(state): Shared<Arc<State>>) -> Result<&'static
         Some(MemberState::Left) => return Err(Problem::not_ready("the node has left the cluster")),
         state_now => {
             if let Some(what) = state.client.waits_to_join() {
-                return Err(Problem::not_ready(format!("the node is joining the cluster: it waits for {what}")));
+                return Err(Problem::not_ready(format!("the node is joining the cluster: waiting for {what}")));
             }
             if state_now != Some(MemberState::Serving) {
                 return Err(Problem::not_ready("the node is joining the cluster"));
@@ -29,10 +29,10 @@ pub(super) async fn readyz(Shared(state): Shared<Arc<State>>) -> Result<&'static
         }
     }
     if state.requests.is_exhausted() {
-        return Err(Problem::overloaded("the node answers as many requests as it can"));
+        return Err(Problem::overloaded("the node is at its limit of concurrent requests"));
     }
     if !catches_up(&state.client).await {
-        return Err(Problem::not_ready("the node is behind on what the others have published"));
+        return Err(Problem::not_ready("the node is still catching up with its peers"));
     }
     Ok("ready\n")
 }

@@ -160,7 +160,7 @@ impl Access {
             if !self.is_name(presented, *to) {
                 let presented: String = presented.chars().take(NAME_CHARS_SHOWN).collect();
                 let detail = format!(
-                    "this node is not known as {presented:?}: use its address, or start it with --host-name {presented}"
+                    "unknown host name {presented:?}: use the node's address, or start it with --host-name {presented}"
                 );
                 return Err(Problem::new(
                     StatusCode::MISDIRECTED_REQUEST,

@@ -1,8 +1,8 @@
 //! Delegates authorization to a key's origin, using the client's own credential.
 //!
 //! ```text
-//!   client -- credential --> gateway -- the same credential --> origin: does it give the key to this client?
-//!                               |  <-- yes, for a minute; and for an hour if it does not answer --
+//!   client -- credential --> gateway -- the same credential --> origin: may this client read the key?
+//!                               |  <-- cached for a minute, or an hour during an outage --
 //!                               v
 //!                     the node's copy, which it fetched with its own credential
 //! ```
@@ -130,14 +130,16 @@ impl OriginAuthorizer {
         match decision.filter(|(_, at)| failed_at.is_none() || at.elapsed() < self.settings.kept_offline) {
             Some((Admission::Granted, _)) => Ok(()),
             Some((Admission::Unauthorized, _)) => Err(unauthorized(
-                "The origin wants to know who you are",
-                "send the credential that you use there, with a user and a password",
+                "The origin requires authentication",
+                "send the user name and password or token that you use at the origin",
             )),
-            Some((Admission::Refused, _)) => Err(forbidden("the origin has no such key for you")),
+            Some((Admission::Refused, _)) => {
+                Err(forbidden("the origin denied access to this key, or does not have it"))
+            }
             None => {
-                let detail = "the origin does not say whether you may read this key; try again";
+                let detail = "cannot check your access to this key at the origin; retry later";
                 let problem =
-                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-answer", "The origin does not answer", detail);
+                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-answer", "The origin is unavailable", detail);
                 Err(problem.with_retry_after(RETRY_INTERVAL))
             }
         }

@@ -127,7 +127,7 @@ impl Principal {
             return Err(self.denial());
         }
         if changes && self.is_cross_site {
-            return Err(forbidden("a page of another site may not use what this browser remembers"));
+            return Err(forbidden("cross-site requests may not use the browser's saved credentials"));
         }
         Ok(())
     }
@@ -135,17 +135,17 @@ impl Principal {
     /// Builds a 401 or 403 that does not depend on the resource, so it does not reveal which keys exist.
     fn denial(&self) -> Problem {
         let (title, detail) = match (&self.identity, &self.rights) {
-            (Identity::Subject(subject), _) => return forbidden(format!("{} has no right to this", subject.name)),
+            (Identity::Subject(subject), _) => return forbidden(format!("permission denied for {}", subject.name)),
             (_, None) if !self.has_admin_token => {
                 return forbidden("no admin token is configured, so changes are accepted over a Unix socket only");
             }
             (_, None) => (
-                "The admin token is needed",
+                "The admin token is required",
                 "send the admin token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication; or \
-                 ask over the node's Unix socket",
+                 use the node's Unix socket",
             ),
             (_, Some(_)) => (
-                "A valid token is needed",
+                "A valid token is required",
                 "send your token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication",
             ),
         };

@@ -108,12 +108,12 @@ impl Rules {
             match words.as_slice() {
                 [group, equals, members @ ..] if equals.text == "=" => {
                     let name = group.text.strip_prefix('@').filter(|name| !name.is_empty());
-                    let name = name.ok_or_else(|| group.error("the name of a group begins with @"))?;
+                    let name = name.ok_or_else(|| group.error("a group name begins with @"))?;
                     let members = members.iter().map(|member| WildMatch::new(member.text));
                     rules.groups.entry(name.to_owned()).or_default().extend(members);
                 }
                 [who, rights, keys @ ..] if !keys.is_empty() => rules.lines.push(line(who, rights, keys)?),
-                [.., last] => return Err(last.error("a line is WHO RIGHTS KEYS, such as `alice read docs/*`")),
+                [.., last] => return Err(last.error("expected WHO RIGHTS KEYS, such as `alice read docs/*`")),
                 [] => {}
             }
         }
@@ -159,19 +159,18 @@ impl Rules {
 fn line(who: &Word<'_>, rights: &Word<'_>, keys: &[Word<'_>]) -> Result<Line, ParseError> {
     let known = Right::ALL.map(Right::name).join(", ");
     let read = |name: &str| Right::ALL.into_iter().find(|right| right.name() == name);
-    let unknown = |name: &str| rights.error(format!("`{name}` is not a right; these are: {known}"));
+    let unknown = |name: &str| rights.error(format!("`{name}` is not a right; expected one of: {known}"));
     let found: Vec<Right> =
         rights.text.split(',').map(|name| read(name).ok_or_else(|| unknown(name))).collect::<Result<_, _>>()?;
     let of_cluster = found.iter().find(|right| right.is_about_the_cluster());
     for key in keys {
         if let Some(right) = of_cluster.filter(|_| key.text != ALL) {
-            let what =
-                format!("`{}` is about the whole cluster, so the only keys in its line are `{ALL}`", right.name());
+            let what = format!("`{}` applies to the whole cluster, so its key pattern must be `{ALL}`", right.name());
             return Err(key.error(what));
         }
         if let Some(key_of_a_folder) = key.text.strip_suffix('/') {
             return Err(
-                key.error(format!("no key ends with a slash; for all keys below it, write {key_of_a_folder}/*"))
+                key.error(format!("a key cannot end with a slash; to match a folder, write {key_of_a_folder}/*"))
             );
         }
         Key::new(key.text).map_err(|error| key.error(error.to_string()))?;
@@ -239,7 +238,7 @@ ops          drain,monitor *
     #[test]
     fn a_mistake_has_its_line_and_column() {
         for (text, place, what) in [
-            ("alice raed x", "1:7", "`raed` is not a right; these are: read"),
+            ("alice raed x", "1:7", "`raed` is not a right; expected one of: read"),
             ("\nalice read, x", "2:7", "`` is not"),
             ("alice read", "1:7", "WHO RIGHTS KEYS"),
             ("alice read a/", "1:12", "a/*"),

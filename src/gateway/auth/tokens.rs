@@ -26,11 +26,11 @@ impl Tokens {
         let mut tokens = HashMap::new();
         for words in lines(text) {
             let [name, hash] = words.as_slice() else {
-                return Err(words[words.len() - 1].error("a line is NAME HASH; `datad-gossip token NAME` makes one"));
+                return Err(words[words.len() - 1].error("expected NAME HASH, as printed by `datad-gossip token NAME`"));
             };
             let mut bytes = Hash::default();
             hex::decode_to_slice(hash.text, &mut bytes)
-                .map_err(|_| hash.error("this is not a SHA-256 of 64 hexadecimal digits"))?;
+                .map_err(|_| hash.error("expected a SHA-256 hash of 64 hexadecimal digits"))?;
             if let Some(other) = tokens.insert(bytes, Arc::new(Subject::new(name.text, []))) {
                 return Err(hash.error(format!("{} has the same token", other.name)));
             }

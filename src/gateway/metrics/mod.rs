@@ -125,15 +125,13 @@ struct HttpMetrics {
 
 impl HttpMetrics {
     fn register(&self, registry: &mut Registry) {
-        registry.register("http_in_flight", "HTTP requests whose response has not ended", self.in_flight.clone());
-        registry.register("http_requests", "Answered HTTP requests by class of status", self.ended.clone());
-        let help = "Time to the head of the response, by what the cache had: data here (hit) or on another node (peer), \
-                    data that may be old (stale), data that was fetched for the request (miss), the response to an equal \
-                    request (shared), or no data (none)";
+        registry.register("http_in_flight", "HTTP requests in progress", self.in_flight.clone());
+        registry.register("http_requests", "HTTP responses, by status class", self.ended.clone());
+        let help = "Time to response headers, by source: this node (hit), another node (peer), a possibly outdated copy (stale), \
+                    the origin (miss), a coalesced request (shared), or no data (none)";
         registry.register_with_unit("http_response", help, Unit::Seconds, self.seconds.clone());
-        let help = "Requests of a client that met a limit: of its requests at once (requests), of new keys a minute \
-                    (new_keys), of all requests of this node (node), of what the nodes with the key can do (holders), or \
-                    of its bytes a second (bytes), which slows them down; beyond a hundred clients, they are `others`";
+        let help = "Throttled requests, by limit: the client's concurrency (requests), new keys (new_keys) or byte rate (bytes), \
+                    this node's concurrency (node), or overloaded holders (holders). After 100 clients, the rest are `others`";
         registry.register("http_held", help, self.throttled.clone());
     }
 }

@@ -50,8 +50,8 @@ fn by<N: Into<String>>(label: &'static str, values: impl IntoIterator<Item = (N,
 const CLUSTER: &[Metric] = &[
     ("keys", "Known keys", |now| one(now.node.status.keys)),
     ("under_replicated", "Keys with fewer live replicas than configured", |now| one(now.node.status.under_replicated)),
-    ("stale", "Keys of which a live node has an older version than another one", |now| one(now.node.status.stale)),
-    ("hot_keys", "Keys that are requested so often that more nodes should keep them", |now| one(now.node.status.hot)),
+    ("stale", "Keys with an outdated replica on a live node", |now| one(now.node.status.stale)),
+    ("hot_keys", "Keys that get extra replicas because of their request rate", |now| one(now.node.status.hot)),
     ("fetching", "Fetches in progress", |now| one(now.node.status.fetching)),
     ("repairs_paused", "1 while repairs are suspended because too many members were lost at once", |now| {
         one(now.node.status.repairs_paused.is_some().into())
@@ -64,78 +64,69 @@ const CLUSTER: &[Metric] = &[
 
 /// This node's gauges.
 const NODE: &[Metric] = &[
-    ("converged", "1 if this node knows all that the others have published and has nothing to do", |now| {
+    ("converged", "1 if this node has caught up with its peers and has no pending work", |now| {
         one(now.node.status.converged.into())
     }),
-    ("registry_lag", "Changes of other nodes' ledgers that are announced and not known here", |now| {
+    ("registry_lag", "Announced changes to peers' ledgers that this node has not received", |now| {
         exactly(now.node.lag as f64)
     }),
-    (
-        "waiting_for",
-        "Conditions that the node waits for and only an operator can bring about; status names them",
-        |now| one(now.node.status.waiting_for.len()),
-    ),
-    ("scanning", "1 while the node still reads its disk after a start", |now| {
-        one(now.node.status.scanning.is_some().into())
+    ("waiting_for", "Conditions that need an operator; status lists them", |now| {
+        one(now.node.status.waiting_for.len())
     }),
-    ("repairs", "Replicas that this node restores or moves here", |now| {
+    ("scanning", "1 during the disk scan at startup", |now| one(now.node.status.scanning.is_some().into())),
+    ("repairs", "Replicas being restored or moved to this node", |now| {
         let (waiting, running) = (now.node.status.repairs_waiting, now.node.status.repairs_running);
         by("state", [("waiting", waiting as f64), ("running", running as f64)])
     }),
-    ("updates", "Keys that wait for an updater, and keys that have one", |now| of_work(now, |work| work.keys as f64)),
-    ("updates_oldest_seconds", "Time since the oldest of these updates was requested", |now| {
+    ("updates", "Queued and running updates", |now| of_work(now, |work| work.keys as f64)),
+    ("updates_oldest_seconds", "Age of the oldest queued or running update", |now| {
         of_work(now, |work| work.oldest.as_secs_f64())
     }),
-    ("damaged", "Copies of this node that are damaged, until they are made anew", |now| one(now.node.status.damaged)),
-    ("full", "1 if this node takes no new keys because its disk is full", |now| one(now.node.status.full.into())),
-    ("disk_used_bytes", "Space on the disk that is in use; 0 if the provider does not report it", |now| {
+    ("damaged", "Corrupt local copies that await repair", |now| one(now.node.status.damaged)),
+    ("full", "1 if this node accepts no new keys because its disk is full", |now| one(now.node.status.full.into())),
+    ("disk_used_bytes", "Used disk space; 0 if the provider does not report it", |now| {
         exactly(now.node.status.disk.map_or(0, |disk| disk.used) as f64)
     }),
-    ("disk_total_bytes", "Space on the disk, in use or not", |now| {
-        exactly(now.node.status.disk.map_or(0, |disk| disk.total) as f64)
-    }),
-    ("seeds", "Configured seeds by whether they answer", |now| {
+    ("disk_total_bytes", "Disk capacity", |now| exactly(now.node.status.disk.map_or(0, |disk| disk.total) as f64)),
+    ("seeds", "Configured seeds: reachable (answering) or unreachable (silent)", |now| {
         let count = |answers| now.node.status.seeds.iter().filter(|seed| seed.answers == answers).count() as f64;
         by("state", [("answering", count(true)), ("silent", count(false))])
     }),
-    ("clocks_apart", "Members whose wall clock is more than a minute from this node's", |now| {
-        one(now.node.status.clocks_apart.len())
-    }),
-    ("settings_differ", "Settings that other members have with other values, although all have to share them", |now| {
+    ("clocks_apart", "Members with a clock skew of more than a minute", |now| one(now.node.status.clocks_apart.len())),
+    ("settings_differ", "Cluster-wide settings on which another member disagrees", |now| {
         one(now.node.status.settings_differ.len())
     }),
     ("observers", "Observers that follow this node's view", |now| one(now.node.status.observers)),
-    ("hedge_after_seconds", "Time that a request waits for one holder before it asks a second one as well", |now| {
+    ("hedge_after_seconds", "Delay before a request is hedged to a second holder", |now| {
         exactly(now.node.status.hedge_after_ms as f64 / 1_000.0)
     }),
-    ("peers_avoided", "Peers that did not answer the last requests of this node, which tries them last", |now| {
+    ("peers_avoided", "Peers with an open circuit breaker, which are tried last", |now| {
         one(now.node.status.avoided.len())
     }),
     ("peer_connections", "Connections to other members", |now| one(now.node.status.connections)),
     ("peer_round_trip_seconds", "Round-trip time to each connected peer", |now| {
         of_links(now, |link| link.round_trip.as_secs_f64())
     }),
-    ("actor_requests", "Requests that wait in the mailbox of each actor", |now| {
+    ("actor_requests", "Queued requests in each actor's mailbox", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.waiting as f64)))
     }),
-    ("stuck_threads", "Runtime threads that do not yield; the process ends when one does not for too long", |now| {
+    ("stuck_threads", "Blocked runtime threads; the process exits if one stays blocked", |now| {
         exactly(now.stuck_threads as f64)
     }),
-    ("build_info", "The version of the program", |_| by("version", [(env!("CARGO_PKG_VERSION"), 1.0)])),
+    ("build_info", "Always 1, labeled with the program's version", |_| {
+        by("version", [(env!("CARGO_PKG_VERSION"), 1.0)])
+    }),
 ];
 
 /// This node's counters. The encoder appends `_total`.
 const COUNTERS: &[Metric] = &[
-    ("events", "What happened at this node since its start, by kind; a failure counts each time", |now| {
+    ("events", "Events on this node, by kind, including repeated failures", |now| {
         by("event", now.node.events.iter().map(|(event, count)| (*event, *count as f64)))
     }),
-    (
-        "attempts",
-        "Nodes that requests asked: the first one, a second one because that was slow (hedge), another one because \
-                  that had failed (failover), or the same one again (retry)",
-        |now| by("reason", now.node.attempts.iter().map(|(nature, count)| (nature_name(*nature), *count as f64))),
-    ),
-    ("origin_fetches", "Fetches from origins that have ended, by the prefix of the keys if it has limits", |now| {
+    ("attempts", "Attempts to reach a holder, by reason: first, hedge, failover or retry", |now| {
+        by("reason", now.node.attempts.iter().map(|(nature, count)| (nature_name(*nature), *count as f64)))
+    }),
+    ("origin_fetches", "Finished origin fetches, by key prefix if that has origin limits", |now| {
         of_origins(now, |fetches| fetches.ended)
     }),
     (
@@ -143,29 +134,27 @@ const COUNTERS: &[Metric] = &[
         "Checks of a copy against its origin, by result: unchanged, changed, or the reason for a failure",
         |now| by("result", now.node.validations.iter().map(|(result, count)| (*result, *count as f64))),
     ),
-    ("origin_errors", "Fetches from origins that failed", |now| of_origins(now, |fetches| fetches.failed)),
-    ("origin_received_bytes", "Data that came from origins", |now| of_origins(now, |fetches| fetches.bytes)),
-    ("copies", "Copies from other nodes that have ended, by the reason for them", |now| {
-        of_copies(now, |copies| copies.ended)
-    }),
-    ("copy_errors", "Copies from other nodes that failed", |now| of_copies(now, |copies| copies.failed)),
-    ("copied_bytes", "Data that was copied from other nodes", |now| of_copies(now, |copies| copies.bytes)),
-    ("damage_found", "Copies of this node that were found damaged", |now| exactly(now.node.status.damage_found as f64)),
-    ("checked_bytes", "Data that this node has read to find damage", |now| {
-        exactly(now.node.status.checked_bytes as f64)
-    }),
+    ("origin_errors", "Failed origin fetches", |now| of_origins(now, |fetches| fetches.failed)),
+    ("origin_received_bytes", "Bytes received from origins", |now| of_origins(now, |fetches| fetches.bytes)),
+    ("copies", "Finished copies from peers, by reason", |now| of_copies(now, |copies| copies.ended)),
+    ("copy_errors", "Failed copies from peers", |now| of_copies(now, |copies| copies.failed)),
+    ("copied_bytes", "Bytes copied from peers", |now| of_copies(now, |copies| copies.bytes)),
+    ("damage_found", "Local copies that were found corrupt", |now| exactly(now.node.status.damage_found as f64)),
+    ("checked_bytes", "Bytes verified by scrubbing", |now| exactly(now.node.status.checked_bytes as f64)),
     ("gossip_messages", "Gossip messages sent", |now| exactly(now.node.status.gossip_messages as f64)),
     ("gossip_sent_bytes", "Bytes of gossip messages sent", |now| exactly(now.node.status.gossip_bytes as f64)),
     ("peer_sent_packets", "Packets sent to each connected peer", |now| of_links(now, |link| link.packets_sent as f64)),
-    ("peer_lost_packets", "Of these, the ones that were lost", |now| of_links(now, |link| link.packets_lost as f64)),
-    ("peer_sent_batches", "Batches in which the kernel got these packets", |now| {
+    ("peer_lost_packets", "Packets lost on the way to each connected peer", |now| {
+        of_links(now, |link| link.packets_lost as f64)
+    }),
+    ("peer_sent_batches", "Packet batches passed to the kernel for each connected peer", |now| {
         of_links(now, |link| link.batches_sent as f64)
     }),
     ("peer_sent_bytes", "Bytes sent to each connected peer", |now| of_links(now, |link| link.bytes_sent as f64)),
     ("peer_received_bytes", "Bytes received from each connected peer", |now| {
         of_links(now, |link| link.bytes_received as f64)
     }),
-    ("actor_restarts", "Actors that failed and were started again", |now| {
+    ("actor_restarts", "Restarts of failed actors", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.restarts as f64)))
     }),
 ];
@@ -231,8 +220,7 @@ pub(super) struct NodeCollector(pub(super) Snapshot);
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (name, help, read) in CLUSTER {
-            let help =
-                format!("{help}. About the cluster: each node reports the same, so take the maximum, not the sum.");
+            let help = format!("{help}. Cluster-wide: aggregate with max, not sum.");
             write(&mut encoder, name, &help, MetricType::Gauge, &read(&self.0))?;
         }
         for (name, help, read) in NODE {

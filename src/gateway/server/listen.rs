@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Listen for mpsc::Receiv
     type Stream = S;
 
     fn address(&self) -> io::Result<String> {
-        Ok("connections of the program".into())
+        Ok("externally accepted connections".into())
     }
 
     async fn next(&mut self) -> io::Result<(S, Peer)> {
@@ -146,7 +146,7 @@ pub(crate) async fn serve(
     let mut shutdown = pin!(shutdown);
     let idle = IdleConnections::default();
     let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
-    debug!(%address, "gateway is open");
+    debug!(%address, "gateway started");
     loop {
         let accepted = async {
             let (stream, peer) = listener.next().await?;
@@ -180,11 +180,11 @@ pub(crate) async fn serve(
     stop.cancel();
     connections.close();
     if tokio::time::timeout(limits.shutdown_timeout, connections.wait()).await.is_err() {
-        warn!(connections = connections.len(), "closing connections whose requests did not end in time");
+        warn!(connections = connections.len(), "shutdown timeout reached; aborting the remaining requests");
         abort.cancel();
         connections.wait().await;
     }
-    debug!(%address, "gateway is closed");
+    debug!(%address, "gateway stopped");
     Ok(())
 }
 
@@ -210,23 +210,23 @@ async fn serve_connection(
         tokio::select! {
             ended = connection.as_mut() => {
                 if let Err(error) = ended {
-                    debug!(%peer, %error, "connection broke off");
+                    debug!(%peer, %error, "connection failed");
                 }
                 return;
             }
             () = first_request.as_mut(), if watching => {
                 if !has_request.load(Ordering::Relaxed) {
-                    debug!(%peer, "connection without a request");
+                    debug!(%peer, "closing a connection that sent no request");
                     return;
                 }
                 watching = false;
             }
             () = activity.stalled.cancelled() => {
-                debug!(%peer, "the client reads nothing; its connection is closed");
+                debug!(%peer, "closing a connection whose client stopped reading");
                 return;
             }
             () = activity.evicted.cancelled(), if !stopping => {
-                debug!(%peer, "an idle connection gives up its slot to a new one");
+                debug!(%peer, "evicting an idle connection");
                 connection.as_mut().graceful_shutdown();
                 stopping = true;
             }

@@ -106,7 +106,7 @@ impl SlowReaders {
                 // Dropping a body runs provider code, so do it outside the lock.
                 let stalled = lock(&response).take_if_stalled(now, limit);
                 if let Some((body, active)) = stalled {
-                    debug!("a client reads nothing; its response is dropped");
+                    debug!("dropping a response whose client stopped reading");
                     drop(body);
                     active.stalled();
                     lock(&response).active = Some(active);
@@ -164,7 +164,7 @@ impl http_body::Body for MonitoredBody {
         let mut state = lock(&self.state);
         let state = &mut *state;
         let Some(body) = &mut state.body else {
-            return Poll::Ready(Some(Err(axum::Error::new("the client read nothing for too long"))));
+            return Poll::Ready(Some(Err(axum::Error::new("timed out waiting for the client to read"))));
         };
         if !state.rest.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(state.chunk()))));

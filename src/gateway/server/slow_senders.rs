@@ -56,7 +56,7 @@ where
         let deadline = Instant::now() + this.left;
         let waiting = this.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
         ready!(waiting.as_mut().poll(context));
-        let error = format!("almost nothing was received for {:?}", this.timeout);
+        let error = format!("timed out: received less than {BYTES_MIN} bytes in {:?}", this.timeout);
         Poll::Ready(Some(Err(error.into())))
     }
 

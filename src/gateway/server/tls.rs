@@ -1,7 +1,7 @@
 //! HTTPS, with certificates that are reloaded when their files change.
 //!
 //! ```text
-//!   TCP --first byte--> a handshake: TLS --> requests          anything else: a redirect to https, and the end
+//!   TCP --first byte--> a handshake: TLS --> requests          anything else: redirect to HTTPS and close
 //! ```
 
 use std::{
@@ -126,7 +126,7 @@ fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Res
 fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
     let read: Vec<_> = read.map_err(|error| file_error(file, error))?;
-    if read.is_empty() { Err(file_error(file, "it has no certificate")) } else { Ok(read) }
+    if read.is_empty() { Err(file_error(file, "no certificate found")) } else { Ok(read) }
 }
 
 /// A listener whose connections have finished their handshakes.
@@ -219,8 +219,8 @@ async fn accept(
                     drop(opened.send((stream, peer)).await);
                 }
                 Ok(Ok(None)) => {}
-                Ok(Err(error)) => debug!(%peer, %error, "no TLS with this client"),
-                Err(_) => debug!(%peer, "the client does not finish its handshake"),
+                Ok(Err(error)) => debug!(%peer, %error, "TLS handshake failed"),
+                Err(_) => debug!(%peer, "TLS handshake timed out"),
             }
         }));
     }
