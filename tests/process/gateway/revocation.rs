@@ -7,6 +7,7 @@ use std::{
 };
 
 use datad_gossip::gateway::token_line;
+use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -14,7 +15,7 @@ use serde_json::json;
 use tokio::{io::AsyncReadExt, net::TcpStream, process::Command, time::timeout};
 
 use super::{Folder, authorized, jwt, status};
-use crate::harness::{Cluster, DEADLINE, QUICK, Serve, Upstream, eventually};
+use crate::harness::{Cluster, DEADLINE, QUICK, Serve, Upstream, eventually, send};
 
 async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
     let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", node.http)).await.unwrap());
@@ -73,7 +74,9 @@ async fn open_streams_get_nothing_after_a_revocation() {
     folder.write("tokens", &["alice", "watcher"].map(|name| token_line(name, name)).join("\n"));
     folder.write("keys", &jwt::key_set(2));
     std::fs::write(&admin_file, "new-admin").unwrap();
-    node.ask(&["reload", "--admin-token-file", &folder.write("previous", old_admin.trim())]).await.unwrap();
+    let mut reload = authorized("/-/reload", old_admin.trim());
+    *reload.method_mut() = Method::POST;
+    assert_eq!(send(node.http, reload).await.unwrap().status, 200);
     let after_reload = status(node, "/-/keys", "bob").await;
     eventually("the token is revoked", async || status(node, "/-/keys", "bob").await == 401).await;
     for path in ["/secret/1", "/open/1"] {
