@@ -149,7 +149,10 @@ pub use self::core::{
     balancer::{IntendedAction, PlannedAction},
     catalog::{IntentAck, IntentError, PendingMember, Pin},
     events::{Cause, Event},
-    membership::{ClockDifference, Load, Member, MemberState, RemoveError, SeedStatus, SettingDifference, View},
+    membership::{
+        ClockDifference, Load, Member, MemberState, OriginProblem, OriginProblemKind, RemoveError, SeedStatus,
+        SettingDifference, View,
+    },
     placement, registry,
     registry::HoldingState,
     router::AvoidedPeer,

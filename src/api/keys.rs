@@ -239,12 +239,24 @@ pub struct IntentAck {
     pub confirmed: Vec<NodeName>,
     /// Members that have not confirmed it.
     pub lacking: Vec<Unconfirmed>,
+    /// The number of forgotten keys, including children such as LFS objects. Omitted if it is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<usize>,
+    /// The number of keys that a forget left in place because the catalog is full. Omitted if it is zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<usize>,
 }
 
 impl From<crate::core::catalog::IntentAck> for IntentAck {
     fn from(recorded: crate::core::catalog::IntentAck) -> Self {
-        let crate::core::catalog::IntentAck { key, confirmed, pending } = recorded;
-        Self { key, confirmed, lacking: documents(pending) }
+        let crate::core::catalog::IntentAck { key, confirmed, pending, keys, skipped } = recorded;
+        Self {
+            key,
+            confirmed,
+            lacking: documents(pending),
+            keys: (keys != 1).then_some(keys),
+            skipped: (skipped > 0).then_some(skipped),
+        }
     }
 }
 

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::documents;
+use super::{Text, documents};
 use crate::{
     core::{
-        membership::{ClockDifference, SeedStatus, SettingDifference},
+        membership::{self, ClockDifference, SeedStatus, SettingDifference},
         router::AvoidedPeer,
     },
     key::{Key, NodeName},
@@ -49,6 +49,9 @@ pub struct Status {
     pub clocks_apart: Vec<Clock>,
     #[serde(default)]
     pub settings_differ: Vec<Setting>,
+    /// Problems that members have with their origins, such as rejected credentials. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origin_problems: Vec<OriginProblem>,
     #[serde(default)]
     pub avoided: Vec<Avoided>,
     #[serde(default)]
@@ -108,6 +111,7 @@ impl From<crate::client::Status> for Status {
             seeds: documents(status.seeds),
             clocks_apart: documents(status.clocks_apart),
             settings_differ: documents(status.settings_differ),
+            origin_problems: documents(status.origin_problems),
             avoided: documents(status.avoided),
             hedge_after_ms: status.hedge_after_ms,
             waiting_for: status.waiting_for,
@@ -292,5 +296,41 @@ impl From<Capacity> for Disk {
     fn from(capacity: Capacity) -> Self {
         let Capacity { used, total } = capacity;
         Self { used, total }
+    }
+}
+
+/// A problem that a member has with an origin. Existing copies are still served, but are not updated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct OriginProblem {
+    /// The member.
+    pub node: NodeName,
+    /// The name of the origin. It may be empty if there is only one.
+    pub origin: String,
+    /// `denied`: the origin rejects the member's credentials. `vanished`: most of its keys disappeared together.
+    pub kind: Text,
+    /// The number of affected keys.
+    pub keys: usize,
+    /// How many of them the member holds or has to hold because of a pin.
+    pub held: usize,
+    /// One of the keys.
+    pub example: Key,
+    /// The error for that key.
+    pub reason: String,
+}
+
+impl From<membership::OriginProblem> for OriginProblem {
+    fn from(problem: membership::OriginProblem) -> Self {
+        let membership::OriginProblem { node, origin, kind, keys, held, example, reason } = problem;
+        Self { node, origin, kind: kind.to_string().into(), keys, held, example, reason }
+    }
+}
+
+impl std::fmt::Display for OriginProblem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { node, keys, example, reason, .. } = self;
+        let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+        write!(f, "{node} cannot fetch {example}{more}: {reason}")
     }
 }

@@ -49,6 +49,7 @@ fn status() -> crate::client::Status {
         seeds: vec![crate::core::membership::SeedStatus { address: "h:1".into(), answers: true, reason: None }],
         clocks_apart: vec![crate::core::membership::ClockDifference { node: name("n2"), ahead_seconds: -90 }],
         settings_differ: Vec::new(),
+        origin_problems: Vec::new(),
         waiting_for: vec!["a member".into()],
         avoided: vec![crate::core::router::AvoidedPeer { node: name("n3"), failures: 5 }],
         hedge_after_ms: 40,
@@ -206,7 +207,13 @@ fn an_explanation_reports_what_each_node_has_and_intends() {
 fn pins_and_their_acknowledgements_name_the_key() {
     is_written::<_, Pin>(crate::core::catalog::Pin { key: key("a/*"), replicas: 2 }, r#"{"key":"a/*","replicas":2}"#);
     let lacking = vec![crate::core::catalog::PendingMember { node: name("n2"), reason: "away".into() }];
-    let recorded = crate::core::catalog::IntentAck { key: key("a"), confirmed: vec![name("n1")], pending: lacking };
+    let recorded = crate::core::catalog::IntentAck {
+        key: key("a"),
+        confirmed: vec![name("n1")],
+        pending: lacking,
+        keys: 1,
+        skipped: 0,
+    };
     let text = r#"{"key":"a","confirmed":["n1"],"lacking":[{"node":"n2","reason":"away"}]}"#;
     is_written::<_, IntentAck>(recorded, text);
 }

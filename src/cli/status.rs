@@ -115,6 +115,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(seed_lines(&status.seeds));
         pairs.extend(status.clocks_apart.iter().map(|clock| ("clock", clock_text(clock))));
         pairs.extend(status.settings_differ.iter().map(|setting| ("setting", setting_text(setting))));
+        pairs.extend(status.origin_problems.iter().map(|problem| ("origin", problem.to_string())));
         pairs.extend(status.avoided.iter().map(|peer| ("avoided", avoided_text(peer))));
         pairs.extend(status.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         pairs.extend(status.trouble.clone().map(|trouble| ("trouble", trouble)));

@@ -50,6 +50,9 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     if !status.waiting_for.is_empty() {
         return Some(format!("the node is waiting for {}", status.waiting_for.join("; and for ")));
     }
+    if let Some(problem) = status.origin_problems.iter().find(|one| one.kind == "denied" && one.held > 0) {
+        return Some(problem.to_string());
+    }
     if status.under_replicated > 0 {
         let keys = count(status.under_replicated, "1 key is", "keys are");
         let example = status.lacking.first().map(|shortage| {

@@ -1,11 +1,19 @@
 //! Keys that are in a certain state somewhere, and why.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::StreamExt;
 
 use super::{Client, reports::Holding};
-use crate::{core::registry::HoldingState, key::Key, operations::explain::size, runtime::ports::registry::Which};
+use crate::{
+    core::registry::HoldingState,
+    key::Key,
+    operations::{activity, explain::size, key_sets},
+    runtime::ports::registry::Which,
+};
 
 /// Keys about which this node asks the nodes concerned, and how many at once.
 const EXPLAINED: usize = 16;
@@ -21,6 +29,8 @@ pub enum Condition {
     On(HoldingState),
     /// More nodes than usual keep it, because it is requested often.
     Hot,
+    /// Any known key, except the [children](Client::children) of a known key, which count towards its size.
+    TopLevel,
 }
 
 /// A key that was listed for its state.
@@ -42,7 +52,8 @@ impl Client {
     /// The first `limit` keys that begin with `prefix` and meet the condition, in order. Walks over all known keys, and
     /// asks the nodes concerned about the first ones. Cancel safe.
     pub async fn keys_that_are(&self, condition: Condition, prefix: &str, limit: usize, sizes: bool) -> Vec<Listed> {
-        let keys = match condition {
+        let keys: Vec<Key> = match condition {
+            Condition::TopLevel => self.top_level_keys(prefix, limit).await,
             Condition::Hot => {
                 let view = self.shared.lookup.view.load();
                 let hot = view.extra_replicas().keys().filter(|key| key.as_str().starts_with(prefix));
@@ -50,11 +61,23 @@ impl Client {
             }
             Condition::On(state) => self.keys_on(state, prefix, limit).await,
         };
-        let mut listed: Vec<Listed> = keys.into_iter().map(|key| self.listed(key)).collect();
-        let asked = listed.iter_mut().take(EXPLAINED).map(|one| async { one.reason = self.reason(&one.key).await });
+        let mut reasons = match condition {
+            Condition::On(HoldingState::Failed) => self.failing_at_origin(prefix, limit).await,
+            _ => BTreeMap::new(),
+        };
+        let keys: BTreeSet<Key> = keys.into_iter().chain(reasons.keys().cloned()).collect();
+        let entry = |key: Key| Listed {
+            holders: self.holders(&key),
+            reason: reasons.remove(&key).map(|all| all.join("; ")),
+            bytes: None,
+            key,
+        };
+        let mut listed: Vec<Listed> = keys.into_iter().take(limit).map(entry).collect();
+        let unexplained = listed.iter_mut().filter(|one| one.reason.is_none());
+        let asked = unexplained.take(EXPLAINED).map(|one| async { one.reason = self.reason(&one.key).await });
         futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked).await;
         if sizes {
-            let asked = listed.iter_mut().map(|one| async { one.bytes = size(&self.shared, &one.key).await });
+            let asked = listed.iter_mut().map(|one| async { one.bytes = self.total_size(&one.key).await });
             let all = futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked);
             let _ = tokio::time::timeout(SIZES_TIMEOUT, all).await;
         }
@@ -68,24 +91,41 @@ impl Client {
             let holders = self.shared.lookup.live_holders(key);
             holders.into_iter().any(|(_, held)| HoldingState::from(held) == state)
         };
-        let (mut found, mut after) = (Vec::new(), None);
-        let page_keys = self.shared.context.limits.page_keys;
-        while found.len() < limit
-            && let Ok(page) = self.shared.ports.registry.keys(which, after.take(), prefix, page_keys).await
-        {
-            after = page.last().filter(|_| page.len() == page_keys).cloned();
-            found.extend(page.into_iter().filter(is_in_it));
-            if after.is_none() {
-                break;
-            }
-        }
-        found.truncate(limit);
-        found
+        key_sets::find(&self.shared.as_ref().into(), which, prefix, limit, is_in_it).await.unwrap_or_default()
     }
 
-    fn listed(&self, key: Key) -> Listed {
-        let holders = self.locate(&key).holders;
-        Listed { key, holders, reason: None, bytes: None }
+    async fn top_level_keys(&self, prefix: &str, limit: usize) -> Vec<Key> {
+        let lookup = &self.shared.lookup;
+        let is_listed = |parent: Key| parent.as_str().starts_with(prefix) && lookup.index.contains(&parent);
+        let is_top_level = |key: &Key| !lookup.policy.parent_of(key).is_some_and(is_listed);
+        key_sets::find(&self.shared.as_ref().into(), Which::All, prefix, limit, is_top_level).await.unwrap_or_default()
+    }
+
+    /// Collects the keys with an origin problem, and each member's reason. It asks every member, because gossip lags behind a
+    /// failure that the operator has just seen.
+    async fn failing_at_origin(&self, prefix: &str, limit: usize) -> BTreeMap<Key, Vec<String>> {
+        let (parts, view) = (self.shared.as_ref().into(), self.view());
+        let nodes: Vec<_> = view.alive().filter(|member| !member.observer).map(|member| &member.name).collect();
+        let calls = nodes.iter().map(|node| activity::failing_keys(&parts, node, prefix, limit));
+        let replies = futures::future::join_all(calls).await;
+        let mut reasons: BTreeMap<Key, Vec<String>> = BTreeMap::new();
+        for (node, failing) in nodes.iter().zip(replies) {
+            for (key, reason) in failing {
+                reasons.entry(key).or_default().push(format!("{node}: {reason}"));
+            }
+        }
+        reasons
+    }
+
+    /// Returns the size of one copy of `key` and of its held children, or `None` if any of them is unknown.
+    async fn total_size(&self, key: &Key) -> Option<u64> {
+        let mut total = size(&self.shared, key).await?;
+        for child in self.children(key).await {
+            if !self.nodes_for_key(&child).is_empty() {
+                total += size(&self.shared, &child).await?;
+            }
+        }
+        Some(total)
     }
 
     async fn reason(&self, key: &Key) -> Option<String> {

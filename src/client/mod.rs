@@ -33,7 +33,7 @@ pub use self::{
 use crate::{
     config::{Changeable, ConfigError, NodeConfig, REPLICAS_MAX},
     core::{
-        catalog::{self, Intent, IntentAck, IntentError, Pin},
+        catalog::{self, Intent, IntentAck, IntentError, KeyPattern, Pin},
         events::{Event, LastRead, What},
         membership::{Member, MemberState, RemoveError, View},
         placement::{Change, Forecast, Forecaster, WEIGHT_SHARE},
@@ -45,9 +45,11 @@ use crate::{
         wire::calls,
     },
     operations::{
+        activity,
         drain::{Drained, drain},
         events::{self, Heard, History, Start},
         explain::{Explanation, explain, size},
+        forget, key_sets,
         pages::pages,
         sole_copies::keys_only_with,
         spread,
@@ -268,9 +270,42 @@ impl Client {
         if catalog::is_pattern(key) {
             return Err(IntentError::Pattern(key.clone()));
         }
-        let forgotten = spread::write(&self.shared.as_ref().into(), key.clone(), Intent::Forget).await;
-        self.shared.lookup.index.count_change(key);
-        forgotten
+        forget::key(&self.shared.as_ref().into(), key).await
+    }
+
+    /// [Forgets](Client::forget) every known or pinned key that matches `pattern`; see [`Client::pin`] for the syntax. Pinned
+    /// patterns stay. [`IntentAck::keys`] is zero if nothing matches.
+    ///
+    /// # Errors
+    /// See [`IntentError`]. Some keys may have been forgotten; repeating the call is safe.
+    pub async fn forget_matching(&self, pattern: &Key) -> Result<IntentAck, IntentError> {
+        forget::matching(&self.shared.as_ref().into(), pattern).await
+    }
+
+    /// Returns the known keys that match `pattern`, in order, without those that [belong](Client::children) to another key. See
+    /// [`Client::pin`] for the syntax.
+    pub async fn keys_matching(&self, pattern: &Key) -> Vec<Key> {
+        let (parts, pattern) = (self.shared.as_ref().into(), KeyPattern::new(pattern));
+        let matches = |key: &Key| pattern.matches(key) && self.shared.lookup.policy.parent_of(key).is_none();
+        key_sets::find(&parts, Which::All, pattern.prefix(), usize::MAX, matches).await.unwrap_or_default()
+    }
+
+    /// Returns the known keys whose [parent](crate::provider::Provider::parent_of) is `key`, such as the LFS objects of a
+    /// repository. An observer has no provider and finds none.
+    pub async fn children(&self, key: &Key) -> Vec<Key> {
+        key_sets::children(&self.shared.as_ref().into(), key).await.unwrap_or_default()
+    }
+
+    /// Returns whether a change of `key` at its origin calls for an [update](Client::update): the key is held, being fetched or
+    /// pinned, or an owner has recently failed to fetch it and may still have that result cached.
+    pub async fn is_in_demand(&self, key: &Key) -> bool {
+        let lookup = &self.shared.lookup;
+        if !lookup.live_holders(key).is_empty() || self.has_pin(key) {
+            return true;
+        }
+        let (parts, owners) = (self.shared.as_ref().into(), lookup.live_owners(&lookup.view.snapshot(), key));
+        let replies = futures::future::join_all(owners.iter().map(|owner| activity::at(&parts, owner, key))).await;
+        replies.into_iter().flatten().any(|activity| activity.failed)
     }
 
     /// Takes over the settings of `config` that can change while this node runs, until it stops: `refresh`,

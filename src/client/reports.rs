@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::{
     core::{
-        membership::{ClockDifference, Load, Member, SeedStatus, SettingDifference},
+        membership::{ClockDifference, Load, Member, OriginProblem, SeedStatus, SettingDifference},
         registry::HoldingState,
         router::AvoidedPeer,
     },
@@ -86,6 +86,8 @@ pub struct Status {
     /// Members with another value of a setting that all have to share. While they may disagree about the owners of
     /// keys, no node drops surplus copies.
     pub settings_differ: Vec<SettingDifference>,
+    /// Problems that live members have with their origins, such as rejected credentials; up to four per member.
+    pub origin_problems: Vec<OriginProblem>,
     /// Peers that did not answer the last requests of this node; its requests try other holders
     /// first.
     pub avoided: Vec<AvoidedPeer>,

@@ -11,15 +11,12 @@ use super::{
 use crate::{
     core::{
         balancer::Short,
-        membership::{MassFailure, Member, MemberState},
+        membership::{MassFailure, Member, MemberState, OriginProblem, OriginProblemKind},
         registry::HolderState,
     },
     key::{Key, NodeName},
     operations::drain,
-    runtime::{
-        Received,
-        ports::{registry::Summary, updater::LastFailure},
-    },
+    runtime::{Received, ports::registry::Summary},
 };
 
 /// Keys with too few replicas that `status` names.
@@ -52,6 +49,8 @@ impl Client {
         // A refresh may also bring a key whose fetch has failed, and claims no fetch.
         let is_held = |key: &Key| self.shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
         let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
+        let origin_problems = self.origin_problems();
+        let is_denied = origin_problems.iter().any(|one| one.kind == OriginProblemKind::Denied && one.held > 0);
         Status {
             node: self.shared.context.name.clone(),
             members: self.shared.lookup.view.load().alive().count(),
@@ -72,7 +71,8 @@ impl Client {
             avoided: peers.avoided(self.shared.context.uptime()),
             hedge_after_ms: u64::try_from(hedge_after.as_millis()).unwrap_or(u64::MAX),
             waiting_for: self.waiting_for(balance.most_asked),
-            converged: known && joined && scanned && balance.idle && !moves_keys && summary.stale == 0,
+            converged: known && joined && scanned && balance.idle && !moves_keys && summary.stale == 0 && !is_denied,
+            origin_problems,
             scanning: (!scanned).then(|| self.shared.disk.scan_found.load(std::sync::atomic::Ordering::Acquire)),
             connections: self.shared.peers.net.connections(),
             gossip_messages,
@@ -89,6 +89,16 @@ impl Client {
             disk: self.shared.disk.watermarks().capacity(),
             trouble,
         }
+    }
+
+    /// Returns the origin problems of all live members, ordered by member.
+    fn origin_problems(&self) -> Vec<OriginProblem> {
+        let (gossip, view) = (&self.shared.gossip, self.shared.lookup.view.load());
+        let mut problems = gossip.origin_problems.snapshot().to_vec();
+        problems.retain(|problem| view.is_alive(&problem.node));
+        problems.extend_from_slice(&gossip.own_origin_problems.snapshot());
+        problems.sort_by(|a, b| a.node.cmp(&b.node));
+        problems
     }
 
     fn updates(&self) -> Vec<RunningUpdate> {
@@ -205,17 +215,15 @@ impl Client {
 
     async fn shortages_seen_here(&self, prefix: &str, limit: usize) -> Vec<Shortage> {
         let found = self.shared.ports.balancer.shortages(prefix.to_owned(), limit).await.unwrap_or_default();
-        let keys: Vec<Key> = found.iter().map(|(key, _)| key.clone()).collect();
-        let failures = self.shared.ports.updater.last_failures(keys).await;
-        let failures = failures.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
         let (now, takers) = (self.shared.context.uptime(), self.shared.lookup.view.load().accepting().count());
-        let shortage = |((key, short), failure): ((Key, Short), Option<LastFailure>)| {
+        let shortage = |(key, short): (Key, Short)| {
             let (replicas, ready) = (usize::from(short.asked), self.nodes_for_key(&key).len());
-            let reason = failure.map(|failure| failure.reason);
+            let reason =
+                self.shared.routing.origins.backoff().last_failure(now, &key).and_then(|last| last.reply.error_text());
             let few = || (takers < replicas).then(|| format!("only {takers} live members take keys"));
             let seconds = now.saturating_sub(short.since).as_secs();
             Shortage { key, replicas, ready, seconds, reason: reason.or_else(few) }
         };
-        found.into_iter().zip(failures).map(shortage).collect()
+        found.into_iter().map(shortage).collect()
     }
 }

@@ -32,11 +32,15 @@ pub struct RefreshPolicy {
     /// Largest part of the interval that a node adds at random, so that keys that came together
     /// spread out: 0 to 1, default 0.1.
     pub jitter: f64,
+    /// The interval for idle keys: those that are not pinned and that no client has requested for this long. It must be at least
+    /// `max` and at most a year. Default: none, so idle keys are refreshed like all others.
+    #[serde(with = "humantime_serde::option", skip_serializing_if = "Option::is_none")]
+    pub idle: Option<Duration>,
 }
 
 impl Default for RefreshPolicy {
     fn default() -> Self {
-        Self { interval: Duration::ZERO, min: None, max: None, jitter: JITTER }
+        Self { interval: Duration::ZERO, min: None, max: None, jitter: JITTER, idle: None }
     }
 }
 
@@ -58,7 +62,9 @@ impl RefreshPolicy {
     pub(super) fn is_valid(&self) -> bool {
         let ordered = self.shortest() <= self.interval && self.interval <= self.longest() && self.longest() <= YEAR;
         let off = self.interval.is_zero() && self.min.is_none() && self.max.is_none();
-        (off || (ordered && !self.shortest().is_zero())) && (0.0..=1.0).contains(&self.jitter)
+        (off || (ordered && !self.shortest().is_zero()))
+            && (0.0..=1.0).contains(&self.jitter)
+            && self.idle.is_none_or(|idle| (self.longest()..=YEAR).contains(&idle))
     }
 }
 

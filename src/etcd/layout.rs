@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     core::{
-        membership::{AdvertisedState, LedgerDigest, Load, NodeInfo, Role, Serves, SharedSettings},
+        membership::{AdvertisedState, LedgerDigest, Load, NodeInfo, OriginProblem, Role, Serves, SharedSettings},
         registry::{ClaimState, HolderState},
     },
     key::{Key, NodeName},
@@ -215,6 +215,9 @@ struct RawMember {
     /// The version of its program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    /// Its origin problems, encoded as in gossip.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    origins: String,
 }
 
 impl MemberRecord {
@@ -243,6 +246,7 @@ impl MemberRecord {
             clock: facts.clock,
             load: facts.load.map(Load::to_text),
             version: facts.version.clone(),
+            origins: OriginProblem::encode(&facts.origin_problems),
         };
         serde_json::to_string(&raw).expect("numbers and text are always JSON")
     }
@@ -267,6 +271,7 @@ impl MemberRecord {
             http: raw.http,
             ledger: LedgerDigest::default(),
             hot: raw.hot,
+            origin_problems: OriginProblem::decode(&raw.origins),
             gone: None,
             clock: raw.clock,
             load: raw.load.as_deref().and_then(Load::parse),
@@ -344,6 +349,7 @@ mod tests {
             gone: None,
             clock: None,
             load: None,
+            origin_problems: Vec::new(),
             serves: Some(Serves::everywhere("git")),
             settings: SharedSettings::parse("replicas=2"),
             version: Some("0.1.0".into()),

@@ -30,7 +30,7 @@ use crate::{
         AdvertisedState, Clocks, GoneMembers, MemberState, NodeInfo, Observation, RemoveError, Roster, clocks,
     },
     key::NodeName,
-    operations::publish::{load, publish, publish_clocks, publish_loads, publish_settings},
+    operations::publish::{load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings},
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, receives},
@@ -222,10 +222,10 @@ impl State {
     fn note_load(&self) {
         let (accepting, hot) = (self.parts.disk.accepts(), self.parts.traffic.extra_replicas());
         let settings = self.parts.context.shared_settings();
+        let origin_problems = self.parts.gossip.own_origin_problems.snapshot().to_vec();
         self.facts.send_if_modified(|facts| {
-            let news = facts.accepting != accepting || facts.hot != hot || facts.settings != settings;
-            (facts.accepting, facts.hot, facts.settings) = (accepting, hot, settings);
-            news
+            let fresh = NodeInfo { accepting, hot, settings, origin_problems, ..facts.clone() };
+            std::mem::replace(facts, fresh) != *facts
         });
     }
 
@@ -284,6 +284,7 @@ impl State {
         let own = (&self.parts.context.name, self.recorded.load);
         let others = self.others.iter().map(|(name, other)| (name, other.facts.load));
         publish_loads(&self.parts.gossip, others.chain([own]));
+        publish_origin_problems(&self.parts.gossip, self.others.values());
         self.look();
         self.greet(myself);
         if listing && !self.greeting.is_empty() {

@@ -185,8 +185,7 @@ pub(crate) async fn size(shared: &Arc<Shared>, key: &Key) -> Option<u64> {
 pub(crate) async fn insight(shared: &Arc<Shared>, key: &Key) -> Result<NodeReport, String> {
     let intention = shared.ports.balancer.explain(key.clone()).await.map_err(|gone| gone.to_string())?;
     let state = shared.lookup.own_claim(key).map(HoldingState::from);
-    let intention =
-        if state == Some(HoldingState::Ready) { intention } else { with_failure(shared, key, intention).await };
+    let intention = with_failure(shared, key, state, intention);
     let intention = with_progress(shared, key, intention);
     // The refresher does not run if no policy is set.
     let due = shared.ports.refresher.due(key.clone()).await;
@@ -220,11 +219,25 @@ fn progress_text(now: Duration, Received { began, bytes, expected }: Received) -
 }
 
 /// `intention`, and why the last attempt to have `key` here failed, if it did.
-async fn with_failure(shared: &Arc<Shared>, key: &Key, mut intention: PlannedAction) -> PlannedAction {
-    let asked = shared.ports.updater.last_failures(vec![key.clone()]).await;
-    let Some(failure) = asked.ok().and_then(|mut failures| failures.pop()?) else { return intention };
-    let seconds = shared.context.uptime().saturating_sub(failure.since).as_secs();
-    let why = format!("it has failed for {seconds} s: {}", failure.reason);
+fn with_failure(
+    shared: &Shared,
+    key: &Key,
+    state: Option<HoldingState>,
+    mut intention: PlannedAction,
+) -> PlannedAction {
+    let (now, origins) = (shared.context.uptime(), &shared.routing.origins);
+    let why = if state == Some(HoldingState::Ready) {
+        origins.failing().get(key).map(|(_, reason)| reason.to_owned())
+    } else {
+        origins.backoff().last_failure(now, key).and_then(|failure| {
+            Some(format!(
+                "failing for {} s: {}",
+                now.saturating_sub(failure.since).as_secs(),
+                failure.reply.error_text()?
+            ))
+        })
+    };
+    let Some(why) = why else { return intention };
     intention.waits_for = Some(match intention.waits_for {
         Some(waits_for) => format!("{why}; {waits_for}"),
         None => why,

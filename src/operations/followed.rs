@@ -121,6 +121,7 @@ mod tests {
             ledger: LedgerDigest { version, digest: version },
             catalog: Some(1),
             hot: BTreeMap::new(),
+            origin_problems: Vec::new(),
             gone: Some(2),
             clock: Some(3),
             load: None,

@@ -8,45 +8,50 @@ use crate::{
     config::LastCopies,
     key::Key,
     provider::UpdateError,
-    runtime::{Context, disk::DiskState, lookup::Lookup},
+    runtime::{Context, disk::DiskState, lookup::Lookup, origins::Origins},
 };
 
-/// How long an origin may take to answer whether it has a key.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Asks the origin whether it has `key`, and remembers doubts about it. `None` if the provider cannot ask.
-pub(crate) async fn ask_origin(
-    context: &Context,
-    disk: &DiskState,
-    origin: &str,
-    key: &Key,
-) -> Result<Option<bool>, UpdateError> {
+/// Asks the origin whether it has `key`. Returns `None` if the provider cannot tell.
+pub(crate) async fn probe(context: &Context, origins: &Origins, key: &Key) -> Result<Option<bool>, UpdateError> {
     let Some(provider) = &context.provider else { return Ok(None) };
-    let asked = AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind();
-    let answer = match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(UpdateError::Failed("the provider panicked when it was asked".into())),
-        Err(_) => Err(UpdateError::Unavailable(format!("no answer within {ANSWER_TIMEOUT:?}"))),
+    let probe = AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind();
+    let result = match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_)) => Err(UpdateError::Failed("the provider panicked in is_at_origin".into())),
+        Err(_) => Err(UpdateError::Unavailable(format!("timed out after {PROBE_TIMEOUT:?}"))),
     };
-    disk.doubts().answered(context.uptime(), origin, key, &answer);
-    answer
+    if matches!(result, Ok(Some(true)) | Err(_)) {
+        let origin = origins.name_of(key);
+        origins.backoff().record_response(context.uptime(), &origin, key, result.as_ref().err());
+    }
+    result
 }
 
-/// The origin of the key. `None` if the provider panics instead of naming it.
-pub(crate) fn origin_of(context: &Context, key: &Key) -> Option<String> {
-    let provider = context.provider.as_ref()?;
-    std::panic::catch_unwind(AssertUnwindSafe(|| provider.origin_of(key))).ok()
+/// Like [`probe`], and excludes a key that the origin does not confirm from eviction for a while.
+pub(crate) async fn confirm_at_origin(
+    context: &Context,
+    origins: &Origins,
+    key: &Key,
+) -> Result<Option<bool>, UpdateError> {
+    let (origin, result) = (origins.name_of(key), probe(context, origins, key).await);
+    origins.backoff().record_probe(context.uptime(), &origin, key, &result);
+    if let Err(denied @ UpdateError::Denied(_)) = &result {
+        origins.record(key, Some(denied));
+    }
+    result
 }
 
 /// Whether the only copy of `key` may be removed now. A removal may wait long for an updater: meanwhile the other copies
 /// may be lost, the key may be pinned, and the origin's confirmation may expire. The origin is then asked again.
-pub(crate) async fn may_go(context: &Context, lookup: &Lookup, disk: &DiskState, key: &Key) -> bool {
+pub(crate) async fn may_go(context: &Context, lookup: &Lookup, disk: &DiskState, origins: &Origins, key: &Key) -> bool {
     let is_expendable = || context.config.last_copies == LastCopies::Evict && lookup.policy.pinned(key).is_none();
     let Some(until) = disk.confirmed().get(key).filter(|_| is_expendable()) else { return false };
     if context.uptime() < until {
         return true;
     }
-    let origin = origin_of(context, key).filter(|origin| !disk.doubts().is_silent(context.uptime(), origin));
-    let Some(origin) = origin else { return false };
-    matches!(ask_origin(context, disk, &origin, key).await, Ok(Some(true))) && is_expendable()
+    origins.may_probe(key)
+        && matches!(confirm_at_origin(context, origins, key).await, Ok(Some(true)))
+        && is_expendable()
 }

@@ -19,11 +19,14 @@
 //! | `watch`, `followed` | what this node sees of the members is sent to observers, which merge it |
 //! | `sole_copies` | which keys exist only on members that are gone |
 
+pub(crate) mod activity;
 pub(crate) mod disk_watch;
 pub(crate) mod drain;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod followed;
+pub(crate) mod forget;
+pub(crate) mod key_sets;
 pub(crate) mod last_copy;
 pub(crate) mod pages;
 pub(crate) mod peer_client;

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use crate::{
     core::{
         events::{What, of_member},
-        membership::{ClockDifference, Load, MemberState, SettingDifference, View},
+        membership::{ClockDifference, Load, MemberState, Observation, SettingDifference, View},
     },
     key::{Key, NodeName},
     runtime::{
@@ -71,6 +71,15 @@ pub(crate) fn publish_loads<'a>(gossip: &GossipState, told: impl Iterator<Item =
     let loads: BTreeMap<NodeName, Load> = told.filter_map(|(name, load)| Some((name.clone(), load?))).collect();
     if loads != *gossip.loads.snapshot() {
         gossip.loads.publish(Arc::new(loads));
+    }
+}
+
+/// Publishes the origin problems that the other live members announce.
+pub(crate) fn publish_origin_problems<'a>(gossip: &GossipState, others: impl Iterator<Item = &'a Observation>) {
+    let problems: Vec<_> =
+        others.filter(|seen| seen.alive).flat_map(|seen| seen.facts.origin_problems.clone()).collect();
+    if problems != *gossip.origin_problems.snapshot() {
+        gossip.origin_problems.publish(Arc::new(problems));
     }
 }
 

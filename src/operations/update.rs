@@ -65,10 +65,16 @@ pub(crate) async fn update_at_least(
 ) -> Result<Vec<UpdatedReplica>, RouteError> {
     let mut holders = shared.lookup.holders_by_preference(key);
     let deadline = Instant::now() + FETCH_MAX;
+    let mut has_updated = false;
     let first = loop {
         let patience = deadline.saturating_duration_since(Instant::now());
         match renew(shared, key, wanted, holders.clone(), patience).await? {
             Renewed::At(first) => break first,
+            // The holder may have replied from its negative cache, and an explicit update must reach the origin.
+            Renewed::Lacking if !has_updated => {
+                has_updated = true;
+                update(shared, key).await?;
+            }
             Renewed::Lacking => return Err(RouteError::Lacking { key: key.clone(), wanted: wanted.to_string() }),
             Renewed::NotHeld => holders = create(shared, key).await?.into_iter().map(|replica| replica.node).collect(),
         }

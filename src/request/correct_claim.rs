@@ -8,7 +8,6 @@ use tracing::warn;
 use super::refetch_lost_version::refetch_lost_version;
 use crate::{
     core::{
-        balancer::PutOff,
         events::Why,
         registry::{ClaimState, HolderState},
     },
@@ -52,7 +51,7 @@ async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Send
     }
     let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
     let state = ClaimState::failed(&why, shared.context.world.unix_ms().saturating_add(pause));
-    shared.ports.balancer.put_off(key.clone(), PutOff::All, FAILURE_PAUSE);
+    shared.ports.balancer.pause(key.clone(), FAILURE_PAUSE);
     shared.ports.registry.note_claim(key, state, Why::Damaged);
     let _ = done.send(());
 }

@@ -141,7 +141,7 @@ pub(crate) async fn renew_here(
         AtLeast::Part(_) => Ensured::NotFound,
     };
     let (arrived, until) = (shared.context.uptime(), Instant::now() + patience);
-    let sought = &shared.routing.sought;
+    let origins = &shared.routing.origins;
     let began = loop {
         let is_claimed = shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
         // A node that has just started claims what it has one by one.
@@ -158,16 +158,16 @@ pub(crate) async fn renew_here(
             }
         }
         // Read first: a search that ends meanwhile may bring it.
-        let searched = sought.searched(key);
+        let searched = origins.last_search(key);
         if has_it().await? {
             return Ok(Ensured::Ready(vec![shared.context.name.clone()]));
         }
         let now = shared.context.uptime();
-        if searched.is_some_and(|began| began >= arrived) || sought.is_known(now, key, wanted) {
-            sought.note(now, key, wanted, shared.context.config.not_found_ttl);
+        if searched.is_some_and(|began| began >= arrived) || origins.lacks(key, wanted) {
+            origins.record_lacking(key, wanted);
             return Ok(lacking());
         }
-        let may_ask_at = sought.searched(key).map_or(now, |began| began + PAUSE);
+        let may_ask_at = origins.last_search(key).map_or(now, |began| began + PAUSE);
         let in_time = match shared.routing.running_updates.ended(key) {
             Some(ended) => tokio::time::timeout_at(until, ended.cancelled()).await,
             None if may_ask_at > now => tokio::time::timeout_at(until, tokio::time::sleep(may_ask_at - now)).await,
@@ -184,10 +184,10 @@ pub(crate) async fn renew_here(
     if !matches!(renewed, Ensured::Ready(_)) {
         return Ok(renewed);
     }
-    sought.note_search(began, key);
+    origins.record_search(key, began);
     if has_it().await? {
         return Ok(renewed);
     }
-    sought.note(shared.context.uptime(), key, wanted, shared.context.config.not_found_ttl);
+    origins.record_lacking(key, wanted);
     Ok(lacking())
 }

@@ -19,16 +19,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// requests run. This node asks the origin itself, because a HEAD is not a fetch.
 pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline: Instant) -> Option<Response<Body>> {
     let provider = shared.context.provider.as_ref().filter(|_| parts.method == Method::HEAD)?;
-    if shared.routing.origin_heads.is_refused(shared.context.uptime(), key) {
+    if !shared.routing.origins.may_head(key) {
         return None;
     }
-    let _place = shared.routing.origin_heads.places.try_acquire().ok()?;
+    let _permit = shared.routing.origin_heads.try_acquire().ok()?;
     let asked = AssertUnwindSafe(provider.head_from_origin(key, parts)).catch_unwind();
     match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
         Ok(Ok(Ok(response))) => response,
         Ok(Ok(Err(error))) => {
             debug!(%key, %error, "the origin does not describe the key");
-            shared.routing.origin_heads.note(shared.context.uptime(), key, &error, shared.context.config.not_found_ttl);
+            shared.routing.origins.record_failed_head(key, &error);
             None
         }
         Ok(Err(_)) => {

@@ -98,8 +98,7 @@ async fn answer(
 ) -> Result<Response<Body>, ServeError> {
     if let Ok(Some(wanted)) = AtLeast::demanded(request.headers()) {
         // A client may have heard of a later version than the origin has.
-        let is_newest = matches!(wanted, AtLeast::Version(_))
-            && shared.routing.sought.is_known(shared.context.uptime(), key, &wanted);
+        let is_newest = matches!(wanted, AtLeast::Version(_)) && shared.routing.origins.lacks(key, &wanted);
         if !is_newest && !has(provider, key, &wanted).await.map_err(ServeError::shortage)? {
             return if provider.has(key).await.unwrap_or(true) {
                 Ok(lacks(key, &wanted))

@@ -164,6 +164,14 @@ impl Validator {
     async fn ask_origin(&self) -> Checked {
         let Self { shared, provider, key, origin } = self;
         let (state, limit) = (&shared.routing.validations, shared.context.config.validation_timeout);
+        let origins = &shared.routing.origins;
+        if origins.rate_limit(key).is_some() {
+            return Err(StaleReason::RateLimited);
+        }
+        let delay = origins.reserve(key, limit).ok_or(StaleReason::RateLimited)?;
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
         let started = self.now();
         let result = timeout(limit, AssertUnwindSafe(provider.validate(key)).catch_unwind()).await;
         let result = result.map_err(|_| StaleReason::Timeout)?.unwrap_or_else(|_| {
@@ -171,6 +179,7 @@ impl Validator {
             Err(UpdateError::Failed("the provider panicked".into()))
         });
         state.breaker().responded(origin, key);
+        origins.record(key, result.as_ref().err());
         match &result {
             Ok(Validation::Unchanged(version)) => state.confirm(key, *version, started),
             Ok(Validation::Changed(_)) => {}
@@ -210,7 +219,7 @@ impl Validator {
         let state = &shared.routing.validations;
         let update = async {
             let started = state.ticket();
-            (started, shared.ports.updater.renew(key.clone()).await.unwrap_or(Ensured::Pending))
+            (started, shared.ports.updater.refresh_changed(key.clone()).await.unwrap_or(Ensured::Pending))
         };
         state.updates.join_running(key, update).await
     }

@@ -11,7 +11,7 @@ use std::{
 use super::{context::Context, events::Events, integrity::Integrity};
 use crate::{
     core::{
-        balancer::{DiskPressure, DiskWatermarks, Doubts},
+        balancer::{DiskPressure, DiskWatermarks},
         events::What,
     },
     key::Key,
@@ -25,8 +25,6 @@ pub(crate) struct DiskState {
     events: Arc<Events>,
     /// The free space, as last measured.
     watermarks: Mutex<DiskWatermarks>,
-    /// Only copies that no origin confirms for now.
-    doubts: Mutex<Doubts>,
     /// Keys whose claim is withdrawn and whose data is about to be removed, and when the updater is asked
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
@@ -47,7 +45,6 @@ impl DiskState {
     pub(crate) fn new(context: Arc<Context>, events: Arc<Events>) -> Self {
         Self {
             watermarks: Mutex::new(DiskWatermarks::new(&context.config)),
-            doubts: Mutex::default(),
             leftovers: Mutex::default(),
             confirmed: Mutex::default(),
             integrity: Integrity::default(),
@@ -103,10 +100,5 @@ impl DiskState {
     /// Whether this node takes new keys. The members learn of a change a moment later.
     pub(crate) fn accepts(&self) -> bool {
         self.context.provider.is_some() && self.watermarks().pressure() != DiskPressure::Full
-    }
-
-    /// Only copies that no origin confirms for now.
-    pub(crate) fn doubts(&self) -> MutexGuard<'_, Doubts> {
-        self.doubts.lock().expect("no panic under this lock")
     }
 }

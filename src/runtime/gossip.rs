@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 
 use crate::{
-    core::membership::{ClockDifference, LedgerDigest, Load, Observation, SettingDifference},
+    core::membership::{ClockDifference, LedgerDigest, Load, Observation, OriginProblem, SettingDifference},
     key::NodeName,
     util::published::Published,
 };
@@ -39,6 +39,10 @@ pub(crate) struct GossipState {
     pub(crate) loads: Published<BTreeMap<NodeName, Load>>,
     /// Members with other values of settings that all have to share.
     pub(crate) settings: Published<Vec<SettingDifference>>,
+    /// The origin problems that this node announces.
+    pub(crate) own_origin_problems: Published<Vec<OriginProblem>>,
+    /// The origin problems that other members announce.
+    pub(crate) origin_problems: Published<Vec<OriginProblem>>,
     /// Members that stay listed although they have been dead for long, with the number of keys that
     /// only dead members have.
     pub(crate) irreplaceable: Published<BTreeMap<NodeName, u64>>,
@@ -67,6 +71,8 @@ impl Default for GossipState {
             clocks: Published::new(Vec::new()),
             loads: Published::new(BTreeMap::new()),
             settings: Published::new(Vec::new()),
+            own_origin_problems: Published::new(Vec::new()),
+            origin_problems: Published::new(Vec::new()),
             irreplaceable: Published::new(BTreeMap::new()),
             identities: AtomicUsize::new(0),
             inbox: ArcSwapOption::empty(),

@@ -38,10 +38,13 @@ impl Lookup {
         let ring = Arc::new(Ring::build([], RingOptions::default()));
         let intents = Arc::<Watches>::default();
         let view = View::new(context.name.clone(), std::collections::BTreeMap::new(), ring, Duration::ZERO);
+        let provider = context.provider.clone();
         Self {
             view: Published::new(view),
             index: IndexWriter::new(KeyHasher::seeded(context.world.seed())).index(),
-            policy: PolicyIndex::new(&context.config, KeyHasher::seeded(context.world.seed())).telling(intents.clone()),
+            policy: PolicyIndex::new(&context.config, KeyHasher::seeded(context.world.seed()))
+                .telling(intents.clone())
+                .with_parents(Box::new(move |key: &Key| provider.as_ref()?.parent_of(key))),
             watches: Arc::default(),
             intents,
             context,

@@ -11,7 +11,7 @@
 //! | `events` | what happened, and who reads it |
 //! | `integrity` | damage to the local data; a part of `disk` |
 //! | `traffic` | the use of keys by clients |
-//! | `routing` | what all requests share: `counts`, `origin_heads`, `coalescer`, `running_updates` |
+//! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, degraded, leaving |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -30,7 +30,7 @@ pub(crate) mod integrity;
 pub(crate) mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
-mod origin_heads;
+pub(crate) mod origins;
 pub(crate) mod peers;
 pub(crate) mod ports;
 pub(crate) mod routing;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use super::{
-    coalescer::RequestCoalescer, counts::Counts, origin_heads::OriginHeads, running_updates::RunningUpdates,
+    coalescer::RequestCoalescer, context::Context, counts::Counts, origins::Origins, running_updates::RunningUpdates,
     validations::Validations,
 };
 use crate::{
-    config::NodeConfig,
-    core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions, Sought},
+    core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions},
     key::Key,
     util::{fair_semaphore::FairSemaphore, published::Published},
 };
@@ -16,6 +17,8 @@ use crate::{
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
 /// each takes a stream to the node that fetches, and a connection has 1,024.
 const LONG_WAITS_MAX: usize = 256;
+/// Concurrent HEAD requests to origins.
+const ORIGIN_HEADS_MAX: usize = 16;
 
 /// The statistics and the limits of routing.
 #[derive(Debug)]
@@ -25,16 +28,15 @@ pub(crate) struct Routing {
     pub(crate) retry_budget: RetryBudget,
     /// The rate limit for copies that no client waits for.
     pub(crate) copy_rate: Arc<CopyRateLimiter>,
-    /// HEAD requests to origins.
-    pub(crate) origin_heads: OriginHeads,
+    pub(crate) origins: Origins,
+    /// Limits concurrent HEAD requests to origins.
+    pub(crate) origin_heads: Semaphore,
     /// Requests that wait while a fetch makes progress. No key has all of them.
     pub(crate) long_waits: FairSemaphore<Key>,
     /// The updates that run here, and their progress.
     pub(crate) running_updates: RunningUpdates,
     /// The versions that clients got last.
     pub(crate) seen: SeenVersions,
-    /// What origins lack.
-    pub(crate) sought: Sought,
     /// Equal requests of clients for what other nodes have.
     pub(crate) coalescer: RequestCoalescer,
     /// What happened to requests and fetches, in numbers.
@@ -43,16 +45,16 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    pub(crate) fn new(config: &NodeConfig) -> Self {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             peer_stats: Published::new(PeerStats::default()),
             retry_budget: RetryBudget::default(),
-            copy_rate: Arc::new(CopyRateLimiter::new(config.repair_bytes_per_second)),
-            origin_heads: OriginHeads::default(),
+            copy_rate: Arc::new(CopyRateLimiter::new(context.config.repair_bytes_per_second)),
+            origins: Origins::new(context.clone()),
+            origin_heads: Semaphore::new(ORIGIN_HEADS_MAX),
             long_waits: FairSemaphore::new(LONG_WAITS_MAX),
             running_updates: RunningUpdates::default(),
             seen: SeenVersions::default(),
-            sought: Sought::default(),
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
             validations: Validations::default(),

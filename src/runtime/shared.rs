@@ -37,7 +37,7 @@ impl Shared {
             disk: Arc::new(DiskState::new(context.clone(), events.clone())),
             events,
             traffic: Arc::new(Traffic::new(context.clone())),
-            routing: Arc::new(Routing::new(&context.config)),
+            routing: Arc::new(Routing::new(&context)),
             admission: Arc::default(),
             lifecycle: Arc::new(Lifecycle::new(context.clone(), peers.clone(), seeds)),
             ports: Arc::default(),

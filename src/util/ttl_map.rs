@@ -36,6 +36,11 @@ impl<K: Ord + Clone, V, T: Ord + Copy + Add<Duration, Output = T>> TtlMap<K, V, 
         self.entries.get_mut(key).filter(|entry| now < entry.expires).map(|entry| &mut entry.value)
     }
 
+    /// Returns all keys in order, including expired ones that are not dropped yet.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.entries.keys()
+    }
+
     /// Inserts or replaces an entry of weight 1.
     pub(crate) fn insert(&mut self, key: K, value: V, now: T, ttl: Duration) {
         self.insert_weighted(key, value, 1, now, ttl);

@@ -20,6 +20,7 @@ use crate::{
         },
     },
     operations::{
+        activity,
         drain::{Drained, drain},
         events,
         explain::insight,
@@ -120,6 +121,8 @@ impl PeerService for PeerServer {
                 let patience = Duration::from_millis(patience_ms.into());
                 calls::Events::respond(Ok(events::tell(shared, after, key.as_ref(), patience).await))
             }
+            Call::KeyActivity(call) => Reply::Activity(activity::local(&shared.as_ref().into(), &call.key)),
+            Call::FailingKeys(call) => Reply::FailingKeys(activity::local_failing_keys(&shared.as_ref().into(), &call)),
             Call::PullGone(calls::PullGone) => {
                 let told = shared.ports.membership.gone_list().await;
                 calls::PullGone::respond(told.map_err(|_| Rejection::Stopping))

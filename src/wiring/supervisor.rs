@@ -255,7 +255,7 @@ impl State {
             return Ok(());
         }
         let shared = self.shared.as_ref();
-        let arguments = refresher::Arguments { parts: shared.into(), update: shared.into(), spread: shared.into() };
+        let arguments = refresher::Arguments::from(shared);
         let port = shared.ports.refresher.clone();
         self.start(ActorKind::Refresher, Refresher, arguments, &port, myself).await
     }
@@ -295,6 +295,7 @@ impl State {
             ledger: LedgerDigest::default(),
             catalog: Some(self.shared.gossip.catalog_digest.load(Ordering::Acquire)),
             hot: self.shared.traffic.extra_replicas(),
+            origin_problems: Vec::new(),
             gone: None,
             clock: None,
             load: None,

@@ -114,7 +114,7 @@ async fn keys_that_failed_are_listed_with_what_the_nodes_say_and_others_are_not(
     eventually("the failure is known everywhere", || async {
         let listed = cluster.client("n1").keys_that_are(failed, "", 10, true).await;
         listed.iter().map(|one| one.key.as_str()).eq(["bad"])
-            && listed[0].reason.as_ref().is_some_and(|reason| reason.contains("it has failed for"))
+            && listed[0].reason.as_ref().is_some_and(|reason| reason.contains("failing for"))
     })
     .await;
     assert_eq!(cluster.any().keys_that_are(failed, "g", 10, false).await, []);

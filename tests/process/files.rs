@@ -235,7 +235,7 @@ async fn a_pin_that_cannot_be_kept_is_refused_or_listed_with_its_reason() {
     assert!(!node.ask(&["pins"]).await.unwrap().contains("other/a"));
 
     node.ask(&["pin", "data/typo"]).await.unwrap();
-    let reason = "the origin has no such key";
+    let reason = "not found at the origin";
     for node in &cluster.nodes {
         eventually(&format!("{} names the key and why it is missing", node.name), || async {
             let listed = node.ask(&["keys", "--under-replicated", "--json"]).await.unwrap();

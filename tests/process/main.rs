@@ -74,6 +74,7 @@ mod memory;
 mod misconfigured;
 mod monitoring;
 mod networks;
+mod origin_state;
 mod origins;
 mod page;
 mod patience;

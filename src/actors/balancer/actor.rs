@@ -35,13 +35,13 @@ use super::{
 use crate::{
     core::{
         balancer::{
-            Action, BackOffs, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, PutOff, Queue, Relays,
-            Shortages, Urgency, giver, planned_action,
+            Action, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, PutOff, Queue, Relays, Shortages,
+            Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
         registry::HolderState,
-        updater::OriginAccess,
+        updater::{OriginAccess, Query},
     },
     key::{Key, NodeName},
     operations::pages::{Page, page},
@@ -67,8 +67,10 @@ pub(crate) struct State {
     readiness: Readiness,
     rng: StdRng,
     shortages: Shortages,
-    /// When the balancer tries failed keys again.
-    back_offs: BackOffs,
+    /// Keys that wait after a failed copy, or because the updater rejected them.
+    paused_until: ExpiryMap,
+    /// When to check keys again whose fetch has to wait.
+    fetch_at: ExpiryMap,
     /// When surplus keys may go.
     trim_at: ExpiryMap,
     relays: Relays,
@@ -102,7 +104,8 @@ impl Actor for Balancer {
             readiness,
             rng,
             shortages: Shortages::default(),
-            back_offs: BackOffs::default(),
+            paused_until: ExpiryMap::default(),
+            fetch_at: ExpiryMap::default(),
             trim_at: ExpiryMap::default(),
             relays: Relays::default(),
             renewed: BTreeSet::new(),
@@ -143,7 +146,7 @@ impl State {
             Request::KeysChanged(keys) => self.mark_dirty(keys),
             Request::Sweep => self.start_sweep(),
             Request::UpdateFinished(key) => self.update_finished(key),
-            Request::PutOff(key, what, pause) => self.put_off(&key, what, pause),
+            Request::Pause(key, pause) => self.pause(&key, pause),
             Request::Vouch { keys, reply } => drop(reply.send(vouch(&self.parts, keys, &mut self.vouched_until))),
             Request::Explain { key, reply } => drop(reply.send(self.explain(&key))),
             Request::Shortages { prefix, limit, reply } => drop(reply.send(self.shortages.first(&prefix, limit))),
@@ -236,7 +239,7 @@ impl State {
 
     fn tick(&mut self) {
         let (now, slice) = (self.parts.context.uptime(), self.parts.context.limits.slice_keys);
-        let over = self.back_offs.take_due(now, slice);
+        let over = [self.paused_until.take_due(now, slice), self.fetch_at.take_due(now, slice)].concat();
         // These stay until they are checked, unless no node has them any more: a check of all keys would miss those.
         let due: Vec<Key> = self.trim_at.due(now).take(slice).cloned().collect();
         let (ripe, gone): (Vec<_>, Vec<_>) = due.into_iter().partition(|key| self.parts.lookup.index.contains(key));
@@ -287,7 +290,7 @@ impl State {
         self.queue.finished(&key);
         if self.renewed.remove(&key) && self.parts.lookup.own_claim(&key) == Some(HolderState::Stale) {
             // There is a still newer one, or the provider takes equal data for different.
-            self.put_off(&key, PutOff::All, RENEW_PAUSE);
+            self.pause(&key, RENEW_PAUSE);
         }
         self.parts.disk.leftovers().remove(&key);
         self.parts.disk.confirmed().remove(&key);
@@ -321,8 +324,22 @@ impl State {
         }
     }
 
-    fn put_off(&mut self, key: &Key, what: PutOff, pause: Duration) {
-        self.back_offs.set(key, what, self.parts.context.uptime() + pause);
+    fn pause(&mut self, key: &Key, pause: Duration) {
+        self.paused_until.set(key, self.parts.context.uptime() + pause);
+    }
+
+    /// Returns which updates of `key` have to wait, and schedules a check for when the wait ends.
+    fn check_backoff(&mut self, key: &Key) -> PutOff {
+        if self.paused_until.get(key).is_some() {
+            return PutOff::All;
+        }
+        let until = self.parts.routing.origins.backoff().blocked_until(self.parts.context.uptime(), key, Query::Repair);
+        let Some(until) = until else {
+            self.fetch_at.remove(key);
+            return PutOff::Nothing;
+        };
+        self.fetch_at.set(key, until);
+        PutOff::Fetches
     }
 
     /// Decides about a slice of keys, and begins the work.
@@ -363,7 +380,7 @@ impl State {
             Action::Copy if !can_be_repaired => self.queue.want(key, Urgency::Move),
             Action::Fetch if awaits_holder(&self.parts, &key) => {
                 self.queue.forget(&key);
-                self.back_offs.set(&key, PutOff::Fetches, self.parts.context.config.repair_delay);
+                self.fetch_at.set(&key, self.parts.context.config.repair_delay);
             }
             Action::Copy | Action::Fetch => self.queue.want(key, Urgency::Repair),
             Action::Trim => {
@@ -389,9 +406,10 @@ impl State {
 
     /// What to do about `key`, whether that would restore a replica, and the configured number of
     /// replicas if it has fewer.
-    fn plan(&self, key: &Key) -> (Action, bool, Option<usize>) {
+    fn plan(&mut self, key: &Key) -> (Action, bool, Option<usize>) {
         let sight = KeyObservation::of(&self.parts, key);
-        let situation = sight.situation(&self.parts, self.back_offs.get(key));
+        let put_off = self.check_backoff(key);
+        let situation = sight.situation(&self.parts, put_off);
         // A node that drains or stops takes no keys either.
         let action = match situation.action() {
             _ if !self.may_drop() => Action::Nothing,
@@ -406,7 +424,10 @@ impl State {
             }
             action => action,
         };
-        (self.or_withdraw(key, action, &sight), situation.is_under_replicated(), sight.shortage())
+        if put_off == PutOff::Nothing {
+            self.withdraw_failure(key, &sight);
+        }
+        (action, situation.is_under_replicated(), sight.shortage())
     }
 
     fn explain(&self, key: &Key) -> PlannedAction {
@@ -422,7 +443,11 @@ impl State {
             scanning: !parts.disk.scanned.load(Ordering::Acquire),
             settling: left(self.readiness.settled_at(&self.parts.lookup.view.load())),
             holding: left(self.readiness.held_until()),
-            back_off: self.back_offs.until(key, wish).and_then(left),
+            back_off: self
+                .paused_until
+                .get(key)
+                .max(self.fetch_at.get(key).filter(|_| wish == Action::Fetch))
+                .and_then(left),
             trim: self.trim_at.get(key).map(|at| at.saturating_sub(now)),
             running: self.queue.is_running(key),
             relayed: self.relays.is_waiting(key),
@@ -432,13 +457,12 @@ impl State {
     }
 
     /// Takes back a failed claim on a key that no node has ever had, once its back-off is over.
-    fn or_withdraw(&self, key: &Key, action: Action, KeyObservation { known, live, .. }: &KeyObservation) -> Action {
+    fn withdraw_failure(&self, key: &Key, KeyObservation { known, live, .. }: &KeyObservation) {
         let mine_failed = live.contains(&(self.parts.context.name.clone(), HolderState::Failed));
         let fetching = live.iter().any(|(_, state)| *state == HolderState::Fetching);
-        if mine_failed && !known && !fetching && self.back_offs.get(key) == PutOff::Nothing {
+        if mine_failed && !known && !fetching {
             self.parts.registry.note_release(key.clone(), Why::Missing);
         }
-        action
     }
 
     fn renew(&mut self, key: Key) {
@@ -471,7 +495,7 @@ impl State {
     }
 
     /// Whether it is still right to drop the copy.
-    fn stands(&self, key: &Key, grounds: EvictionReason) -> bool {
+    fn stands(&mut self, key: &Key, grounds: EvictionReason) -> bool {
         match grounds {
             EvictionReason::Surplus => self.plan(key).0 == Action::Trim,
             EvictionReason::NoRoom | EvictionReason::LastCopy => self.may_drop() && is_still(&self.parts, key, grounds),

@@ -37,7 +37,7 @@ pub(super) async fn find(parts: &Parts, after: Option<Key>, count: usize, vouche
     while let Some(Ok(page)) = pages.next().await {
         for key in page.keys.iter().filter(|key| !vouched.contains(*key)) {
             if let Some(candidate) = candidate(parts, key)
-                && (candidate.grounds != EvictionReason::LastCopy || eviction::may_ask(parts, key))
+                && (candidate.grounds != EvictionReason::LastCopy || parts.routing.origins.may_probe(key))
             {
                 choice.offer(candidate);
             }

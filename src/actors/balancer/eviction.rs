@@ -14,7 +14,7 @@
 //!
 //! The balancer asks each origin one question at a time. It leaves an origin that cannot answer
 //! alone for a while, and keeps its keys. If the origin does not confirm a key, other keys are
-//! tried instead of it for an hour (see [`Doubts`](crate::core::balancer::Doubts)).
+//! tried instead of it for an hour (see [`OriginBackoff`](crate::core::updater::OriginBackoff)).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,12 +22,7 @@ use futures::StreamExt;
 use tracing::{debug, info};
 
 use super::Parts;
-use crate::{
-    config::LastCopies,
-    core::balancer::DiskPressure,
-    key::Key,
-    operations::last_copy::{ask_origin, origin_of},
-};
+use crate::{config::LastCopies, core::balancer::DiskPressure, key::Key, operations::last_copy::confirm_at_origin};
 
 /// How long after it gave up an only copy a node whose free space is low makes no replicas of keys
 /// that are not pinned: they would take the space.
@@ -50,35 +45,21 @@ pub(super) fn is_in_use(parts: &Parts, key: &Key) -> bool {
     last.is_some_and(|last| parts.context.uptime() < last + parts.context.config.request_patience)
 }
 
-/// Whether the origin may be asked about the only copy of this key now.
-pub(super) fn may_ask(parts: &Parts, key: &Key) -> bool {
-    let now = parts.context.uptime();
-    if parts.disk.doubts().covers(now, key) {
-        return false;
-    }
-    origin_of(&parts.context, key).is_some_and(|origin| !parts.disk.doubts().is_silent(now, &origin))
-}
-
 /// Asks the origins of `keys`, and calls `is_there` with each key as soon as its origin confirms
 /// it. Ends early when this node has space again. Keys that their origins do not confirm are
 /// remembered.
 pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key)) {
     let mut by_origin: BTreeMap<String, Vec<Key>> = BTreeMap::new();
     for key in keys {
-        if let Some(origin) = origin_of(&parts.context, &key) {
-            by_origin.entry(origin).or_default().push(key);
-        }
+        by_origin.entry(parts.routing.origins.name_of(&key)).or_default().push(key);
     }
     let is_there = &is_there;
     let asked = by_origin.into_iter().map(|(origin, keys)| async move {
         for key in keys {
-            if parts.disk.watermarks().pressure() != DiskPressure::Full
-                || parts.disk.doubts().is_silent(parts.context.uptime(), &origin)
-            {
+            if parts.disk.watermarks().pressure() != DiskPressure::Full || !parts.routing.origins.may_probe(&key) {
                 return;
             }
-            let answer = ask_origin(&parts.context, &parts.disk, &origin, &key).await;
-            match answer {
+            match confirm_at_origin(&parts.context, &parts.routing.origins, &key).await {
                 Ok(Some(true)) => is_there(key),
                 Ok(said) => debug!(%key, ?said, "the only copy stays: the origin does not confirm that it has it"),
                 Err(error) => {

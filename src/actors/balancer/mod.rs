@@ -16,7 +16,7 @@ use crate::runtime::shared::parts;
 parts! {
     /// What the balancer uses of the node.
     pub(crate) struct Parts {
-        takes: context, lookup, peers, gossip, disk, traffic, lifecycle;
+        takes: context, lookup, peers, gossip, disk, traffic, routing, lifecycle;
         asks: membership, registry, updater;
     }
 }

@@ -29,12 +29,14 @@ use crate::{
             Catalog, Entry, HlcTimestamp, HybridClock, Intent, IntentError, Page, Pin, Record, Stamp, is_pattern,
         },
         events::What,
+        registry::Changes,
     },
     key::{Key, NodeName},
     net::{
         CallError,
         wire::calls::{Intend, PullCatalog},
     },
+    operations::key_sets,
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, receives},
@@ -47,6 +49,8 @@ use crate::{
 /// The most records of a catalog; with more, new intents are refused. This many take some ten
 /// megabytes on disk and in memory.
 const RECORDS_MAX: usize = 65_536;
+/// The limit for batches of forgets, which leaves space for pins and single forgets.
+const BATCH_RECORDS_MAX: usize = 60_000;
 /// Patterns that may be pinned: every lookup of a key's owners compares the key with each pattern.
 const PATTERNS_MAX: usize = 256;
 /// Rounds of gossip for which a digest has to differ before its catalog is pulled: a write that is
@@ -76,7 +80,7 @@ parts! {
     /// What the catalog uses of the node.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, lifecycle, events;
-        asks: updater, balancer;
+        asks: registry, updater, balancer;
     }
 }
 
@@ -155,7 +159,7 @@ impl Actor for CatalogKeeper {
 impl State {
     async fn asked(&mut self, request: Request, myself: &ActorRef<Message>) {
         match request {
-            Request::Write { key, intent, after, reply } => drop(reply.send(self.write(key, intent, after).await)),
+            Request::Write { keys, intent, after, reply } => drop(reply.send(self.write(keys, intent, after).await)),
             Request::Take { records, reply } => drop(reply.send(self.take_from_peer(records).await)),
             Request::PageAfter { after, reply } => {
                 drop(reply.send(self.catalog.page(after.as_ref(), self.parts.context.limits.page_records)))
@@ -171,15 +175,22 @@ impl State {
         }
     }
 
-    async fn write(&mut self, key: Key, intent: Intent, after: HlcTimestamp) -> Result<Record, IntentError> {
-        self.check_room(&key, intent)?;
-        let physical = self.physical();
-        let time = self.clock.after(physical, self.catalog.latest(&key).max(after));
-        let record = Record { key, stamp: Stamp { time, node: self.parts.context.name.clone() }, intent };
-        if self.parts.context.provider.is_some() {
-            self.take_in(vec![record.clone()]).await.map_err(IntentError::Disk)?;
+    async fn write(&mut self, keys: Vec<Key>, intent: Intent, after: HlcTimestamp) -> Result<Vec<Record>, IntentError> {
+        keys.iter().try_for_each(|key| self.check_room(key, intent))?;
+        let added = keys.iter().filter(|key| !self.catalog.contains(key)).count();
+        if added > 1 && self.catalog.len() + added > BATCH_RECORDS_MAX {
+            return Err(IntentError::Full { limit: BATCH_RECORDS_MAX });
         }
-        Ok(record)
+        let physical = self.physical();
+        let stamp = |key: Key| {
+            let time = self.clock.after(physical, self.catalog.latest(&key).max(after));
+            Record { key, stamp: Stamp { time, node: self.parts.context.name.clone() }, intent }
+        };
+        let records: Vec<Record> = keys.into_iter().map(stamp).collect();
+        if self.parts.context.provider.is_some() {
+            self.take_in(records.clone()).await.map_err(IntentError::Disk)?;
+        }
+        Ok(records)
     }
 
     fn check_room(&self, key: &Key, intent: Intent) -> Result<(), IntentError> {
@@ -278,13 +289,35 @@ impl State {
         self.tell(news);
         for Record { key, stamp, intent } in news {
             debug!(%key, ?intent, by = %stamp.node, "intent");
+            if matches!(intent, Intent::Pin { .. }) {
+                self.parts.updater.pinned(key.clone());
+            }
             if is_pattern(key) {
                 self.parts.balancer.sweep();
             } else {
                 self.parts.balancer.keys_changed(vec![key.clone()]);
             }
         }
+        self.recheck_children(news);
         self.execute_pending();
+    }
+
+    /// Reports the children of pinned and unpinned keys as changed, because they inherit their parent's pin.
+    fn recheck_children(&self, news: &[Record]) {
+        let pins = news.iter().filter(|record| record.intent != Intent::Forget && !is_pattern(&record.key));
+        let parents: Vec<Key> = pins.map(|record| record.key.clone()).collect();
+        if parents.is_empty() {
+            return;
+        }
+        let Parts { context, lookup, registry, balancer, .. } = self.parts.clone();
+        let parts = key_sets::Parts { context, lookup, registry };
+        self.parts.context.spawn(async move {
+            for parent in parents {
+                let children = key_sets::children(&parts, &parent).await.unwrap_or_default();
+                children.iter().for_each(|child| parts.lookup.intents.changed(child));
+                balancer.keys_changed(children);
+            }
+        });
     }
 
     /// Intents that come many at once, from another member, are one event.

@@ -105,6 +105,7 @@ impl GoneMember {
             ledger: LedgerDigest::default(),
             catalog: None,
             hot: BTreeMap::new(),
+            origin_problems: Vec::new(),
             gone: None,
             clock: None,
             load: None,

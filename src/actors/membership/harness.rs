@@ -194,6 +194,7 @@ fn pairs(version: u64) -> Vec<(String, String)> {
         ledger: LedgerDigest { version, digest: version },
         catalog: Some(7),
         hot: BTreeMap::new(),
+        origin_problems: Vec::new(),
         gone: Some(3),
         clock: Some(1_800_000_000_000),
         load: None,

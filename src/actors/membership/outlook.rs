@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::Parts;
 use crate::{
     core::membership::{AdvertisedState, Clocks, Load, NodeInfo, Observation, Roster, clocks},
-    operations::publish::{load, publish, publish_clocks, publish_loads, publish_settings},
+    operations::publish::{load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings},
     runtime::{gossip::SharedMark, lifecycle::ActorKind},
 };
 
@@ -48,6 +48,7 @@ impl Outlook {
             accepting: self.parts.disk.accepts(),
             hot: self.parts.traffic.extra_replicas(),
             gone: Some(self.roster.gone_digest(self.parts.context.uptime())),
+            origin_problems: self.parts.gossip.own_origin_problems.snapshot().to_vec(),
             clock,
             load,
             settings: self.parts.context.shared_settings(),
@@ -75,6 +76,7 @@ impl Outlook {
         self.compare_clocks(&observations);
         self.compare_settings(&observations);
         observations.retain(|seen| seen.name != self.parts.context.name);
+        publish_origin_problems(&self.parts.gossip, observations.iter());
         observations.push(Observation {
             name: self.parts.context.name.clone(),
             incarnation: self.incarnation,

@@ -4,7 +4,7 @@
 //! again, and claims of `Fetching` that no job serves are withdrawn. *In*: `Ensure`, `Refresh`,
 //! `Remove` from router, calls and balancer; `Finished` from the jobs. *Out*: claims to the
 //! registry, answers to callers, finished updates to the refresher. Invariants: those of
-//! [`Flights`], [`Upstreams`] and [`Shares`], and at most `updaters` jobs run at once. After each
+//! [`Flights`], [`OriginLimits`] and [`FairScheduler`], and at most `updaters` jobs run at once. After each
 //! message, free updaters take what may start. A job whose origin is at its limit is skipped. A job
 //! that no caller wants any more is cancelled unless it makes progress. An actor that takes the place
 //! of another one ends its jobs.
@@ -18,15 +18,13 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, Span, debug, info};
 
 use super::{
-    Parts,
+    Parts, failures,
     job::{self, Outcome, Task, Updated},
 };
 use crate::{
     core::{
-        balancer::PutOff,
-        events::{What, Why},
-        registry::{ClaimState, HolderState},
-        updater::{Admission, Flights, LATER_MAX, OriginAccess, Shares, Upstreams, Work},
+        catalog::{KeyPattern, is_pattern},
+        updater::{Admission, FairScheduler, Flights, OriginAccess, OriginLimits, Work},
     },
     key::Key,
     net::wire::Ensured,
@@ -34,18 +32,15 @@ use crate::{
     provider::{Progress, UpdateError, UpdateReason},
     runtime::{
         mailbox::{Envelope, receives},
-        ports::updater::{LastFailure, Request, Waiter},
+        ports::updater::{Request, Waiter},
     },
     util::trace,
 };
 
 /// How soon a caller should ask again if the queue is full, or if the key's failure is remembered.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
+const BUSY_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the actor checks which updates make progress, and which callers still wait.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How soon a caller should ask again for a key that the origin lacks or the operator does not
-/// allow.
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) enum Message {
     /// A request from another actor.
@@ -53,19 +48,12 @@ pub(crate) enum Message {
     /// The job for this key has ended.
     Finished { key: Key, work: Work, reason: UpdateReason, outcome: Outcome },
     /// It is time to check which updates make progress.
-    Look,
+    CheckStalls,
     /// It is time to check which jobs may ask their origin now.
-    CallIn,
+    Dispatch,
 }
 
 receives!(Message: Asked(Request));
-
-/// The claim in the ledger for a key that could not be fetched, and when the balancer checks it
-/// again.
-enum Claimed {
-    Failure { why: String, pause: Duration },
-    Nothing { pause: Duration },
-}
 
 /// A job that has an updater.
 struct Running {
@@ -74,7 +62,9 @@ struct Running {
     seen: u64,
     cancel: CancellationToken,
     /// Whether the job starts again after it has ended.
-    gives_way: bool,
+    preempted: bool,
+    /// Whether the key was pinned after the job started. A failure may then be outdated.
+    pinned: bool,
 }
 
 pub(crate) struct Updater;
@@ -82,11 +72,10 @@ pub(crate) struct Updater;
 pub(crate) struct State {
     parts: Parts,
     flights: Flights<Waiter>,
-    upstreams: Upstreams,
-    shares: Shares,
+    scheduler: FairScheduler,
     running: BTreeMap<Key, Running>,
-    /// When the next `CallIn` comes.
-    call_at: Option<Duration>,
+    /// When the next `Dispatch` comes.
+    dispatch_at: Option<Duration>,
     myself: ActorRef<Message>,
     rng: StdRng,
 }
@@ -101,11 +90,12 @@ impl Actor for Updater {
         parts.registry.withdraw_fetching();
         let flights = Flights::new(parts.context.config.update_queue);
         let rng = parts.context.rng();
-        let upstreams = Upstreams::new(&parts.context.present.borrow().upstreams);
-        let shares = Shares::new(parts.context.config.updaters, parts.context.config.stalled_fetch_patience);
-        myself.send_interval(LOOK_INTERVAL, || Message::Look);
+        let limits = OriginLimits::new(&parts.context.present.borrow().upstreams);
+        *parts.routing.origins.limits() = limits;
+        let scheduler = FairScheduler::new(parts.context.config.updaters, parts.context.config.stalled_fetch_patience);
+        myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
         let running = BTreeMap::new();
-        Ok(State { parts, flights, upstreams, shares, running, call_at: None, myself, rng })
+        Ok(State { parts, flights, scheduler, running, dispatch_at: None, myself, rng })
     }
 
     async fn handle(
@@ -117,10 +107,13 @@ impl Actor for Updater {
         match message {
             Message::Asked(asked) => state.asked(asked.open()),
             Message::Finished { key, work, reason, outcome } => state.finish(&key, &work, reason, outcome),
-            Message::Look => state.look(),
-            Message::CallIn => {
-                state.call_at = None;
-                state.call_in();
+            Message::CheckStalls => {
+                state.check_stalls();
+                failures::publish_problems(&state.parts);
+            }
+            Message::Dispatch => {
+                state.dispatch_at = None;
+                state.dispatch();
             }
         }
         state.start_jobs();
@@ -133,71 +126,100 @@ impl State {
         match request {
             Request::Ensure { key, origin, reason, reply } => self.admit(key, Work::Ensure { origin }, reason, reply),
             Request::Refresh { key, from, reason, reply } => self.admit(key, Work::Refresh { from }, reason, reply),
+            Request::RefreshChanged { key, reply } => {
+                let (now, work) = (self.parts.context.uptime(), Work::Refresh { from: Vec::new() });
+                let admitted = self.flights.admit(now, &key, work, UpdateReason::Request, Some(reply));
+                self.follow_up(&key, admitted);
+            }
+            Request::Pinned(pin) => self.pinned(pin),
             Request::Remove { key } => self.admit(key, Work::Remove, UpdateReason::Rebalance, None),
             Request::LimitsChanged => {
-                let freed = self.upstreams.replace(&self.parts.context.present.borrow().upstreams);
+                let limits = self.parts.context.present.borrow().upstreams.clone();
+                let freed = self.parts.routing.origins.limits().replace(self.parts.context.uptime(), &limits);
                 for key in freed {
-                    self.line_up(&key);
+                    self.enqueue(&key);
                 }
-                self.call_in();
-            }
-            Request::LastFailures { keys, reply } => {
-                let _ = reply.send(keys.iter().map(|key| self.last_failure(key)).collect());
+                self.dispatch();
             }
             Request::Backlog(reply) => _ = reply.send(self.flights.backlog(self.parts.context.uptime())),
         }
     }
 
     fn admit(&mut self, key: Key, work: Work, reason: UpdateReason, reply: Option<Waiter>) {
-        let (now, removes) = (self.parts.context.uptime(), work == Work::Remove);
-        let (admission, waiter) = self.flights.admit(now, &key, work, reason, reply);
-        let answer = |answer: Ensured| {
-            if let Some(waiter) = waiter {
-                let _ = waiter.reply.send(answer);
-            }
+        let removes = work == Work::Remove;
+        let admitted = match failures::cached_reply(&self.parts, &key, &work, reason) {
+            Some(cached) => self.flights.admit_in_backoff(&key, cached, reason, reply),
+            None => self.flights.admit(self.parts.context.uptime(), &key, work, reason, reply),
         };
-        match admission {
-            // The work for a key that waits may have changed, and with it the origin that it asks.
-            Admission::Start | Admission::Reprioritize | Admission::Joined => self.line_up(&key),
-            Admission::Known(known) => {
-                answer(known);
-                self.turn_away(key);
-            }
-            Admission::Full => {
-                debug!(%key, "the update queue is full");
-                answer(self.later("its update queue is full".to_owned(), BUSY_PAUSE));
-                // The balancer asks again for a removal.
-                if !removes {
-                    self.turn_away(key);
-                }
-            }
+        // The balancer repeats a removal by itself.
+        if !self.follow_up(&key, admitted) && !removes {
+            self.reject(key);
         }
     }
 
+    /// Queues the job, or replies to a caller that was not admitted. Returns whether it was admitted.
+    fn follow_up(&mut self, key: &Key, (admission, waiter): (Admission, Option<Waiter>)) -> bool {
+        let reply = match admission {
+            // Joining may change the work of a queued key, and with it the origin.
+            Admission::Start | Admission::Reprioritize | Admission::Joined => {
+                self.enqueue(key);
+                return true;
+            }
+            Admission::Known(cached) => cached,
+            Admission::Full => {
+                debug!(%key, "the update queue is full");
+                failures::later(&self.parts, "its update queue is full", BUSY_BACKOFF)
+            }
+        };
+        if let Some(waiter) = waiter {
+            let _ = waiter.reply.send(reply);
+        }
+        false
+    }
+
+    /// Ends the backoff of the keys that `pin` matches: the operator may have just created them or fixed their error.
+    fn pinned(&mut self, pin: Key) {
+        let mut backoff = self.parts.routing.origins.backoff();
+        let keys = if is_pattern(&pin) {
+            let pattern = KeyPattern::new(&pin);
+            backoff.failed_keys().chain(self.running.keys()).filter(|key| pattern.matches(key)).cloned().collect()
+        } else {
+            vec![pin]
+        };
+        for key in &keys {
+            backoff.reset(key);
+            if let Some(running) = self.running.get_mut(key) {
+                running.pinned = true;
+            }
+        }
+        self.parts.balancer.keys_changed(keys);
+    }
+
     /// Makes `key` wait for an updater, unless it has one or its origin is at its limit.
-    fn line_up(&mut self, key: &Key) {
+    fn enqueue(&mut self, key: &Key) {
         let Some((work, reason)) = self.flights.waiting(key) else { return };
         let provider = self.parts.context.provider.as_ref().filter(|_| work.may_ask_origin());
         let origin = provider.map(|provider| provider.origin_of(key));
-        self.shares.queue(key, origin, reason);
+        self.scheduler.queue(key, origin, reason);
     }
 
     /// Starts the jobs for which there are updaters, unless they wait for their origins.
     fn start_jobs(&mut self) {
         let now = self.parts.context.uptime();
-        while self.shares.vacancies() > 0 {
-            let Some(key) = self.shares.next(now).cloned() else { return };
+        while self.scheduler.vacancies() > 0 {
+            let Some(key) = self.scheduler.next(now).cloned() else { return };
             let asks = self.flights.waiting(&key).map(|(work, reason)| (work.may_ask_origin(), reason));
-            let may = asks.is_some_and(|(asks, reason)| !asks || self.upstreams.enter(now, &key, reason));
+            let may = asks
+                .is_some_and(|(asks, reason)| !asks || self.parts.routing.origins.limits().enter(now, &key, reason));
             // Of several callers, one has the update in its trace.
             let cause = self.flights.waiters(&key).first().map_or_else(Span::none, |waiter| waiter.cause.clone());
             let taken = if may { self.flights.start_next(&key) } else { None };
             let Some((work, reason)) = taken else {
-                self.shares.leave(now, &key);
-                self.call_later();
+                self.scheduler.leave(now, &key);
+                self.schedule_dispatch();
                 continue;
             };
-            self.shares.start(now, &key);
+            self.scheduler.start(now, &key);
             let (progress, cancel) = (Progress::default(), CancellationToken::new());
             let job = Task {
                 key: key.clone(),
@@ -209,7 +231,7 @@ impl State {
                 not_held: NotHeld::default(),
             };
             self.parts.routing.running_updates.begin(&key, progress.clone(), now, self.spawn(job));
-            let running = Running { progress, seen: 0, cancel, gives_way: false };
+            let running = Running { progress, seen: 0, cancel, preempted: false, pinned: false };
             self.running.insert(key, running);
         }
     }
@@ -228,114 +250,105 @@ impl State {
     }
 
     /// Queues the jobs whose origin has a free place now.
-    fn call_in(&mut self) {
-        for (key, _) in self.upstreams.call(self.parts.context.uptime()) {
-            self.line_up(&key);
+    fn dispatch(&mut self) {
+        let admitted = self.parts.routing.origins.limits().dispatch(self.parts.context.uptime());
+        for (key, _) in admitted {
+            self.enqueue(&key);
         }
-        self.call_later();
+        self.schedule_dispatch();
     }
 
     /// Cancels jobs that no caller wants any more and that make no progress, and jobs that have to
     /// give way to other origins.
-    fn look(&mut self) {
+    fn check_stalls(&mut self) {
         let now = self.parts.context.uptime();
         for (key, running) in &mut self.running {
             let mark = running.progress.mark();
             if std::mem::replace(&mut running.seen, mark) != mark {
-                self.shares.moved(now, key);
+                self.scheduler.moved(now, key);
             }
         }
         for (key, runs) in self.flights.abandoned(|waiter| !waiter.reply.is_closed()) {
             if !runs {
                 debug!(%key, "no request waits for it any more; it is not fetched");
                 self.flights.finish_flight(&key);
-                self.upstreams.leave(&key);
-                self.shares.leave(now, &key);
-            } else if self.shares.still_for(now, &key) >= self.parts.context.config.stalled_fetch_patience {
+                self.parts.routing.origins.limits().leave(&key);
+                self.scheduler.leave(now, &key);
+            } else if self.scheduler.stalled_for(now, &key) >= self.parts.context.config.stalled_fetch_patience {
                 self.cancel(&key, false);
             }
         }
-        if !self.running.values().any(|running| running.gives_way)
-            && let Some(key) = self.shares.to_give_way(now).cloned()
+        if !self.running.values().any(|running| running.preempted)
+            && let Some(key) = self.scheduler.to_preempt(now).cloned()
         {
             self.cancel(&key, true);
         }
-        self.call_in();
+        self.dispatch();
     }
 
-    fn cancel(&mut self, key: &Key, gives_way: bool) {
+    fn cancel(&mut self, key: &Key, preempted: bool) {
         let Some(running) = self.running.get_mut(key).filter(|running| !running.cancel.is_cancelled()) else { return };
-        info!(%key, gives_way, "an update that makes no progress is cancelled");
-        running.gives_way = gives_way;
+        info!(%key, preempted, "an update that makes no progress is cancelled");
+        running.preempted = preempted;
         running.cancel.cancel();
     }
 
     /// A job ended because it was cancelled.
-    fn cancelled(&mut self, key: &Key, gives_way: bool) {
+    fn cancelled(&mut self, key: &Key, preempted: bool) {
         self.parts.registry.withdraw_fetching_of(key.clone());
-        if gives_way {
+        if preempted {
             self.flights.put_back(key);
-            self.line_up(key);
-            return self.call_in();
+            self.enqueue(key);
+            return self.dispatch();
         }
         let (waiters, follows) = self.flights.finish_flight(key);
         if follows.is_some() {
-            self.line_up(key);
+            self.enqueue(key);
         }
-        self.call_in();
+        self.dispatch();
         // A caller asked for the key at the last moment.
         self.fetch_for(key, waiters, OriginAccess::Cached);
     }
 
-    fn call_later(&mut self) {
-        let Some(at) = self.upstreams.next_call() else { return };
-        if self.call_at.is_none_or(|planned| at < planned) {
-            self.call_at = Some(at);
-            self.myself.send_after(at.saturating_sub(self.parts.context.uptime()), || Message::CallIn);
+    fn schedule_dispatch(&mut self) {
+        let Some(at) = self.parts.routing.origins.limits().next_dispatch(self.parts.context.uptime()) else { return };
+        if self.dispatch_at.is_none_or(|planned| at < planned) {
+            self.dispatch_at = Some(at);
+            self.myself.send_after(at.saturating_sub(self.parts.context.uptime()), || Message::Dispatch);
         }
     }
 
     /// Reports to the balancer, which may have sent the request, that it is refused for now.
-    fn turn_away(&self, key: Key) {
-        self.parts.balancer.put_off(key.clone(), PutOff::All, BUSY_PAUSE);
+    fn reject(&self, key: Key) {
+        self.parts.balancer.pause(key.clone(), BUSY_BACKOFF);
         self.parts.balancer.update_finished(key);
     }
 
-    fn failed(&self, reason: &str, retry_after: Duration) -> Ensured {
-        let retry_after_ms = u32::try_from(retry_after.as_millis()).unwrap_or(u32::MAX);
-        Ensured::Failed { node: self.parts.context.name.clone(), reason: reason.to_owned(), retry_after_ms }
-    }
-
-    fn later(&self, reason: String, retry_after: Duration) -> Ensured {
-        let retry_after_ms = u32::try_from(retry_after.as_millis()).unwrap_or(u32::MAX);
-        Ensured::Later { node: self.parts.context.name.clone(), reason, retry_after_ms }
-    }
-
     fn finish(&mut self, key: &Key, work: &Work, reason: UpdateReason, outcome: Outcome) {
-        self.upstreams.leave(key);
+        self.parts.routing.origins.limits().leave(key);
         self.parts.routing.running_updates.end(key);
-        let gives_way = self.running.remove(key).is_some_and(|running| running.gives_way);
-        if matches!(outcome, Outcome::Cancelled) && gives_way {
-            self.shares.put_back(key, reason);
+        let (preempted, pinned) = self.running.remove(key).map(|job| (job.preempted, job.pinned)).unwrap_or_default();
+        if matches!(outcome, Outcome::Cancelled) && preempted {
+            self.scheduler.put_back(key, reason);
         } else {
-            self.shares.leave(self.parts.context.uptime(), key);
+            self.scheduler.leave(self.parts.context.uptime(), key);
         }
         if matches!(outcome, Outcome::Cancelled) {
-            return self.cancelled(key, gives_way);
+            return self.cancelled(key, preempted);
         }
         let (waiters, follows) = self.flights.finish_flight(key);
         if follows.is_some() {
-            self.line_up(key);
+            self.enqueue(key);
         }
-        self.call_in();
-        let answer = match outcome {
+        self.dispatch();
+        if matches!(outcome, Outcome::Removed) {
+            self.parts.routing.origins.failing().remove(key);
+        }
+        let reply = match outcome {
             Outcome::Held(updated) => {
-                let wait = self.flights.succeeded(self.parts.context.uptime(), key, work);
+                self.parts.routing.origins.backoff().reset(key);
                 if let Some(Updated { changed }) = updated {
                     self.parts.refresher.refreshed(key.clone(), changed);
-                }
-                if let Some(wait) = wait {
-                    self.parts.refresher.put_off(key.clone(), wait);
                 }
                 Ensured::Ready(vec![self.parts.context.name.clone()])
             }
@@ -345,23 +358,26 @@ impl State {
             Outcome::GivenUp => {
                 // Its removal may have been requested while the refresh blocked it.
                 self.admit(key.clone(), Work::Remove, UpdateReason::Rebalance, None);
-                self.failed("it gave the key up", Duration::ZERO)
+                failures::failed(&self.parts, "the node no longer holds the key", Duration::ZERO)
             }
             // A caller may have asked for the key meanwhile.
             Outcome::Removed | Outcome::Declined | Outcome::Cancelled => {
                 return self.fetch_for(key, waiters, OriginAccess::Cached);
             }
             Outcome::Failed(error) => {
-                let answer = self.record(key, work, reason, error);
+                let reply = failures::record(&self.parts, key, work, error, self.rng.random());
+                if pinned {
+                    self.parts.routing.origins.backoff().reset(key);
+                }
                 // A caller asked while the job asked only peers.
                 if *work == (Work::Ensure { origin: OriginAccess::PeersOnly }) && !waiters.is_empty() {
                     return self.fetch_for(key, waiters, OriginAccess::Cached);
                 }
-                answer
+                reply
             }
         };
         for waiter in waiters {
-            let _ = waiter.reply.send(answer.clone());
+            let _ = waiter.reply.send(reply.clone());
         }
         self.parts.balancer.update_finished(key.clone());
     }
@@ -371,91 +387,5 @@ impl State {
             self.admit(key.clone(), Work::Ensure { origin }, UpdateReason::Request, Some(waiter));
         }
         self.parts.balancer.update_finished(key.clone());
-    }
-
-    /// Remembers a failure and writes it to the ledger, unless the job was the refresh of a held
-    /// key.
-    fn record(&mut self, key: &Key, work: &Work, reason: UpdateReason, error: UpdateError) -> Ensured {
-        let now = self.parts.context.uptime();
-        // Peers do not speak for the origin.
-        let error = match error {
-            UpdateError::NotFound | UpdateError::Later { .. } if !work.may_ask_origin() => {
-                UpdateError::Unavailable(error.to_string())
-            }
-            error => error,
-        };
-        let (answer, claim) = match error {
-            UpdateError::NotFound => {
-                if matches!(work, Work::Ensure { .. }) {
-                    self.flights.remember_absence(now, key, self.parts.context.config.not_found_ttl);
-                }
-                (Ensured::NotFound, Claimed::Nothing { pause: REFUSED_PAUSE })
-            }
-            UpdateError::Forbidden(why) => {
-                let (answer, ttl) = (Ensured::Forbidden(why.clone()), self.parts.context.config.not_found_ttl);
-                self.flights.remember_refusal(now, key, answer, ttl);
-                (Ensured::Forbidden(why), Claimed::Nothing { pause: REFUSED_PAUSE })
-            }
-            UpdateError::Later { reason: why, after } => {
-                let pause = after.clamp(BUSY_PAUSE, LATER_MAX);
-                let answer = self.later(why, pause);
-                self.flights.remember_later(now, key, answer.clone(), pause);
-                // It may not wait for the answer any more.
-                self.parts.refresher.put_off(key.clone(), pause);
-                // A claim of failure would make the next owner ask the origin, too.
-                (answer, Claimed::Nothing { pause })
-            }
-            UpdateError::Unavailable(why)
-            | UpdateError::NoRoom(why)
-            | UpdateError::Failed(why)
-            | UpdateError::Denied(why) => {
-                let jitter = self.rng.random::<f64>();
-                let provisional = self.failed(&why, Duration::ZERO);
-                let pause = self.flights.remember_failure(now, key, work, provisional, jitter);
-                (self.failed(&why, pause), Claimed::Failure { why, pause })
-            }
-        };
-        let held = self.parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
-        if held && let Some(why) = in_words(&answer) {
-            self.parts.events.note(&What::NotRefreshed(key.clone(), why));
-        }
-        if !held {
-            self.amend_claim(key, work, reason, claim);
-        } else if !work.may_ask_origin() {
-            // The balancer does not have the newer version copied again at once.
-            let (Claimed::Failure { pause, .. } | Claimed::Nothing { pause }) = claim;
-            self.parts.balancer.put_off(key.clone(), PutOff::All, pause);
-        }
-        answer
-    }
-
-    fn last_failure(&self, key: &Key) -> Option<LastFailure> {
-        let (answer, since) = self.flights.last_failure(key)?;
-        Some(LastFailure { reason: in_words(answer)?, since })
-    }
-
-    fn amend_claim(&self, key: &Key, work: &Work, reason: UpdateReason, claim: Claimed) {
-        let (Claimed::Failure { pause, .. } | Claimed::Nothing { pause }) = claim;
-        let what = if work.may_ask_origin() { PutOff::Fetches } else { PutOff::All };
-        self.parts.balancer.put_off(key.clone(), what, pause);
-        match claim {
-            Claimed::Failure { why, pause } => {
-                let pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
-                let state = ClaimState::failed(&why, self.parts.context.world.unix_ms().saturating_add(pause_ms));
-                debug!(%key, ?reason, ?pause, "will be tried again");
-                self.parts.registry.note_claim(key.clone(), state, Why::Missing);
-            }
-            Claimed::Nothing { .. } => self.parts.registry.note_release(key.clone(), Why::Missing),
-        }
-    }
-}
-
-/// Why a key could not be fetched.
-fn in_words(answer: &Ensured) -> Option<String> {
-    match answer {
-        Ensured::NotFound => Some("the origin has no such key".to_owned()),
-        Ensured::Forbidden(why) => Some(format!("it may not be fetched: {why}")),
-        Ensured::Failed { reason, .. } | Ensured::Later { reason, .. } => Some(reason.clone()),
-        Ensured::Ready(_) | Ensured::Pending => None,
     }
 }

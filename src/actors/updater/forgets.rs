@@ -9,7 +9,7 @@ use super::{
     room::{no_room, takes_keys},
 };
 use crate::{
-    core::{balancer::PutOff, events::Why, registry::HolderState},
+    core::{events::Why, registry::HolderState},
     key::{Key, NodeName},
     operations::{peer_client::NotHeld, spread::push_to},
     provider::{Provider, UpdateError},
@@ -51,7 +51,8 @@ pub(super) async fn without_forgotten(
         return Ok(peers);
     }
     let Ok(Some(record)) = parts.catalog.forget_of(key.clone()).await else { return Ok(peers) };
-    let answers = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &record))).await;
+    let records = [record];
+    let answers = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &records))).await;
     if !takes_keys(parts) && !parts.lookup.own_claim(key).is_some_and(HolderState::is_there) {
         return Err(no_room(parts));
     }
@@ -72,5 +73,5 @@ pub(super) fn is_forgotten_at(parts: &Parts, key: &Key, peers: &[NodeName], not_
 /// Puts off the next copy of a key that [is forgotten](is_forgotten_at) at its peers. While their claims stand, the balancer
 /// would begin it at once.
 pub(super) fn wait_for_removals(parts: &Parts, key: &Key) {
-    parts.balancer.put_off(key.clone(), PutOff::All, REMOVAL_PAUSE);
+    parts.balancer.pause(key.clone(), REMOVAL_PAUSE);
 }

@@ -363,29 +363,16 @@ async fn update(
     let (provider, updated_key, told) = (provider.clone(), key.clone(), context.clone());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     let running = async move { provider.update(&updated_key, told).await };
-    let mut running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
-    let limit = parts.context.config.update_timeout;
-    let ended = tokio::select! {
-        ended = &mut running => Ok(ended),
-        () = standstill(progress, limit) => Err(format!("no progress within {limit:?}")),
-        () = cancel.cancelled() => Err("cancelled".to_owned()),
-    };
-    let outcome = match ended {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(failed)) if failed.is_panic() => {
-            tracing::error!(%key, "the provider panicked in an update");
-            Err(UpdateError::Failed("the provider panicked".into()))
-        }
-        Ok(Err(_)) => Err(UpdateError::Unavailable("this node is stopping".into())),
-        Err(why) => {
-            // The next update of the key may begin at once, and two must not run.
-            running.abort();
-            let _ = tokio::time::timeout(CANCEL_TIMEOUT, &mut running).await;
-            Err(UpdateError::Unavailable(why))
-        }
-    };
+    let running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
+    let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
     parts.routing.counts.fetched(source, progress.bytes().saturating_sub(received), has_failed);
+    // After a successful copy, the key is up to date no matter what the origin told this node.
+    match context.peers() {
+        [] => parts.routing.origins.record(key, outcome.as_ref().err()),
+        _ if outcome.is_ok() => parts.routing.origins.failing().remove(key),
+        _ => {}
+    }
     match &outcome {
         Ok(()) => {
             parts.disk.integrity.note_end(&parts.context, key).await;
@@ -399,6 +386,34 @@ async fn update(
         look(&parts.context, &parts.disk, &parts.membership, true).await;
     }
     outcome.map(|()| Updated { changed: context.changed() })
+}
+
+/// Waits for the provider's update, and aborts it if it is cancelled or makes no progress for `limit`.
+async fn supervise(
+    mut running: AbortOnDropHandle<Result<(), UpdateError>>,
+    task: &Task,
+    limit: Duration,
+) -> Result<(), UpdateError> {
+    let Task { key, progress, cancel, .. } = task;
+    let ended = tokio::select! {
+        ended = &mut running => Ok(ended),
+        () = standstill(progress, limit) => Err(format!("no progress within {limit:?}")),
+        () = cancel.cancelled() => Err("cancelled".to_owned()),
+    };
+    match ended {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(failed)) if failed.is_panic() => {
+            tracing::error!(%key, "the provider panicked in an update");
+            Err(UpdateError::Failed("the provider panicked".into()))
+        }
+        Ok(Err(_)) => Err(UpdateError::Unavailable("this node is stopping".into())),
+        Err(why) => {
+            // The next update of the key may begin at once, and two must not run.
+            running.abort();
+            let _ = tokio::time::timeout(CANCEL_TIMEOUT, &mut running).await;
+            Err(UpdateError::Unavailable(why))
+        }
+    }
 }
 
 /// The time of a request to the origin that begins now, later than that of all versions that this node knows: `known`, the

@@ -14,6 +14,7 @@
 //! ```
 
 mod actor;
+mod failures;
 mod forgets;
 mod job;
 mod others;
@@ -25,7 +26,7 @@ use crate::runtime::shared::parts;
 parts! {
     /// What the updater and its jobs use of the node.
     pub(crate) struct Parts {
-        takes: context, lookup, peers, disk, traffic, routing, events;
+        takes: context, lookup, peers, gossip, disk, traffic, routing, events;
         asks: membership, registry, ledgers, catalog, balancer, refresher;
     }
 }

@@ -72,7 +72,7 @@ pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
         return parts.lookup.ready_holders(key).len() < parts.lookup.live_owners(&view, key).len();
     }
     let is_last = !parts.lookup.live_holders(key).iter().any(|(_, state)| state.has_it());
-    is_last && !last_copy::may_go(&parts.context, &parts.lookup, &parts.disk, key).await
+    is_last && !last_copy::may_go(&parts.context, &parts.lookup, &parts.disk, &parts.routing.origins, key).await
 }
 
 /// Whether the copy here is newer than those of all `peers`: another update may have brought it since a copy from them was

@@ -56,6 +56,15 @@ pub(super) fn judge(status: &Status, members: &[Member]) -> Vec<Finding> {
     for missing in &status.waiting_for {
         note(format!("{} waits for {missing}", status.node), advice(missing));
     }
+    for problem in &status.origin_problems {
+        let advice = match &*problem.kind {
+            "vanished" => {
+                "check that the node's credentials still have access; if the keys were deleted, `forget` them"
+            }
+            _ => "renew the node's credentials for this origin, then `update` the keys that `keys --failed` lists",
+        };
+        note(problem.to_string(), advice);
+    }
     for clock in clocks(status, members) {
         let (seconds, way) =
             (clock.ahead_seconds.unsigned_abs(), if clock.ahead_seconds > 0 { "ahead" } else { "behind" });

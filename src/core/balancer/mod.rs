@@ -10,8 +10,6 @@
 //! keys are used so often that more nodes should keep them, and `planned_action` describes in words
 //! what is about to happen.
 
-mod back_offs;
-mod doubts;
 mod eviction;
 mod hot_keys;
 mod last_access;
@@ -25,8 +23,6 @@ mod watermarks;
 
 pub use self::planned_action::{IntendedAction, PlannedAction};
 pub(crate) use self::{
-    back_offs::BackOffs,
-    doubts::Doubts,
     eviction::{Candidate, Choice, EvictionReason},
     hot_keys::HotKeys,
     last_access::LastAccess,

@@ -29,6 +29,29 @@ pub struct IntentAck {
     /// Members that do not have it yet. They get it once they can be reached.
     #[serde(rename = "lacking")]
     pub pending: Vec<PendingMember>,
+    /// The number of intents written: one for a pin or unpin, and one per key for a forget, including children.
+    pub keys: usize,
+    /// The number of keys that a forget left in place because the catalog is full.
+    pub skipped: usize,
+}
+
+impl IntentAck {
+    pub(crate) fn empty(key: Key) -> Self {
+        Self { key, confirmed: Vec::new(), pending: Vec::new(), keys: 0, skipped: 0 }
+    }
+
+    /// Adds the result of another batch. A member counts as confirmed only if it has confirmed every batch.
+    pub(crate) fn merge(&mut self, batch: Self) {
+        if self.keys == 0 {
+            self.confirmed = batch.confirmed;
+        } else {
+            self.confirmed.retain(|node| batch.confirmed.contains(node));
+        }
+        self.keys += batch.keys;
+        self.pending.extend(batch.pending);
+        self.pending.sort_by(|a, b| a.node.cmp(&b.node));
+        self.pending.dedup_by(|a, b| a.node == b.node);
+    }
 }
 
 /// A member that does not have an intent yet.

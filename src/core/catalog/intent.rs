@@ -1,6 +1,7 @@
 //! What a client asks for a key, as nodes store and send it.
 
 use serde::{Deserialize, Serialize};
+use wildmatch::WildMatch;
 
 use super::hlc::HlcTimestamp;
 use crate::{
@@ -48,4 +49,27 @@ impl Record {
 /// for any single one.
 pub(crate) fn is_pattern(key: &Key) -> bool {
     key.as_str().contains(['*', '?'])
+}
+
+/// A compiled [pattern](is_pattern).
+#[derive(Debug)]
+pub(crate) struct KeyPattern {
+    matcher: WildMatch,
+    prefix: String,
+}
+
+impl KeyPattern {
+    pub(crate) fn new(pattern: &Key) -> Self {
+        let prefix = pattern.as_str().split(['*', '?']).next().unwrap_or_default().to_owned();
+        Self { matcher: WildMatch::new(pattern.as_str()), prefix }
+    }
+
+    pub(crate) fn matches(&self, key: &Key) -> bool {
+        self.matcher.matches(key.as_str())
+    }
+
+    /// Returns the literal prefix that all matching keys share.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
 }

@@ -20,7 +20,7 @@ pub use self::acknowledged::{IntentAck, IntentError, PendingMember, Pin};
 pub(crate) use self::{
     frames::Entry,
     hlc::{HlcTimestamp, HybridClock},
-    intent::{Intent, Record, Stamp, is_pattern},
+    intent::{Intent, KeyPattern, Record, Stamp, is_pattern},
     policy::PolicyIndex,
     state::{Catalog, Page},
 };

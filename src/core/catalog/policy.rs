@@ -11,10 +11,9 @@ use std::{
 
 use arc_swap::ArcSwap;
 use papaya::HashMap;
-use wildmatch::WildMatch;
 
 use super::{
-    intent::is_pattern,
+    intent::{KeyPattern, is_pattern},
     state::{Catalog, KeyPolicy},
 };
 use crate::{
@@ -25,13 +24,16 @@ use crate::{
 
 #[derive(Debug)]
 struct Pattern {
-    matcher: WildMatch,
+    matcher: KeyPattern,
     replicas: u8,
 }
 
+/// Maps a key to its [parent](crate::provider::Provider::parent_of).
+type ParentOf = Box<dyn Fn(&Key) -> Option<Key> + Send + Sync>;
+
 /// Only the catalog actor writes it; all other parts of the node read it.
-#[derive(Debug)]
 pub(crate) struct PolicyIndex {
+    parent_of: ParentOf,
     standings: HashMap<Key, KeyPolicy, KeyHasher>,
     patterns: ArcSwap<Vec<Pattern>>,
     prefixes: BTreeMap<String, usize>,
@@ -48,12 +50,23 @@ impl PolicyIndex {
             prefixes: config.prefix_replicas.clone(),
             replicas: config.replicas,
             changes: None,
+            parent_of: Box::new(|_| None),
         }
     }
 
     /// The same, telling `changes` which keys have another policy than before.
     pub(crate) fn telling(self, changes: Arc<dyn Changes>) -> Self {
         Self { changes: Some(changes), ..self }
+    }
+
+    /// Makes keys inherit the pins of their parents.
+    pub(crate) fn with_parents(self, parent_of: ParentOf) -> Self {
+        Self { parent_of, ..self }
+    }
+
+    /// Returns the key that `key` belongs to, if any.
+    pub(crate) fn parent_of(&self, key: &Key) -> Option<Key> {
+        (self.parent_of)(key)
     }
 
     /// How many nodes should keep `key`.
@@ -71,10 +84,14 @@ impl PolicyIndex {
         of_prefix(&self.prefixes, key).is_some()
     }
 
-    /// On how many nodes `key` is pinned, by itself or by a pattern.
+    /// Returns the replica count of the pin that covers `key`: its own, a pattern's or its parent's.
     pub(crate) fn pinned(&self, key: &Key) -> Option<u8> {
+        self.pinned_directly(key).or_else(|| self.pinned_directly(&self.parent_of(key)?))
+    }
+
+    fn pinned_directly(&self, key: &Key) -> Option<u8> {
         let patterns = self.patterns.load();
-        let matching = patterns.iter().filter(|pattern| pattern.matcher.matches(key.as_str()));
+        let matching = patterns.iter().filter(|pattern| pattern.matcher.matches(key));
         self.standing(key).pinned.or_else(|| matching.map(|pattern| pattern.replicas).max())
     }
 
@@ -116,7 +133,7 @@ impl PolicyIndex {
 
     fn patterns_of(catalog: &Catalog) -> Vec<Pattern> {
         let patterns = catalog.pins().filter(|(key, _)| is_pattern(key));
-        patterns.map(|(key, replicas)| Pattern { matcher: WildMatch::new(key.as_str()), replicas }).collect()
+        patterns.map(|(key, replicas)| Pattern { matcher: KeyPattern::new(key), replicas }).collect()
     }
 }
 

@@ -17,6 +17,7 @@ mod load;
 mod mass_failure;
 pub(crate) mod node_info;
 mod observation;
+mod origin_problem;
 mod removals;
 mod roster;
 mod seeds;
@@ -27,6 +28,7 @@ mod view;
 pub use self::{
     clocks::ClockDifference,
     load::Load,
+    origin_problem::{OriginProblem, OriginProblemKind},
     removals::RemoveError,
     seeds::SeedStatus,
     settings::SettingDifference,

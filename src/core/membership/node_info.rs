@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{load::Load, serves::Serves, settings::SharedSettings};
+use super::{load::Load, origin_problem::OriginProblem, serves::Serves, settings::SharedSettings};
 use crate::key::Key;
 
 /// The state that a member announces.
@@ -32,6 +32,7 @@ pub(crate) struct NodeInfo {
     pub(crate) settings: SharedSettings,
     /// The version of its program; `None` for a version without it.
     pub(crate) version: Option<String>,
+    pub(crate) origin_problems: Vec<OriginProblem>,
 }
 
 /// The states that a member can announce, in their order; it cannot announce its death.
@@ -100,6 +101,7 @@ impl NodeInfo {
             .chain(serves)
             .chain([("settings", self.settings.to_text())])
             .chain(self.version.clone().map(|version| ("version", version)))
+            .chain([("origins", OriginProblem::encode(&self.origin_problems))])
             .chain([("hot", hot.join("\n"))])
             .collect()
     }
@@ -129,6 +131,7 @@ impl NodeInfo {
             serves: read("serves").map(Serves::parse),
             settings: read("settings").map(SharedSettings::parse).unwrap_or_default(),
             version: read("version").map(str::to_owned),
+            origin_problems: read("origins").map(OriginProblem::decode).unwrap_or_default(),
             hot: read("hot").unwrap_or_default().lines().filter_map(hot_key).collect(),
         })
     }
@@ -156,6 +159,7 @@ pub(crate) mod tests {
             ledger,
             catalog: Some(7),
             hot: [(Key::new("a key").unwrap(), 1), (Key::new("b").unwrap(), 2)].into(),
+            origin_problems: Vec::new(),
             gone: Some(3),
             clock: Some(1_800_000_000_000),
             load: Some(Load::default()),

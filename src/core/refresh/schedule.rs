@@ -16,12 +16,18 @@ pub(crate) struct Schedule {
     intervals: BTreeMap<Key, Duration>,
     /// Since when the origin has keys no more.
     deleted: BTreeMap<Key, Duration>,
+    /// When keys have to be refreshed even if they are idle. Only policies with an idle interval have entries.
+    idle_due: BTreeMap<Key, Duration>,
 }
 
 impl Schedule {
     /// Adds a key of unknown age. If it is new, or its policy is, it is due at some time within its interval:
     /// `chance`, in `0.0..1.0`, sets when, so that not all are due at once after a restart.
     pub(crate) fn learn(&mut self, now: Duration, key: &Key, policy: &RefreshPolicy, chance: f64) {
+        if let Some(idle) = policy.idle {
+            let due = self.idle_due.entry(key.clone()).or_insert(now + idle.mul_f64(chance));
+            *due = (*due).min(now + idle);
+        }
         let allowed = policy.shortest()..=policy.longest();
         if self.intervals.get(key).is_none_or(|interval| !allowed.contains(interval)) {
             self.set(key, now + policy.interval.mul_f64(chance), policy.interval);
@@ -38,6 +44,7 @@ impl Schedule {
         chance: f64,
     ) {
         self.deleted.remove(key);
+        self.idle_due.extend(policy.idle.map(|idle| (key.clone(), now + idle)));
         let interval = self.intervals.get(key).copied().unwrap_or(policy.interval);
         let interval = match changed {
             Some(true) => interval / 2,
@@ -69,6 +76,16 @@ impl Schedule {
         *self.deleted.entry(key.clone()).or_insert(now)
     }
 
+    /// Returns when the origin was first found to lack `key`, unless it has come back.
+    pub(crate) fn deleted_since(&self, key: &Key) -> Option<Duration> {
+        self.deleted.get(key).copied()
+    }
+
+    /// Returns whether a due refresh may be skipped if `key` is idle.
+    pub(crate) fn may_skip(&self, now: Duration, key: &Key) -> bool {
+        self.idle_due.get(key).is_some_and(|due| now < *due) && !self.deleted.contains_key(key)
+    }
+
     /// Makes `key` due at this time, if it would be due later.
     pub(crate) fn hasten(&mut self, key: &Key, at: Duration) {
         if self.due.get(key).is_some_and(|due| at < due) {
@@ -84,6 +101,7 @@ impl Schedule {
     pub(crate) fn forget(&mut self, key: &Key) {
         self.due.remove(key);
         self.intervals.remove(key);
+        self.idle_due.remove(key);
         self.deleted.remove(key);
     }
 
@@ -181,6 +199,22 @@ mod tests {
         assert_eq!(schedule.due_in(NOW, &k), Some(MINUTE / 2));
         schedule.refreshed(NOW + MINUTE, &k, &policy, None, 0.0);
         assert_eq!(schedule.deleted(NOW + 2 * MINUTE, &k), NOW + 2 * MINUTE, "it had come back");
+    }
+
+    #[test]
+    fn an_idle_key_may_be_skipped_until_its_idle_interval_is_over() {
+        let (mut schedule, mut policy, k) = (Schedule::default(), policy(1, 1), key("k"));
+        schedule.learn(NOW, &k, &policy, 0.5);
+        assert!(!schedule.may_skip(NOW, &k), "the policy has no idle interval");
+        policy.idle = Some(10 * MINUTE);
+        let skips = |schedule: &Schedule| [4, 5, 10].map(|minutes| schedule.may_skip(NOW + minutes * MINUTE, &k));
+        schedule.learn(NOW, &k, &policy, 0.5);
+        schedule.learn(NOW + MINUTE, &k, &policy, 0.9);
+        assert_eq!(skips(&schedule), [true, false, false]);
+        schedule.refreshed(NOW, &k, &policy, None, 0.0);
+        assert_eq!(skips(&schedule), [true, true, false]);
+        schedule.deleted(NOW, &k);
+        assert_eq!(skips(&schedule), [false; 3]);
     }
 
     proptest! {

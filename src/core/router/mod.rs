@@ -28,5 +28,5 @@ pub(crate) use self::{
     peer_stats::{PeerHealth, PeerStats},
     validation::{StaleReason, Validated},
     verdict::{Requirement, Selection, Verdict},
-    versions::{SeenVersions, Sought},
+    versions::SeenVersions,
 };

@@ -21,3 +21,15 @@ pub(crate) enum Ensured {
     /// time.
     Later { node: NodeName, reason: String, retry_after_ms: u32 },
 }
+
+impl Ensured {
+    /// Describes the failure, if this is one.
+    pub(crate) fn error_text(&self) -> Option<String> {
+        match self {
+            Self::NotFound => Some("not found at the origin".to_owned()),
+            Self::Forbidden(reason) => Some(format!("fetching it is not allowed: {reason}")),
+            Self::Failed { reason, .. } | Self::Later { reason, .. } => Some(reason.clone()),
+            Self::Ready(_) | Self::Pending => None,
+        }
+    }
+}

@@ -1,9 +1,9 @@
-//! The pure core of the updater pool: single flight, admission, and the memory of failures.
+//! The pure core of the updater pool: single flight and admission.
 //!
 //! Invariants: at most one flight a key, and at most one more to follow it; at most `bound` flights
 //! that have not started, apart from those that gave their updater to others; every accepted waiter
 //! is handed back exactly once, by [`Flights::finish_flight`], unless it has left; only a running
-//! flight has another one to follow it; memory of failures is bounded and expires.
+//! flight has another one to follow it.
 //!
 //! A refresh that is requested while one runs is a flight of its own, which follows: the running
 //! one may have read the origin before the change that the caller knows of. All callers that ask
@@ -14,25 +14,14 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{key::Key, net::wire::Ensured, provider::UpdateReason, util::expiry_map::ExpiryMap};
+use super::{ensured::Ensured, origin_backoff::Source};
+use crate::{key::Key, provider::UpdateReason};
 
 /// How long an update may take although it makes progress: an origin that sends a byte now and then
 /// would never end.
 pub(crate) const FETCH_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Requests that may wait for one key. Further ones are refused as overload.
 const WAITERS_PER_KEY_MAX: usize = 16_384;
-/// Keys whose absence or failure is remembered; beyond this, the ones that expire first are
-/// forgotten.
-const MEMORIES_MAX: usize = 65_536;
-/// Pause after the first failure of a key, and the longest. In between it doubles.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The longest pause for which requests for the key are put off: the node must notice that an
-/// origin is back.
-const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(5);
-
-/// The longest wait that an origin can impose.
-pub(crate) const LATER_MAX: Duration = Duration::from_secs(3600);
 
 /// The work to do with a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +54,11 @@ impl Work {
             Self::Refresh { from } => from.is_empty(),
             Self::Remove => false,
         }
+    }
+
+    /// Returns the source that a failure of this work is attributed to.
+    pub(crate) fn source(&self) -> Source {
+        if self.may_ask_origin() { Source::Origin } else { Source::Peers }
     }
 
     /// The work that also does what was `planned` and has not begun: the most demanding caller decides.
@@ -112,21 +106,6 @@ struct Flight<W> {
     next: Option<Box<Self>>,
 }
 
-#[derive(Debug, Clone)]
-struct Memory {
-    until: Duration,
-    /// Until when requests are put off, at the latest `until`.
-    requests_until: Duration,
-    failures: u32,
-    /// The time of the first failure in the row.
-    since: Duration,
-    answer: Ensured,
-    /// Whether the origin was asked, or only peers.
-    asked_origin: bool,
-    /// Whether the origin wants to be left alone until then.
-    imposed: bool,
-}
-
 /// Keys for which there is work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
@@ -141,13 +120,26 @@ pub(crate) struct Flights<W> {
     bound: usize,
     queued: usize,
     flights: BTreeMap<Key, Flight<W>>,
-    memories: BTreeMap<Key, Memory>,
-    expiries: ExpiryMap,
 }
 
 impl<W> Flights<W> {
     pub(crate) fn new(bound: usize) -> Self {
-        Self { bound, queued: 0, flights: BTreeMap::new(), memories: BTreeMap::new(), expiries: ExpiryMap::default() }
+        Self { bound, queued: 0, flights: BTreeMap::new() }
+    }
+
+    /// Like [`Self::admit`], for work whose source is in backoff. The caller gets `reply` unless it can join a flight. Joining
+    /// never makes a planned copy or removal contact the origin.
+    pub(crate) fn admit_in_backoff(
+        &mut self,
+        key: &Key,
+        reply: Ensured,
+        reason: UpdateReason,
+        waiter: Option<W>,
+    ) -> (Admission, Option<W>) {
+        match self.flights.get_mut(key) {
+            Some(flight) => flight.join(Work::Ensure { origin: OriginAccess::PeersOnly }, reason, waiter),
+            None => (Admission::Known(reply), waiter),
+        }
     }
 
     /// Requests `work`. A waiter that is not accepted is returned.
@@ -159,10 +151,7 @@ impl<W> Flights<W> {
         reason: UpdateReason,
         waiter: Option<W>,
     ) -> (Admission, Option<W>) {
-        let known = self.known(now, key, &work, reason);
         if let Some(flight) = self.flights.get_mut(key) {
-            // A copy or a removal that is planned does not make the origin be asked before its time.
-            let work = if known.is_some() { Work::Ensure { origin: OriginAccess::PeersOnly } } else { work };
             if !flight.has_missed(&work) {
                 return flight.join(work, reason, waiter);
             }
@@ -178,30 +167,12 @@ impl<W> Flights<W> {
             flight.next = Some(Box::new(Flight::new(now, work, reason, waiter)));
             return (Admission::Joined, None);
         }
-        if let Some(answer) = known {
-            return (Admission::Known(answer), waiter);
-        }
         if self.queued >= self.bound {
             return (Admission::Full, waiter);
         }
         self.queued += 1;
         self.flights.insert(key.clone(), Flight::new(now, work, reason, waiter));
         (Admission::Start, None)
-    }
-
-    /// The answer to this work if it is still remembered. What an origin said does not keep a node from
-    /// copying the key, nor do failed copies keep it from asking the origin.
-    fn known(&self, now: Duration, key: &Key, work: &Work, reason: UpdateReason) -> Option<Ensured> {
-        let origin = match work {
-            Work::Ensure { origin } => *origin,
-            // A client needs what may have come to the origin since.
-            Work::Refresh { .. } if reason == UpdateReason::Request => OriginAccess::Cached,
-            Work::Refresh { .. } | Work::Remove => return None,
-        };
-        let memory = self.memories.get(key)?;
-        let until = if reason == UpdateReason::Request { memory.requests_until } else { memory.until };
-        let applies = origin != OriginAccess::Bypass && memory.asked_origin == work.may_ask_origin() && now < until;
-        applies.then(|| memory.answer.clone())
     }
 
     /// The work for `key`, if no worker has taken it yet.
@@ -266,97 +237,6 @@ impl<W> Flights<W> {
             reason
         });
         (flight.waiters, follows)
-    }
-
-    /// Remembers a failure until a time that grows with the number of failures in a row. `jitter`
-    /// is in `0.0..1.0`. Returns how long.
-    pub(crate) fn remember_failure(
-        &mut self,
-        now: Duration,
-        key: &Key,
-        work: &Work,
-        answer: Ensured,
-        jitter: f64,
-    ) -> Duration {
-        let failures = self.memories.get(key).map_or(0, |memory| memory.failures).saturating_add(1);
-        let pause = PAUSE_MIN.saturating_mul(1 << failures.min(10).saturating_sub(1)).min(PAUSE_MAX);
-        let pause = pause.mul_f64(0.5 + jitter / 2.0);
-        let asked_origin = work.may_ask_origin();
-        if !asked_origin && self.memories.get(key).is_some_and(|memory| memory.asked_origin && now < memory.until) {
-            // The origin still wants to be left alone.
-            return pause;
-        }
-        let (until, requests_until) = (now + pause, now + pause.min(REQUEST_PAUSE_MAX));
-        let since = self.failing_since(now, key);
-        self.remember(key, Memory { until, requests_until, failures, since, answer, asked_origin, imposed: false });
-        pause
-    }
-
-    /// Remembers that the origin imposed a wait of `pause`, or of [`LATER_MAX`] if that is shorter.
-    pub(crate) fn remember_later(&mut self, now: Duration, key: &Key, answer: Ensured, pause: Duration) {
-        let failures = self.memories.get(key).map_or(0, |memory| memory.failures);
-        let (until, since) = (now + pause.min(LATER_MAX), self.failing_since(now, key));
-        self.remember(
-            key,
-            Memory { until, requests_until: until, failures, since, answer, asked_origin: true, imposed: true },
-        );
-    }
-
-    /// Remembers that the origin has no such key.
-    pub(crate) fn remember_absence(&mut self, now: Duration, key: &Key, ttl: Duration) {
-        if !ttl.is_zero() {
-            let (until, answer, since) = (now + ttl, Ensured::NotFound, self.failing_since(now, key));
-            self.remember(
-                key,
-                Memory { until, requests_until: until, failures: 0, since, answer, asked_origin: true, imposed: false },
-            );
-        }
-    }
-
-    /// Remembers that the key may not be fetched: until `ttl` is over it is not requested again,
-    /// and after that the reason is still known.
-    pub(crate) fn remember_refusal(&mut self, now: Duration, key: &Key, answer: Ensured, ttl: Duration) {
-        let (until, since) = (now + ttl, self.failing_since(now, key));
-        self.remember(
-            key,
-            Memory { until, requests_until: until, failures: 0, since, answer, asked_origin: true, imposed: false },
-        );
-    }
-
-    fn failing_since(&self, now: Duration, key: &Key) -> Duration {
-        self.memories.get(key).map_or(now, |memory| memory.since)
-    }
-
-    /// The last failure of `key`, and the time of the first one in the row.
-    pub(crate) fn last_failure(&self, key: &Key) -> Option<(&Ensured, Duration)> {
-        self.memories.get(key).map(|memory| (&memory.answer, memory.since))
-    }
-
-    /// Forgets the failures of `key`, because `work` has brought it here. Only the origin itself ends a wait that it has
-    /// imposed: returns what is left of that.
-    pub(crate) fn succeeded(&mut self, now: Duration, key: &Key, work: &Work) -> Option<Duration> {
-        let wait = self.memories.get(key).filter(|memory| memory.imposed);
-        let left = wait.filter(|_| !work.may_ask_origin()).and_then(|memory| memory.until.checked_sub(now));
-        if left.is_none() {
-            self.forget(key);
-        }
-        left
-    }
-
-    /// Forgets the failures of `key`.
-    pub(crate) fn forget(&mut self, key: &Key) {
-        self.memories.remove(key);
-        self.expiries.remove(key);
-    }
-
-    fn remember(&mut self, key: &Key, memory: Memory) {
-        self.forget(key);
-        self.expiries.set(key, memory.until);
-        self.memories.insert(key.clone(), memory);
-        while self.memories.len() > MEMORIES_MAX {
-            let Some(oldest) = self.expiries.take_first() else { break };
-            self.memories.remove(&oldest);
-        }
     }
 
     /// The work that waits for an updater, and the work that has one.

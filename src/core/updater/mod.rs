@@ -1,19 +1,27 @@
-//! Which updates run (pure): few at once, urgent ones first, each key once.
+//! Scheduling of updates (pure): a few at a time, urgent ones first, one per key.
 //!
-//! `flights` knows which callers wait, which updates run and which failures to remember;
-//! `origin_limits` which origin an update may ask now; `shares` which key a free updater takes;
-//! `fetch_plan` whether the key comes from a peer or the origin, at once or after other nodes;
-//! `ensured` is the outcome of the update.
+//! | file | decides |
+//! | --- | --- |
+//! | `flights` | which callers share an update |
+//! | `fair_scheduler` | which key a free updater takes |
+//! | `origin_limits` | when the operator's limits allow a request to an origin |
+//! | `origin_backoff` | when earlier errors rule out such a request |
+//! | `fetch_plan` | whether a key comes from a peer or from the origin |
+//! | `failing_keys` | which errors need an operator's attention |
 
 mod ensured;
+mod failing_keys;
+mod fair_scheduler;
 pub(crate) mod fetch_plan;
 mod flights;
+mod origin_backoff;
 mod origin_limits;
-mod shares;
 
 pub(crate) use self::{
     ensured::Ensured,
-    flights::{Admission, Backlog, FETCH_MAX, Flights, LATER_MAX, OriginAccess, Work},
-    origin_limits::Upstreams,
-    shares::Shares,
+    failing_keys::FailingKeys,
+    fair_scheduler::FairScheduler,
+    flights::{Admission, Backlog, FETCH_MAX, Flights, OriginAccess, Work},
+    origin_backoff::{OriginBackoff, Query, clamp_retry_after},
+    origin_limits::OriginLimits,
 };

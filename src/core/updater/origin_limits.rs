@@ -2,7 +2,7 @@
 //! how quickly they follow each other. An update beyond a limit waits here and not in a worker, and
 //! is called when the limit allows it.
 //!
-//! Invariants: never more inside than `concurrency`; starts are never closer than a `per_second`-th
+//! Invariants: never more running than `concurrency`; starts are never closer than a `per_second`-th
 //! of a second; no update enters before a more urgent one that waits for the same limit; an update
 //! that waits was not admitted to a worker, so the bound of the update queue bounds this too.
 
@@ -15,14 +15,15 @@ use crate::{
     config::{UpstreamLimit, of_prefix},
     key::Key,
     provider::UpdateReason,
+    util::rate_limiter::Gcra,
 };
 
-/// A place among the waiting updates: the most urgent first, then the earliest.
-type Place = (UpdateReason, u64);
+/// A position among the waiting updates: the most urgent first, then the earliest.
+type Position = (UpdateReason, u64);
 
 /// All limits, by prefix; the longest matching prefix of a key counts.
 #[derive(Debug)]
-pub(crate) struct Upstreams {
+pub(crate) struct OriginLimits {
     lanes: BTreeMap<String, PrefixLimit>,
     arrivals: u64,
 }
@@ -30,35 +31,40 @@ pub(crate) struct Upstreams {
 /// The updates under one limit.
 #[derive(Debug, Default)]
 struct PrefixLimit {
-    at_once: usize,
+    concurrency: usize,
     spacing: Duration,
-    last_start: Option<Duration>,
-    inside: BTreeSet<Key>,
-    waiting: BTreeMap<Place, Key>,
-    places: BTreeMap<Key, Place>,
+    rate: Gcra,
+    /// A start time that is already paid for and belongs to the first waiting update.
+    reserved: Option<Duration>,
+    running: BTreeSet<Key>,
+    waiting: BTreeMap<Position, Key>,
+    positions: BTreeMap<Key, Position>,
 }
 
-impl Upstreams {
+impl OriginLimits {
     pub(crate) fn new(limits: &BTreeMap<String, UpstreamLimit>) -> Self {
         let lane = |limit: &UpstreamLimit| PrefixLimit {
-            at_once: limit.concurrency.unwrap_or(usize::MAX),
+            concurrency: limit.concurrency.unwrap_or(usize::MAX),
             spacing: limit.per_second.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip())),
             ..PrefixLimit::default()
         };
         Self { lanes: limits.iter().map(|(prefix, limit)| (prefix.clone(), lane(limit))).collect(), arrivals: 0 }
     }
 
-    /// From now on these limits hold, also for what waits. What is inside stays inside.
+    /// From now on these limits hold, also for what waits. What is running stays running.
     ///
     /// Returns the waiting updates that no limit holds any more.
-    pub(crate) fn replace(&mut self, limits: &BTreeMap<String, UpstreamLimit>) -> Vec<Key> {
+    pub(crate) fn replace(&mut self, now: Duration, limits: &BTreeMap<String, UpstreamLimit>) -> Vec<Key> {
         let before = std::mem::replace(&mut self.lanes, Self::new(limits).lanes);
         let mut free = Vec::new();
         for (prefix, old) in before {
             // The pace of the new limit counts from the last start under the old one.
-            self.lanes.get_mut(&prefix).into_iter().for_each(|lane| lane.last_start = old.last_start);
-            for key in old.inside {
-                self.lane(&key).into_iter().for_each(|lane| _ = lane.inside.insert(key.clone()));
+            let delay = old.rate.delay(now);
+            if let Some(lane) = self.lanes.get_mut(&prefix).filter(|_| !delay.is_zero()) {
+                lane.rate.acquire((delay + lane.spacing).saturating_sub(old.spacing), now);
+            }
+            for key in old.running {
+                self.lane(&key).into_iter().for_each(|lane| _ = lane.running.insert(key.clone()));
             }
             for ((reason, arrival), key) in old.waiting {
                 match self.lane(&key) {
@@ -70,16 +76,16 @@ impl Upstreams {
         free
     }
 
-    /// Whether the update of `key` may use the origin now. If so, it is inside until it leaves. If
+    /// Whether the update of `key` may use the origin now. If so, it is running until it leaves. If
     /// not, it waits to be called.
     pub(crate) fn enter(&mut self, now: Duration, key: &Key, reason: UpdateReason) -> bool {
         let arrival = self.arrivals;
         self.arrivals += 1;
         let Some(lane) = self.lane(key) else { return true };
-        if lane.inside.contains(key) {
+        if lane.running.contains(key) {
             return true;
         }
-        if lane.waiting.is_empty() && lane.has_room(now) {
+        if lane.waiting.is_empty() && lane.can_start(now) {
             lane.start(now, key.clone());
             return true;
         }
@@ -87,23 +93,37 @@ impl Upstreams {
         false
     }
 
+    /// Reserves a request outside the updater pool, such as a validation. It counts against the rate but not the concurrency.
+    /// Returns the delay before it may start, or `None`, without reserving, if that exceeds `max_wait`.
+    pub(crate) fn reserve(&mut self, now: Duration, key: &Key, max_wait: Duration) -> Option<Duration> {
+        let Some(lane) = self.lane(key) else { return Some(Duration::ZERO) };
+        // A waiting update goes first, or a steady stream of reservations would starve it.
+        if lane.waits_for_rate() && lane.reserved.is_none() {
+            lane.reserved = Some(lane.next_start(now));
+            lane.rate.acquire(lane.spacing, now);
+        }
+        let delay = Some(lane.rate.delay(now)).filter(|delay| *delay <= max_wait)?;
+        lane.rate.acquire(lane.spacing, now);
+        Some(delay)
+    }
+
     /// The update of `key` has ended, or does not wait any more.
     pub(crate) fn leave(&mut self, key: &Key) {
         if let Some(lane) = self.lane(key) {
-            lane.inside.remove(key);
-            if let Some(place) = lane.places.remove(key) {
-                lane.waiting.remove(&place);
+            lane.running.remove(key);
+            if let Some(position) = lane.positions.remove(key) {
+                lane.waiting.remove(&position);
             }
         }
     }
 
     /// Admits the waiting updates that may go on now.
-    pub(crate) fn call(&mut self, now: Duration) -> Vec<(Key, UpdateReason)> {
+    pub(crate) fn dispatch(&mut self, now: Duration) -> Vec<(Key, UpdateReason)> {
         let mut called = Vec::new();
         for lane in self.lanes.values_mut() {
-            while lane.has_room(now) {
+            while lane.can_start(now) {
                 let Some(((reason, _), key)) = lane.waiting.pop_first() else { break };
-                lane.places.remove(&key);
+                lane.positions.remove(&key);
                 lane.start(now, key.clone());
                 called.push((key, reason));
             }
@@ -112,9 +132,8 @@ impl Upstreams {
     }
 
     /// When to call an update although no other update leaves.
-    pub(crate) fn next_call(&self) -> Option<Duration> {
-        let held_by_rate = |lane: &&PrefixLimit| !lane.waiting.is_empty() && lane.inside.len() < lane.at_once;
-        self.lanes.values().filter(held_by_rate).map(PrefixLimit::next_start).min()
+    pub(crate) fn next_dispatch(&self, now: Duration) -> Option<Duration> {
+        self.lanes.values().filter(|lane| lane.waits_for_rate()).map(|lane| lane.next_start(now)).min()
     }
 
     fn lane(&mut self, key: &Key) -> Option<&mut PrefixLimit> {
@@ -124,29 +143,35 @@ impl Upstreams {
 }
 
 impl PrefixLimit {
-    fn has_room(&self, now: Duration) -> bool {
-        self.inside.len() < self.at_once && now >= self.next_start()
+    fn can_start(&self, now: Duration) -> bool {
+        self.running.len() < self.concurrency && now >= self.next_start(now)
     }
 
-    fn next_start(&self) -> Duration {
-        self.last_start.map_or(Duration::ZERO, |last| last + self.spacing)
+    fn waits_for_rate(&self) -> bool {
+        !self.waiting.is_empty() && self.running.len() < self.concurrency
+    }
+
+    fn next_start(&self, now: Duration) -> Duration {
+        self.reserved.unwrap_or(now + self.rate.delay(now))
     }
 
     fn start(&mut self, now: Duration, key: Key) {
-        self.inside.insert(key);
-        self.last_start = Some(now);
+        self.running.insert(key);
+        if self.reserved.take().is_none() {
+            self.rate.acquire(self.spacing, now);
+        }
     }
 
     /// A key that waits already keeps its turn and takes the more urgent reason.
     fn wait(&mut self, key: &Key, reason: UpdateReason, arrival: u64) {
-        let place = match self.places.get(key) {
+        let position = match self.positions.get(key) {
             Some(&(known, turn)) => (known.min(reason), turn),
             None => (reason, arrival),
         };
-        if let Some(old) = self.places.insert(key.clone(), place) {
+        if let Some(old) = self.positions.insert(key.clone(), position) {
             self.waiting.remove(&old);
         }
-        self.waiting.insert(place, key.clone());
+        self.waiting.insert(position, key.clone());
     }
 }
 
@@ -168,77 +193,93 @@ mod tests {
         limit
     }
 
-    fn upstreams<const N: usize>(limits: [(&str, UpstreamLimit); N]) -> Upstreams {
-        Upstreams::new(&limits.map(|(prefix, limit)| (prefix.to_owned(), limit)).into())
+    fn limiter<const N: usize>(limits: [(&str, UpstreamLimit); N]) -> OriginLimits {
+        OriginLimits::new(&limits.map(|(prefix, limit)| (prefix.to_owned(), limit)).into())
     }
 
     #[test]
     fn the_most_urgent_waiting_update_goes_first_and_other_prefixes_are_not_delayed() {
-        let mut upstreams = upstreams([("a/", limit(Some(1), None)), ("a/b/", limit(Some(1), None))]);
-        assert!(upstreams.enter(NOW, &key("a/1"), UpdateReason::Refresh));
-        assert!(!upstreams.enter(NOW, &key("a/2"), UpdateReason::Refresh));
-        assert!(!upstreams.enter(NOW, &key("a/3"), UpdateReason::Repair));
-        assert!(!upstreams.enter(NOW, &key("a/4"), UpdateReason::Refresh));
-        assert!(upstreams.enter(NOW, &key("a/b/1"), UpdateReason::Refresh), "the longest prefix counts");
-        assert!(upstreams.enter(NOW, &key("b"), UpdateReason::Rebalance), "it has no limit");
-        assert!(!upstreams.enter(NOW, &key("a/4"), UpdateReason::Request), "a caller waits for it now");
-        assert_eq!((upstreams.call(NOW), upstreams.next_call()), (vec![], None));
+        let mut limiter = limiter([("a/", limit(Some(1), None)), ("a/b/", limit(Some(1), None))]);
+        assert!(limiter.enter(NOW, &key("a/1"), UpdateReason::Refresh));
+        assert!(!limiter.enter(NOW, &key("a/2"), UpdateReason::Refresh));
+        assert!(!limiter.enter(NOW, &key("a/3"), UpdateReason::Repair));
+        assert!(!limiter.enter(NOW, &key("a/4"), UpdateReason::Refresh));
+        assert!(limiter.enter(NOW, &key("a/b/1"), UpdateReason::Refresh), "the longest prefix counts");
+        assert!(limiter.enter(NOW, &key("b"), UpdateReason::Rebalance), "it has no limit");
+        assert!(!limiter.enter(NOW, &key("a/4"), UpdateReason::Request), "a caller waits for it now");
+        assert_eq!((limiter.dispatch(NOW), limiter.next_dispatch(NOW)), (vec![], None));
         for (leaves, called) in [
             ("a/1", vec![(key("a/4"), UpdateReason::Request)]),
             ("a/4", vec![(key("a/3"), UpdateReason::Repair)]),
             ("a/3", vec![(key("a/2"), UpdateReason::Refresh)]),
             ("a/2", vec![]),
         ] {
-            upstreams.leave(&key(leaves));
-            assert_eq!(upstreams.call(NOW), called);
+            limiter.leave(&key(leaves));
+            assert_eq!(limiter.dispatch(NOW), called);
         }
     }
 
     #[test]
     fn an_update_that_is_not_wanted_any_more_is_not_called() {
-        let mut upstreams = upstreams([("", limit(Some(1), None))]);
+        let mut limiter = limiter([("", limit(Some(1), None))]);
         for (number, entered) in [("1", true), ("2", false), ("3", false)] {
-            assert_eq!(upstreams.enter(NOW, &key(number), UpdateReason::Request), entered);
+            assert_eq!(limiter.enter(NOW, &key(number), UpdateReason::Request), entered);
         }
-        upstreams.leave(&key("2"));
-        assert_eq!(upstreams.call(NOW), []);
-        upstreams.leave(&key("1"));
-        assert_eq!(upstreams.call(NOW), [(key("3"), UpdateReason::Request)]);
+        limiter.leave(&key("2"));
+        assert_eq!(limiter.dispatch(NOW), []);
+        limiter.leave(&key("1"));
+        assert_eq!(limiter.dispatch(NOW), [(key("3"), UpdateReason::Request)]);
     }
 
     #[test]
     fn new_limits_hold_for_what_waits_and_what_runs() {
-        let mut upstreams = upstreams([("", limit(Some(1), None))]);
+        let mut limiter = limiter([("", limit(Some(1), None))]);
         for (number, entered) in [("a/1", true), ("a/2", false), ("a/3", false), ("b", false)] {
-            assert_eq!(upstreams.enter(NOW, &key(number), UpdateReason::Request), entered);
+            assert_eq!(limiter.enter(NOW, &key(number), UpdateReason::Request), entered);
         }
-        assert_eq!(upstreams.replace(&BTreeMap::from([("a/".to_owned(), limit(Some(2), None))])), [key("b")]);
-        assert_eq!(upstreams.call(NOW), [(key("a/2"), UpdateReason::Request)], "a/1 is inside still");
-        assert_eq!(upstreams.replace(&BTreeMap::new()), [key("a/3")]);
+        assert_eq!(limiter.replace(NOW, &BTreeMap::from([("a/".to_owned(), limit(Some(2), None))])), [key("b")]);
+        assert_eq!(limiter.dispatch(NOW), [(key("a/2"), UpdateReason::Request)], "a/1 is running still");
+        assert_eq!(limiter.replace(NOW, &BTreeMap::new()), [key("a/3")]);
     }
 
     #[test]
     fn new_limits_allow_no_start_too_soon_after_the_last_one() {
-        let mut upstreams = upstreams([("", limit(None, Some(4.0)))]);
-        assert!(upstreams.enter(NOW, &key("1"), UpdateReason::Refresh));
+        let mut limiter = limiter([("", limit(None, Some(4.0)))]);
+        assert!(limiter.enter(NOW, &key("1"), UpdateReason::Refresh));
         let slower = BTreeMap::from([(String::new(), limit(None, Some(2.0)))]);
-        assert_eq!(upstreams.replace(&slower), []);
+        assert_eq!(limiter.replace(NOW, &slower), []);
         let (early, due) = (NOW + Duration::from_millis(400), NOW + Duration::from_millis(500));
-        assert!(!upstreams.enter(early, &key("2"), UpdateReason::Refresh));
-        assert_eq!((upstreams.next_call(), upstreams.call(due)), (Some(due), vec![(key("2"), UpdateReason::Refresh)]));
+        assert!(!limiter.enter(early, &key("2"), UpdateReason::Refresh));
+        assert_eq!(
+            (limiter.next_dispatch(NOW), limiter.dispatch(due)),
+            (Some(due), vec![(key("2"), UpdateReason::Refresh)])
+        );
     }
 
     #[test]
     fn starts_are_spread_over_the_second() {
-        let mut upstreams = upstreams([("", limit(None, Some(4.0)))]);
-        assert!(upstreams.enter(NOW, &key("1"), UpdateReason::Refresh));
-        assert!(!upstreams.enter(NOW, &key("2"), UpdateReason::Refresh));
-        upstreams.leave(&key("1"));
+        let mut limiter = limiter([("", limit(None, Some(4.0)))]);
+        assert!(limiter.enter(NOW, &key("1"), UpdateReason::Refresh));
+        assert!(!limiter.enter(NOW, &key("2"), UpdateReason::Refresh));
+        limiter.leave(&key("1"));
         let next = NOW + Duration::from_millis(250);
-        assert_eq!((upstreams.call(NOW), upstreams.next_call()), (vec![], Some(next)));
-        assert_eq!(upstreams.call(next), [(key("2"), UpdateReason::Refresh)]);
-        assert!(upstreams.enter(next, &key("2"), UpdateReason::Refresh), "it is inside already");
-        assert_eq!(upstreams.next_call(), None);
+        assert_eq!((limiter.dispatch(NOW), limiter.next_dispatch(NOW)), (vec![], Some(next)));
+        assert_eq!(limiter.dispatch(next), [(key("2"), UpdateReason::Refresh)]);
+        assert!(limiter.enter(next, &key("2"), UpdateReason::Refresh), "it is running already");
+        assert_eq!(limiter.next_dispatch(NOW), None);
+    }
+
+    #[test]
+    fn reservations_share_the_rate_but_not_the_concurrency_and_starve_no_update() {
+        let (mut limiter, second) = (limiter([("", limit(Some(1), Some(1.0)))]), Duration::from_secs(1));
+        assert!(limiter.enter(NOW, &key("1"), UpdateReason::Refresh));
+        assert_eq!(limiter.reserve(NOW, &key("v"), second / 2), None);
+        assert_eq!(limiter.reserve(NOW, &key("v"), second), Some(second));
+        limiter.leave(&key("1"));
+        assert!(!limiter.enter(NOW, &key("2"), UpdateReason::Refresh));
+        assert_eq!(limiter.reserve(NOW, &key("v"), 9 * second), Some(3 * second));
+        assert_eq!(limiter.dispatch(NOW + second), []);
+        assert_eq!(limiter.dispatch(NOW + 2 * second), [(key("2"), UpdateReason::Refresh)]);
     }
 
     #[derive(Debug, Clone)]
@@ -259,18 +300,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_limits_hold_and_every_update_gets_in(steps in steps(), at_once in 1..4usize, rate in 1..20u32) {
-            let mut upstreams = upstreams([("", limit(Some(at_once), Some(rate.into())))]);
+        fn the_limits_hold_and_every_update_gets_in(steps in steps(), concurrency in 1..4usize, rate in 1..20u32) {
+            let mut limiter = limiter([("", limit(Some(concurrency), Some(rate.into())))]);
             let spacing = Duration::from_secs_f64(f64::from(rate).recip());
-            let (mut now, mut inside, mut waiting) = (NOW, BTreeSet::new(), BTreeSet::new());
+            let (mut now, mut running, mut waiting) = (NOW, BTreeSet::new(), BTreeSet::new());
             let mut starts: Vec<Duration> = Vec::new();
             for step in steps {
                 match step {
                     Step::Enter(number, urgent) => {
                         let entering = key(&number.to_string());
                         let reason = if urgent { UpdateReason::Request } else { UpdateReason::Refresh };
-                        if upstreams.enter(now, &entering, reason) {
-                            if inside.insert(entering) {
+                        if limiter.enter(now, &entering, reason) {
+                            if running.insert(entering) {
                                 starts.push(now);
                             }
                         } else {
@@ -279,27 +320,27 @@ mod tests {
                     }
                     Step::Leave(number) => {
                         let leaving = key(&number.to_string());
-                        if inside.remove(&leaving) {
-                            upstreams.leave(&leaving);
+                        if running.remove(&leaving) {
+                            limiter.leave(&leaving);
                         }
                     }
                     Step::Pass(ms) => now += Duration::from_millis(ms),
                 }
-                for (called, _) in upstreams.call(now) {
+                for (called, _) in limiter.dispatch(now) {
                     prop_assert!(waiting.remove(&called));
-                    inside.insert(called);
+                    running.insert(called);
                     starts.push(now);
                 }
-                prop_assert!(inside.len() <= at_once);
+                prop_assert!(running.len() <= concurrency);
             }
             prop_assert!(starts.windows(2).all(|pair| pair[1] - pair[0] >= spacing));
             for _ in 0..12 {
-                for leaving in std::mem::take(&mut inside) {
-                    upstreams.leave(&leaving);
+                for leaving in std::mem::take(&mut running) {
+                    limiter.leave(&leaving);
                 }
                 now += spacing;
-                inside.extend(upstreams.call(now).into_iter().map(|(called, _)| called));
-                waiting.retain(|key| !inside.contains(key));
+                running.extend(limiter.dispatch(now).into_iter().map(|(called, _)| called));
+                waiting.retain(|key| !running.contains(key));
             }
             prop_assert!(waiting.is_empty());
         }

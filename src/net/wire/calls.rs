@@ -176,6 +176,30 @@ pub(crate) struct Validate {
     pub(crate) max_age_ms: u64,
 }
 
+/// Asks a node when a key was last used there, and how its last update ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyActivity {
+    pub(crate) key: Key,
+}
+
+/// The reply to [`KeyActivity`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Activity {
+    /// The time since the last request, if the node remembers one.
+    pub(crate) idle_seconds: Option<u64>,
+    /// Whether the last update failed.
+    pub(crate) failed: bool,
+    /// Whether it failed because the origin lacks the key.
+    pub(crate) not_found: bool,
+}
+
+/// Asks for the next page of keys with an origin problem, each with its reason. An empty page is the last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailingKeys {
+    pub(crate) prefix: String,
+    pub(crate) after: Option<Key>,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -195,6 +219,8 @@ pub(crate) enum Call {
     Events(Events),
     PullPresumed(PullPresumed),
     Validate(Validate),
+    KeyActivity(KeyActivity),
+    FailingKeys(FailingKeys),
 }
 
 impl Call {
@@ -213,7 +239,7 @@ impl Call {
         match self {
             Self::Renew(_) | Self::Events(_) => REVISION_VERSIONS,
             Self::PullPresumed(_) => REVISION_PRESUMED,
-            Self::Validate(_) => REVISION_VALIDATE,
+            Self::Validate(_) | Self::KeyActivity(_) | Self::FailingKeys(_) => REVISION_VALIDATE,
             _ => 0,
         }
     }
@@ -238,6 +264,8 @@ pub(crate) enum Reply {
     Events(Vec<String>),
     Presumed(Presumed),
     Validated(Validated),
+    Activity(Activity),
+    FailingKeys(Vec<(Key, String)>),
 }
 
 impl Reply {
@@ -287,6 +315,8 @@ requests! {
     Call::Copy(KeepCopy) => Reply::Ensured(Ensured),
     Call::Renew(Renew) => Reply::Ensured(Ensured),
     Call::Validate(Validate) => Reply::Validated(Validated),
+    Call::KeyActivity(KeyActivity) => Reply::Activity(Activity),
+    Call::FailingKeys(FailingKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::Progress(Progress) => Reply::Progress(Option<u64>),
     Call::Events(Events) => Reply::Events(Vec<String>),
     Call::Explain(Explain) => Reply::Explained(Box<KeyReport>),

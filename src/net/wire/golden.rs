@@ -149,3 +149,14 @@ fn the_wire_form_of_validations_is_pinned() {
     pinned(&Reply::Validated(Validated::Stale(StaleReason::Unchecked)), "0d0105");
     pinned(&Reply::Validated(Validated::UpdateFailed(Ensured::Pending)), "0d0204");
 }
+
+#[test]
+fn queries_about_key_activity_have_not_changed() {
+    use super::calls::{Activity, FailingKeys, KeyActivity};
+    let call = |call: super::Call| StreamHeader::Call(call);
+    let key = Key::new("a/b").unwrap();
+    pinned(&call(KeyActivity { key: key.clone() }.into()), "011003612f62");
+    pinned(&call(FailingKeys { prefix: "a".into(), after: Some(key.clone()) }.into()), "011101610103612f62");
+    pinned(&Reply::Activity(Activity { idle_seconds: Some(7), failed: true, not_found: false }), "0e01070100");
+    pinned(&Reply::FailingKeys(vec![(key, "x".into())]), "0f0103612f620178");
+}

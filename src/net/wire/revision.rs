@@ -17,7 +17,7 @@ pub(crate) const REVISION_VERSIONS: u16 = 6;
 /// The first revision that knows `PullPresumed`.
 pub(crate) const REVISION_PRESUMED: u16 = 7;
 
-/// The first revision that knows `Validate`.
+/// The first revision that knows `Validate`, `KeyActivity` and `FailingKeys`.
 pub(crate) const REVISION_VALIDATE: u16 = 8;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::{
-    core::balancer::{PlannedAction, PutOff, Short},
+    core::balancer::{PlannedAction, Short},
     key::Key,
     runtime::mailbox::{Gone, Mailbox},
 };
@@ -17,8 +17,8 @@ pub(crate) enum Request {
     Sweep,
     /// The updater has finished this key.
     UpdateFinished(Key),
-    /// The updater failed; this waits for this time.
-    PutOff(Key, PutOff, Duration),
+    /// Start no update of this key for this long.
+    Pause(Key, Duration),
     /// Asks whether this node is a ready owner of these keys, and will stay one.
     Vouch { keys: Vec<Key>, reply: oneshot::Sender<Vec<bool>> },
     /// Asks what this node is about to do with this key, and what that waits for.
@@ -56,9 +56,9 @@ impl Mailbox<Request> {
         let _ = self.send(Request::UpdateFinished(key));
     }
 
-    /// Puts off `what` with `key`, and has the key checked again after `pause`.
-    pub(crate) fn put_off(&self, key: Key, what: PutOff, pause: Duration) {
-        let _ = self.send(Request::PutOff(key, what, pause));
+    /// Pauses updates of `key`, and checks it again afterwards.
+    pub(crate) fn pause(&self, key: Key, pause: Duration) {
+        let _ = self.send(Request::Pause(key, pause));
     }
 
     /// Whether this node is a ready owner of each of these keys. If so, it keeps the key for a

@@ -10,7 +10,12 @@ use crate::{
 
 pub(crate) enum Request {
     /// Stamp an intent and, unless this node is an observer, record it.
-    Write { key: Key, intent: Intent, after: HlcTimestamp, reply: oneshot::Sender<Result<Record, IntentError>> },
+    Write {
+        keys: Vec<Key>,
+        intent: Intent,
+        after: HlcTimestamp,
+        reply: oneshot::Sender<Result<Vec<Record>, IntentError>>,
+    },
     /// Record intents of peers.
     Take { records: Vec<Record>, reply: oneshot::Sender<Result<Option<HlcTimestamp>, String>> },
     /// Asks for this node's records of the keys after `after`.
@@ -31,11 +36,11 @@ impl Mailbox<Request> {
     /// Stamps an intent with a time later than `after`, and returns when it is durable here.
     pub(crate) async fn write(
         &self,
-        key: Key,
+        keys: Vec<Key>,
         intent: Intent,
         after: HlcTimestamp,
-    ) -> Result<Result<Record, IntentError>, Gone> {
-        self.ask(|reply| Request::Write { key, intent, after, reply }).await
+    ) -> Result<Result<Vec<Record>, IntentError>, Gone> {
+        self.ask(|reply| Request::Write { keys, intent, after, reply }).await
     }
 
     /// Records intents of peers, and returns when they are durable here, with the time of a later

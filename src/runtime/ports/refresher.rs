@@ -10,8 +10,6 @@ use crate::{
 };
 
 pub(crate) enum Request {
-    /// The origin wants to be left alone with this key for a time.
-    PutOff { key: Key, pause: Duration },
     /// The updater brought this key up to date. `changed`: whether that changed it, if its provider
     /// reports that.
     Refreshed { key: Key, changed: Option<bool> },
@@ -20,11 +18,6 @@ pub(crate) enum Request {
 }
 
 impl Mailbox<Request> {
-    /// Reports that the origin wants to be left alone with `key` for `pause`.
-    pub(crate) fn put_off(&self, key: Key, pause: Duration) {
-        let _ = self.send(Request::PutOff { key, pause });
-    }
-
     /// Reports that `key` was brought up to date, and whether that changed it, if its provider
     /// reports that.
     pub(crate) fn refreshed(&self, key: Key, changed: Option<bool>) {

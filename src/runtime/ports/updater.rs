@@ -1,7 +1,5 @@
 //! Requests to the updater pool.
 
-use std::time::Duration;
-
 use tokio::sync::oneshot;
 use tracing::Span;
 
@@ -18,12 +16,14 @@ pub(crate) enum Request {
     Ensure { key: Key, origin: OriginAccess, reason: UpdateReason, reply: Option<Waiter> },
     /// Bring a held key up to date. The reply comes when it is, or has the reason why not.
     Refresh { key: Key, from: Vec<NodeName>, reason: UpdateReason, reply: Option<Waiter> },
+    /// Refresh a held key from its origin for a waiting client, regardless of any backoff.
+    RefreshChanged { key: Key, reply: Waiter },
+    /// A key or pattern was pinned.
+    Pinned(Key),
     /// Delete a key whose claim is withdrawn.
     Remove { key: Key },
     /// The limits for origins have changed.
     LimitsChanged,
-    /// Asks for the last failures of these keys.
-    LastFailures { keys: Vec<Key>, reply: oneshot::Sender<Vec<Option<LastFailure>>> },
     /// Asks for the work that waits, and the work that goes on.
     Backlog(oneshot::Sender<[Backlog; 2]>),
 }
@@ -40,14 +40,6 @@ impl Waiter {
     fn new(reply: oneshot::Sender<Ensured>) -> Self {
         Self { reply, cause: Span::current() }
     }
-}
-
-/// Why the last attempt to have a key here failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LastFailure {
-    pub(crate) reason: String,
-    /// When the first of the failed attempts in a row failed, by the node's uptime.
-    pub(crate) since: Duration,
 }
 
 impl Mailbox<Request> {
@@ -114,9 +106,14 @@ impl Mailbox<Request> {
         let _ = self.send(Request::Remove { key });
     }
 
-    /// The last failures of these keys, in their order.
-    pub(crate) async fn last_failures(&self, keys: Vec<Key>) -> Result<Vec<Option<LastFailure>>, Gone> {
-        self.ask(|reply| Request::LastFailures { keys, reply }).await
+    /// Refreshes a held key after a validation has found it changed. Earlier failures do not delay it.
+    pub(crate) async fn refresh_changed(&self, key: Key) -> Result<Ensured, Gone> {
+        self.ask(|reply| Request::RefreshChanged { key, reply: Waiter::new(reply) }).await
+    }
+
+    /// Reports a new pin of a key or pattern, which ends the backoff of the matching keys.
+    pub(crate) fn pinned(&self, pin: Key) {
+        let _ = self.send(Request::Pinned(pin));
     }
 
     /// The work that waits for an updater, and the work that has one.

@@ -1,4 +1,4 @@
-//! Which callers join which flight, and which failures are remembered.
+//! Which callers join which flight.
 
 use super::*;
 
@@ -99,76 +99,6 @@ fn a_full_queue_gives_the_waiter_back() {
 }
 
 #[test]
-fn failures_are_remembered_longer_each_time_and_forgotten_on_success() {
-    let mut flights = Flights::<u32>::new(10);
-    let failed = Ensured::NotFound;
-    let first = flights.remember_failure(NOW, &key("a"), &ENSURE, failed.clone(), 0.0);
-    let second = flights.remember_failure(NOW, &key("a"), &ENSURE, failed.clone(), 0.0);
-    assert_eq!(second, first * 2);
-    assert_eq!(admit(&mut flights, "a", UpdateReason::Request, 1), Admission::Known(failed));
-    let later = NOW + second;
-    let (admission, _) = flights.admit(later, &key("a"), ENSURE, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Start);
-    flights.forget(&key("a"));
-    assert!(flights.expiries.is_empty());
-}
-
-#[test]
-fn failed_copies_from_peers_do_not_refuse_callers_that_may_ask_the_origin() {
-    let mut flights = Flights::<u32>::new(10);
-    let copy = Work::Ensure { origin: OriginAccess::PeersOnly };
-    flights.remember_failure(NOW, &key("a"), &copy, Ensured::Pending, 0.0);
-    let (admission, _) = flights.admit(NOW, &key("a"), copy, UpdateReason::Repair, None);
-    assert_eq!(admission, Admission::Known(Ensured::Pending));
-    assert_eq!(admit(&mut flights, "a", UpdateReason::Request, 1), Admission::Start);
-}
-
-#[test]
-fn an_origin_that_wants_to_be_left_alone_is_not_asked_because_a_copy_or_a_removal_is_planned() {
-    let mut flights = Flights::new(10);
-    let (copy, later) = (Work::Ensure { origin: OriginAccess::PeersOnly }, Duration::from_secs(30));
-    for (name, planned) in [("a", Work::Remove), ("b", copy.clone())] {
-        flights.remember_later(NOW, &key(name), Ensured::Pending, later);
-        assert_eq!(flights.admit(NOW, &key(name), planned, UpdateReason::Repair, None).0, Admission::Start);
-        admit(&mut flights, name, UpdateReason::Request, 1);
-        assert_eq!(flights.start_next(&key(name)).unwrap().0, copy);
-        flights.finish_flight(&key(name));
-        flights.remember_failure(NOW, &key(name), &copy, Ensured::NotFound, 0.5);
-        assert_eq!(admit(&mut flights, name, UpdateReason::Request, 1), Admission::Known(Ensured::Pending));
-    }
-}
-
-#[test]
-fn an_origin_is_not_asked_during_its_wait_unless_the_caller_asks_afresh() {
-    let mut flights = Flights::<u32>::new(10);
-    let known = Ensured::Pending;
-    flights.remember_later(NOW, &key("a"), known.clone(), Duration::from_secs(30));
-    let later = NOW + Duration::from_secs(29);
-    let (admission, _) = flights.admit(later, &key("a"), ENSURE, UpdateReason::Request, None);
-    assert_eq!(admission, Admission::Known(known));
-    let afresh = Work::Ensure { origin: OriginAccess::Bypass };
-    let (admission, _) = flights.admit(later, &key("a"), afresh, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Start);
-    flights.finish_flight(&key("a"));
-    flights.remember_later(NOW, &key("a"), Ensured::Pending, LATER_MAX * 9);
-    let (admission, _) = flights.admit(NOW + LATER_MAX, &key("a"), ENSURE, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Start, "no origin imposes a longer wait than that");
-}
-
-#[test]
-fn a_copy_from_a_peer_does_not_end_a_wait_that_the_origin_has_imposed() {
-    let mut flights = Flights::<u32>::new(10);
-    let (copy, wait) = (Work::Ensure { origin: OriginAccess::PeersOnly }, Duration::from_secs(30));
-    flights.remember_later(NOW, &key("a"), Ensured::Pending, wait);
-    let later = NOW + Duration::from_secs(10);
-    assert_eq!(flights.succeeded(later, &key("a"), &copy), Some(Duration::from_secs(20)));
-    assert_eq!(flights.succeeded(later, &key("a"), &ENSURE), None, "the origin itself has sent it");
-    assert!(flights.last_failure(&key("a")).is_none());
-    flights.remember_absence(NOW, &key("b"), wait);
-    assert_eq!(flights.succeeded(later, &key("b"), &copy), None, "it is there now");
-}
-
-#[test]
 fn a_caller_that_asks_afresh_does_not_join_an_earlier_fetch() {
     let mut flights = Flights::new(10);
     admit(&mut flights, "a", UpdateReason::Request, 1);
@@ -176,31 +106,9 @@ fn a_caller_that_asks_afresh_does_not_join_an_earlier_fetch() {
     let afresh = Work::Ensure { origin: OriginAccess::Bypass };
     let (admission, _) = flights.admit(NOW, &key("a"), afresh.clone(), UpdateReason::Request, Some(2));
     assert_eq!(admission, Admission::Joined);
-    flights.remember_absence(NOW, &key("a"), PAUSE_MAX);
     assert_eq!(flights.finish_flight(&key("a")), (vec![1], Some(UpdateReason::Request)));
     assert_eq!(flights.start_next(&key("a")), Some((afresh, UpdateReason::Request)));
     assert_eq!(flights.finish_flight(&key("a")), (vec![2], None));
-}
-
-#[test]
-fn the_pause_has_a_ceiling() {
-    let mut flights = Flights::<u32>::new(10);
-    for _ in 0..100 {
-        assert!(flights.remember_failure(NOW, &key("a"), &ENSURE, Ensured::NotFound, 0.999) <= PAUSE_MAX);
-    }
-}
-
-#[test]
-fn requests_are_put_off_for_a_few_seconds_at_most() {
-    let mut flights = Flights::<u32>::new(10);
-    for _ in 0..100 {
-        flights.remember_failure(NOW, &key("a"), &ENSURE, Ensured::Pending, 0.5);
-    }
-    let later = NOW + REQUEST_PAUSE_MAX;
-    let (admission, _) = flights.admit(later, &key("a"), ENSURE, UpdateReason::Repair, None);
-    assert_eq!(admission, Admission::Known(Ensured::Pending), "no caller waits for a repair");
-    let (admission, _) = flights.admit(later, &key("a"), ENSURE, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Start);
 }
 
 #[test]
@@ -248,31 +156,6 @@ fn an_update_gets_its_answer_from_a_later_request_to_the_origin_whatever_else_is
 }
 
 #[test]
-fn memory_of_failures_is_bounded() {
-    let mut flights = Flights::<u32>::new(10);
-    for number in 0..MEMORIES_MAX + 10 {
-        flights.remember_absence(NOW + Duration::from_millis(number as u64), &key(&number.to_string()), NOW);
-    }
-    assert_eq!(flights.memories.len(), MEMORIES_MAX);
-    assert!(!flights.memories.contains_key(&key("0")), "the one that expires first went first");
-}
-
-#[test]
-fn the_last_failure_is_known_with_the_time_of_the_first_until_a_success() {
-    let mut flights = Flights::<u32>::new(10);
-    let (second, refused) = (Duration::from_secs(1), Ensured::Forbidden("rule".into()));
-    flights.remember_failure(NOW, &key("a"), &ENSURE, Ensured::Pending, 0.0);
-    flights.remember_refusal(NOW + second, &key("a"), refused.clone(), second);
-    assert_eq!(flights.last_failure(&key("a")), Some((&refused, NOW)));
-    let (admission, _) = flights.admit(NOW + second, &key("a"), ENSURE, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Known(refused), "the origin is not asked again so soon");
-    let (admission, _) = flights.admit(NOW + 2 * second, &key("a"), ENSURE, UpdateReason::Request, Some(1));
-    assert_eq!(admission, Admission::Start);
-    flights.forget(&key("a"));
-    assert_eq!(flights.last_failure(&key("a")), None);
-}
-
-#[test]
 fn refreshes_that_wait_together_copy_from_the_node_that_was_named_last() {
     let mut flights = Flights::new(10);
     let from = |names: &[&str]| Work::Refresh {
@@ -284,5 +167,20 @@ fn refreshes_that_wait_together_copy_from_the_node_that_was_named_last() {
         flights.admit(NOW, &key("a"), from(named), UpdateReason::Refresh, Some(waiter));
         assert_eq!(flights.start_next(&key("a")).unwrap().0, from(planned), "an origin has the newest");
         flights.put_back(&key("a"));
+    }
+}
+
+#[test]
+fn a_caller_in_backoff_does_not_turn_a_planned_copy_or_removal_into_a_fetch() {
+    let (mut flights, copy) = (Flights::new(10), Work::Ensure { origin: OriginAccess::PeersOnly });
+    let request = |flights: &mut Flights<u32>| {
+        flights.admit_in_backoff(&key("a"), Ensured::NotFound, UpdateReason::Request, Some(1))
+    };
+    for planned in [Work::Remove, copy.clone()] {
+        assert_eq!(request(&mut flights), (Admission::Known(Ensured::NotFound), Some(1)));
+        flights.admit(NOW, &key("a"), planned, UpdateReason::Repair, None);
+        assert_eq!(request(&mut flights), (Admission::Reprioritize, None));
+        assert_eq!(flights.start_next(&key("a")).unwrap().0, copy);
+        flights.finish_flight(&key("a"));
     }
 }

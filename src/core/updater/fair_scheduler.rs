@@ -51,7 +51,7 @@ struct Run {
 
 /// All lines.
 #[derive(Debug)]
-pub(crate) struct Shares {
+pub(crate) struct FairScheduler {
     updaters: usize,
     /// An update that stood still for this long may have to give way even if there are more lines
     /// than updaters.
@@ -66,7 +66,7 @@ pub(crate) struct Shares {
     running: usize,
 }
 
-impl Shares {
+impl FairScheduler {
     pub(crate) fn new(updaters: usize, patience: Duration) -> Self {
         let (lines, keys) = (BTreeMap::new(), BTreeMap::new());
         Self { updaters, patience, lines, keys, arrivals: 0, starts: 0, waiting: 0, running: 0 }
@@ -120,7 +120,7 @@ impl Shares {
     }
 
     /// How long the update of `key` has stood still; zero if it has no updater.
-    pub(crate) fn still_for(&self, now: Duration, key: &Key) -> Duration {
+    pub(crate) fn stalled_for(&self, now: Duration, key: &Key) -> Duration {
         let line = self.keys.get(key).and_then(|(origin, _)| self.lines.get(origin));
         line.and_then(|line| line.running.get(key)).map_or(Duration::ZERO, |run| now.saturating_sub(run.moved))
     }
@@ -141,7 +141,7 @@ impl Shares {
 
     /// `key` does not wait any more, or its update has ended.
     pub(crate) fn leave(&mut self, now: Duration, key: &Key) {
-        let was_slow = self.still_for(now, key) >= SLOW_AFTER;
+        let was_slow = self.stalled_for(now, key) >= SLOW_AFTER;
         if let Some((origin, None)) = self.keys.get(key)
             && let Some(line) = self.lines.get_mut(origin)
         {
@@ -171,7 +171,7 @@ impl Shares {
     }
 
     /// An update that should give its updater to another line.
-    pub(crate) fn to_give_way(&self, now: Duration) -> Option<&Key> {
+    pub(crate) fn to_preempt(&self, now: Duration) -> Option<&Key> {
         if self.running < self.updaters {
             return None;
         }
@@ -237,93 +237,93 @@ mod tests {
         (origin > 0).then(|| origin.to_string())
     }
 
-    fn queue(shares: &mut Shares, origin: u8, numbers: std::ops::Range<u32>) {
+    fn queue(scheduler: &mut FairScheduler, origin: u8, numbers: std::ops::Range<u32>) {
         for number in numbers {
-            shares.queue(&key(origin, number), name(origin), UpdateReason::Request);
+            scheduler.queue(&key(origin, number), name(origin), UpdateReason::Request);
         }
     }
 
     /// Lets free updaters take the next keys.
-    fn fill(shares: &mut Shares, now: Duration) -> Vec<Key> {
+    fn fill(scheduler: &mut FairScheduler, now: Duration) -> Vec<Key> {
         let mut started = Vec::new();
-        while shares.running < shares.updaters {
-            let Some(next) = shares.next(now).cloned() else { break };
-            shares.start(now, &next);
+        while scheduler.running < scheduler.updaters {
+            let Some(next) = scheduler.next(now).cloned() else { break };
+            scheduler.start(now, &next);
             started.push(next);
         }
         started
     }
 
-    fn running(shares: &Shares, origin: u8) -> usize {
-        shares.lines.get(&name(origin)).map_or(0, |line| line.running.len())
+    fn running(scheduler: &FairScheduler, origin: u8) -> usize {
+        scheduler.lines.get(&name(origin)).map_or(0, |line| line.running.len())
     }
 
     #[test]
     fn one_origin_alone_has_all_updaters_and_a_second_one_half_of_them() {
-        let mut shares = Shares::new(4, TIMEOUT);
-        queue(&mut shares, 1, 0..40);
-        assert_eq!(fill(&mut shares, NOW).len(), 4);
-        queue(&mut shares, 2, 0..1);
-        assert_eq!(shares.next(NOW), Some(&key(2, 0)), "the next one that is free");
-        shares.leave(NOW, &key(1, 0));
-        queue(&mut shares, 2, 1..9);
-        assert_eq!(fill(&mut shares, NOW), [key(2, 0)]);
-        shares.leave(NOW, &key(1, 1));
-        assert_eq!(fill(&mut shares, NOW), [key(2, 1)]);
-        assert_eq!((running(&shares, 1), running(&shares, 2)), (2, 2));
-        shares.leave(NOW, &key(2, 0));
-        assert_eq!(fill(&mut shares, NOW), [key(2, 2)], "in the order of arrival, within the share");
+        let mut scheduler = FairScheduler::new(4, TIMEOUT);
+        queue(&mut scheduler, 1, 0..40);
+        assert_eq!(fill(&mut scheduler, NOW).len(), 4);
+        queue(&mut scheduler, 2, 0..1);
+        assert_eq!(scheduler.next(NOW), Some(&key(2, 0)), "the next one that is free");
+        scheduler.leave(NOW, &key(1, 0));
+        queue(&mut scheduler, 2, 1..9);
+        assert_eq!(fill(&mut scheduler, NOW), [key(2, 0)]);
+        scheduler.leave(NOW, &key(1, 1));
+        assert_eq!(fill(&mut scheduler, NOW), [key(2, 1)]);
+        assert_eq!((running(&scheduler, 1), running(&scheduler, 2)), (2, 2));
+        scheduler.leave(NOW, &key(2, 0));
+        assert_eq!(fill(&mut scheduler, NOW), [key(2, 2)], "in the order of arrival, within the share");
     }
 
     #[test]
     fn a_stalled_update_beyond_the_fair_share_gives_way_and_a_moving_one_does_not() {
-        let mut shares = Shares::new(4, TIMEOUT);
-        queue(&mut shares, 1, 0..40);
-        fill(&mut shares, NOW);
+        let mut scheduler = FairScheduler::new(4, TIMEOUT);
+        queue(&mut scheduler, 1, 0..40);
+        fill(&mut scheduler, NOW);
         let later = NOW + SLOW_AFTER;
-        assert_eq!(shares.to_give_way(later), None, "no other line waits");
-        queue(&mut shares, 2, 0..9);
-        assert_eq!(shares.to_give_way(later - Duration::from_millis(1)), None);
+        assert_eq!(scheduler.to_preempt(later), None, "no other line waits");
+        queue(&mut scheduler, 2, 0..9);
+        assert_eq!(scheduler.to_preempt(later - Duration::from_millis(1)), None);
         for number in [1, 2, 3] {
-            shares.moved(later, &key(1, number));
+            scheduler.moved(later, &key(1, number));
         }
-        assert_eq!(shares.to_give_way(later), Some(&key(1, 0)));
-        shares.leave(later, &key(1, 0));
-        queue(&mut shares, 1, 0..1);
-        assert_eq!(fill(&mut shares, later), [key(2, 0)]);
-        assert_eq!(shares.to_give_way(later), None, "the others move");
+        assert_eq!(scheduler.to_preempt(later), Some(&key(1, 0)));
+        scheduler.leave(later, &key(1, 0));
+        queue(&mut scheduler, 1, 0..1);
+        assert_eq!(fill(&mut scheduler, later), [key(2, 0)]);
+        assert_eq!(scheduler.to_preempt(later), None, "the others move");
         let later = later + TIMEOUT;
-        shares.moved(later, &key(2, 0));
-        shares.leave(later, &shares.to_give_way(later).unwrap().clone());
-        assert_eq!(fill(&mut shares, later), [key(2, 1)]);
-        assert_eq!(shares.to_give_way(later + TIMEOUT), None, "each has its share");
+        scheduler.moved(later, &key(2, 0));
+        scheduler.leave(later, &scheduler.to_preempt(later).unwrap().clone());
+        assert_eq!(fill(&mut scheduler, later), [key(2, 1)]);
+        assert_eq!(scheduler.to_preempt(later + TIMEOUT), None, "each has its share");
     }
 
     #[test]
     fn copies_wait_for_requests_but_not_for_an_origin_that_hangs() {
-        let mut shares = Shares::new(2, TIMEOUT);
-        shares.queue(&key(0, 0), None, UpdateReason::Repair);
-        queue(&mut shares, 1, 0..9);
-        assert_eq!(fill(&mut shares, NOW), [key(1, 0), key(1, 1)]);
-        shares.leave(NOW, &key(1, 0));
-        assert_eq!(fill(&mut shares, NOW), [key(1, 2)]);
+        let mut scheduler = FairScheduler::new(2, TIMEOUT);
+        scheduler.queue(&key(0, 0), None, UpdateReason::Repair);
+        queue(&mut scheduler, 1, 0..9);
+        assert_eq!(fill(&mut scheduler, NOW), [key(1, 0), key(1, 1)]);
+        scheduler.leave(NOW, &key(1, 0));
+        assert_eq!(fill(&mut scheduler, NOW), [key(1, 2)]);
         let later = NOW + SLOW_AFTER;
-        let gives_way = shares.to_give_way(later).unwrap().clone();
-        shares.leave(later, &gives_way);
-        assert_eq!(fill(&mut shares, later), [key(0, 0)]);
+        let gives_way = scheduler.to_preempt(later).unwrap().clone();
+        scheduler.leave(later, &gives_way);
+        assert_eq!(fill(&mut scheduler, later), [key(0, 0)]);
     }
 
     #[test]
     fn with_more_origins_than_updaters_each_has_its_turn() {
-        let mut shares = Shares::new(1, TIMEOUT);
-        queue(&mut shares, 1, 0..9);
-        fill(&mut shares, NOW);
-        queue(&mut shares, 2, 0..1);
-        assert_eq!(shares.to_give_way(NOW + SLOW_AFTER), None);
+        let mut scheduler = FairScheduler::new(1, TIMEOUT);
+        queue(&mut scheduler, 1, 0..9);
+        fill(&mut scheduler, NOW);
+        queue(&mut scheduler, 2, 0..1);
+        assert_eq!(scheduler.to_preempt(NOW + SLOW_AFTER), None);
         let later = NOW + TIMEOUT;
-        assert_eq!(shares.to_give_way(later), Some(&key(1, 0)));
-        shares.leave(later, &key(1, 0));
-        assert_eq!(fill(&mut shares, later), [key(2, 0)]);
+        assert_eq!(scheduler.to_preempt(later), Some(&key(1, 0)));
+        scheduler.leave(later, &key(1, 0));
+        assert_eq!(fill(&mut scheduler, later), [key(2, 0)]);
     }
 
     #[derive(Debug, Clone)]
@@ -347,48 +347,48 @@ mod tests {
     proptest! {
         #[test]
         fn shares_are_kept_and_no_key_waits_for_ever(steps in steps(), updaters in 1..6usize) {
-            let (mut shares, mut now) = (Shares::new(updaters, TIMEOUT), NOW);
+            let (mut scheduler, mut now) = (FairScheduler::new(updaters, TIMEOUT), NOW);
             for step in steps {
                 match step {
                     Step::Queue(origin, number, urgent) => {
                         let reason = if urgent { UpdateReason::Request } else { UpdateReason::Repair };
-                        shares.queue(&key(origin, number), name(origin), reason);
+                        scheduler.queue(&key(origin, number), name(origin), reason);
                     }
-                    Step::End(origin, number) => shares.leave(now, &key(origin, number)),
-                    Step::Move(origin, number) => shares.moved(now, &key(origin, number)),
+                    Step::End(origin, number) => scheduler.leave(now, &key(origin, number)),
+                    Step::Move(origin, number) => scheduler.moved(now, &key(origin, number)),
                     Step::Pass(ms) => now += Duration::from_millis(ms),
                 }
-                while shares.running < updaters {
-                    let fair = shares.fair();
-                    let waits: Vec<u8> = (0..4).filter(|origin| shares.lines.get(&name(*origin)).is_some_and(|line| {
+                while scheduler.running < updaters {
+                    let fair = scheduler.fair();
+                    let waits: Vec<u8> = (0..4).filter(|origin| scheduler.lines.get(&name(*origin)).is_some_and(|line| {
                         !line.waiting.is_empty() && line.running.len() < fair
                     })).collect();
-                    let Some(next) = shares.next(now).cloned() else { break };
+                    let Some(next) = scheduler.next(now).cloned() else { break };
                     let origin: u8 = next.components().next().unwrap().parse().unwrap();
-                    let more_than_fair = origin > 0 && running(&shares, origin) >= fair;
+                    let more_than_fair = origin > 0 && running(&scheduler, origin) >= fair;
                     prop_assert!(!more_than_fair || !waits.iter().any(|other| *other > 0 && *other != origin));
-                    shares.start(now, &next);
+                    scheduler.start(now, &next);
                 }
-                prop_assert!(shares.running == updaters || shares.vacancies() == 0, "no updater is idle");
-                if let Some(key) = shares.to_give_way(now).cloned() {
-                    prop_assert!(shares.still_for(now, &key) >= SLOW_AFTER);
-                    let (origin, _) = shares.keys[&key].clone();
-                    shares.put_back(&key, UpdateReason::Request);
-                    let next = shares.next(now).cloned().unwrap();
-                    prop_assert!(shares.keys[&next].0 != origin, "another line gets its updater");
-                    shares.start(now, &next);
+                prop_assert!(scheduler.running == updaters || scheduler.vacancies() == 0, "no updater is idle");
+                if let Some(key) = scheduler.to_preempt(now).cloned() {
+                    prop_assert!(scheduler.stalled_for(now, &key) >= SLOW_AFTER);
+                    let (origin, _) = scheduler.keys[&key].clone();
+                    scheduler.put_back(&key, UpdateReason::Request);
+                    let next = scheduler.next(now).cloned().unwrap();
+                    prop_assert!(scheduler.keys[&next].0 != origin, "another line gets its updater");
+                    scheduler.start(now, &next);
                 }
             }
             // Everything hangs from now on, and each line still gets an updater.
             let mut seen = std::collections::BTreeSet::new();
-            let all: Vec<Origin> = shares.lines.keys().cloned().collect();
+            let all: Vec<Origin> = scheduler.lines.keys().cloned().collect();
             for _ in 0..40 {
-                seen.extend(shares.lines.iter().filter(|(_, line)| !line.running.is_empty()).map(|(name, _)| name.clone()));
+                seen.extend(scheduler.lines.iter().filter(|(_, line)| !line.running.is_empty()).map(|(name, _)| name.clone()));
                 now += TIMEOUT;
-                if let Some(key) = shares.to_give_way(now).cloned() {
-                    shares.put_back(&key, UpdateReason::Request);
+                if let Some(key) = scheduler.to_preempt(now).cloned() {
+                    scheduler.put_back(&key, UpdateReason::Request);
                 }
-                fill(&mut shares, now);
+                fill(&mut scheduler, now);
             }
             let waits_for_nothing = |origin: &Origin| seen.contains(origin);
             prop_assert!(all.iter().all(waits_for_nothing), "{all:?} {seen:?} {updaters}");

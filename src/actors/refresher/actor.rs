@@ -8,28 +8,37 @@
 //! Invariants: only the first ready holder of a key asks the origin; at most half of the updaters
 //! work on refreshes, and the pool prefers requests and repairs; a walk is a small slice at a time.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use super::{Parts, survey::survey};
 use crate::{
     config::Changeable,
-    core::{catalog::Intent, refresh::Schedule, registry::HolderState},
+    core::{
+        membership::OriginProblemKind,
+        refresh::{Schedule, Verdict},
+        registry::HolderState,
+    },
     key::{Key, NodeName},
     operations::{
+        activity, forget,
         pages::{Page, page},
-        spread,
         update::{self, update_held},
     },
     route_error::RouteError,
     runtime::{
+        Shared,
         mailbox::{Envelope, receives},
         ports::refresher::Request,
-        shared::parts,
     },
+    util::ttl_map::TtlMap,
 };
 
 /// How often the actor looks for keys that are due.
@@ -40,6 +49,9 @@ const PACE: Duration = Duration::from_millis(10);
 /// Time between two walks. The actor is notified of keys that arrive while the node runs; a walk
 /// finds the older ones.
 const WALK_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest time for which the verdict of a survey is reused.
+const VERDICT_TTL: Duration = Duration::from_secs(600);
+const VERDICTS_MAX: usize = 1_024;
 
 pub(crate) enum Message {
     /// A request from another actor.
@@ -48,24 +60,25 @@ pub(crate) enum Message {
     Walked(Page),
     /// A refresh that this actor asked for has ended. `deleted`: the origin has this key no more.
     Ended { deleted: Option<Key> },
+    /// The survey of an origin has ended.
+    Surveyed { origin: String, began: Duration, verdict: Option<Verdict> },
     /// Look for keys that are due.
     Tick,
 }
 
 receives!(Message: Asked(Request));
 
-parts! {
-    /// What the refresher uses of the node.
-    pub(crate) struct Parts {
-        takes: context, lookup, routing;
-        asks: registry;
-    }
+pub(crate) struct Arguments {
+    parts: Parts,
+    update: update::Parts,
+    forget: forget::Parts,
+    activity: activity::Parts,
 }
 
-pub(crate) struct Arguments {
-    pub(crate) parts: Parts,
-    pub(crate) update: update::Parts,
-    pub(crate) spread: spread::Parts,
+impl From<&Shared> for Arguments {
+    fn from(shared: &Shared) -> Self {
+        Self { parts: shared.into(), update: shared.into(), forget: shared.into(), activity: shared.into() }
+    }
 }
 
 pub(crate) struct Refresher;
@@ -73,7 +86,12 @@ pub(crate) struct Refresher;
 pub(crate) struct State {
     parts: Parts,
     update: update::Parts,
-    spread: spread::Parts,
+    forget: forget::Parts,
+    activity: activity::Parts,
+    /// The origins that are being surveyed, with the deleted keys that wait for the verdict.
+    surveys: BTreeMap<String, BTreeSet<Key>>,
+    /// The last verdict for each origin, and when its survey began.
+    verdicts: TtlMap<String, (Verdict, Duration)>,
     myself: ActorRef<Message>,
     schedule: Schedule,
     /// Tells when the policies may have changed; all keys are looked at again then.
@@ -90,11 +108,25 @@ impl Actor for Refresher {
     type Arguments = Arguments;
 
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
-        let Arguments { parts, update, spread } = args;
+        let Arguments { parts, update, forget, activity } = args;
         myself.send_interval(TICK, || Message::Tick);
         let (next_walk, rng) = (parts.context.uptime(), parts.context.rng());
         let (schedule, present) = (Schedule::default(), parts.context.present.subscribe());
-        Ok(State { parts, update, spread, myself, schedule, present, running: 0, walking: false, next_walk, rng })
+        Ok(State {
+            parts,
+            update,
+            forget,
+            activity,
+            surveys: BTreeMap::new(),
+            verdicts: TtlMap::new(VERDICTS_MAX),
+            myself,
+            schedule,
+            present,
+            running: 0,
+            walking: false,
+            next_walk,
+            rng,
+        })
     }
 
     async fn handle(
@@ -106,9 +138,6 @@ impl Actor for Refresher {
         match message {
             Message::Asked(asked) => match asked.open() {
                 Request::Refreshed { key, changed } => state.refreshed(&key, changed),
-                Request::PutOff { key, pause } => {
-                    state.schedule.put_off(&key, state.parts.context.uptime() + pause);
-                }
                 Request::Due { key, reply } => {
                     _ = reply.send(state.schedule.due_in(state.parts.context.uptime(), &key))
                 }
@@ -119,6 +148,7 @@ impl Actor for Refresher {
                 deleted.iter().for_each(|key| state.deleted(key));
                 state.ask_for_due();
             }
+            Message::Surveyed { origin, began, verdict } => state.surveyed(origin, began, verdict),
             Message::Tick => state.tick(),
         }
         Ok(())
@@ -127,6 +157,10 @@ impl Actor for Refresher {
 
 impl State {
     fn refreshed(&mut self, key: &Key, changed: Option<bool>) {
+        if self.schedule.deleted_since(key).is_some() {
+            // Access to the origin may be back.
+            self.verdicts.remove(&self.parts.routing.origins.name_of(key));
+        }
         let chance = self.rng.random();
         if let Some(policy) = self.parts.context.present.borrow().refresh_policy(key) {
             self.schedule.refreshed(self.parts.context.uptime(), key, policy, changed, chance);
@@ -191,7 +225,9 @@ impl State {
             if holders.first() != Some(&self.parts.context.name) {
                 continue;
             }
-            if self.parts.routing.running_updates.is_running(&key) {
+            if let Some(wait) = self.parts.routing.origins.rate_limit(&key) {
+                self.schedule.put_off(&key, now + wait);
+            } else if self.parts.routing.running_updates.is_running(&key) {
                 // That update may make this one needless. If it is a copy, its source looks outdated until its claim arrives.
                 self.schedule.hasten(&key, now + TICK);
             } else {
@@ -206,19 +242,67 @@ impl State {
         if kept.is_zero() || self.parts.lookup.policy.pinned(key).is_some() {
             return;
         }
-        let goes = self.schedule.deleted(now, key) + kept;
-        if now < goes {
-            return self.schedule.hasten(key, goes);
+        let since = self.schedule.deleted(now, key);
+        if now < since + kept {
+            return self.schedule.hasten(key, since + kept);
         }
-        info!(%key, "its origin has deleted it; all copies are dropped");
-        self.schedule.forget(key);
-        let (spread, key) = (self.spread.clone(), key.clone());
+        let origin = self.parts.routing.origins.name_of(key);
+        // A survey from before the key disappeared says nothing about why it did.
+        match self.verdicts.get(&origin, now).filter(|(_, began)| *began >= since).map(|(verdict, _)| *verdict) {
+            Some(Verdict::Deleted) => self.drop_copies(key.clone()),
+            Some(Verdict::Vanished) => {
+                let reason = "not found, like most keys of its origin; the node's credentials may have lost access, so the copies are kept";
+                self.parts.routing.origins.failing().insert(now, &origin, key, OriginProblemKind::Vanished, reason);
+            }
+            None => self.await_survey(origin, key.clone()),
+        }
+    }
+
+    fn await_survey(&mut self, origin: String, key: Key) {
+        let is_running = self.surveys.contains_key(&origin);
+        self.surveys.entry(origin.clone()).or_default().insert(key.clone());
+        if is_running {
+            return;
+        }
+        let (parts, activity, myself) = (self.parts.clone(), self.activity.clone(), self.myself.clone());
         self.parts.context.spawn(async move {
-            if let Err(error) = spread::write(&spread, key.clone(), Intent::Forget).await {
-                // The next refresh finds it deleted again.
-                warn!(%key, %error, "the copies of a deleted key stay for now");
+            let began = parts.context.uptime();
+            let verdict = survey(&parts, &activity, &key).await;
+            let _ = myself.send_message(Message::Surveyed { origin, began, verdict });
+        });
+    }
+
+    /// Applies a verdict to the keys that wait for it. Without one, they stay until their next refresh.
+    fn surveyed(&mut self, origin: String, began: Duration, verdict: Option<Verdict>) {
+        let mut keys = self.surveys.remove(&origin).unwrap_or_default();
+        keys.retain(|key| self.schedule.deleted_since(key).is_some());
+        let Some(verdict) = verdict else { return };
+        if verdict == Verdict::Vanished {
+            warn!(%origin, "most keys of the origin have disappeared; keeping their copies; check this node's credentials");
+        }
+        let ttl = self.parts.context.present.borrow().drop_deleted.clamp(Duration::from_secs(1), VERDICT_TTL);
+        self.verdicts.insert(origin, (verdict, began), self.parts.context.uptime(), ttl);
+        keys.iter().for_each(|key| self.deleted(key));
+    }
+
+    fn drop_copies(&mut self, key: Key) {
+        info!(%key, "deleted at the origin; dropping all copies");
+        self.schedule.forget(&key);
+        let parts = self.forget.clone();
+        self.parts.context.spawn(async move {
+            if let Err(error) = forget::key(&parts, &key).await {
+                warn!(%key, %error, "cannot drop the copies of a deleted key; retrying after its next refresh");
             }
         });
+    }
+
+    /// Returns how long `key` must have been unused for its due refresh to be skipped, if it may be skipped at all.
+    fn skip_if_idle_for(&self, key: &Key) -> Option<Duration> {
+        let idle = self.parts.context.present.borrow().refresh_policy(key)?.idle?;
+        let may_skip = self.schedule.may_skip(self.parts.context.uptime(), key)
+            && self.parts.lookup.policy.pinned(key).is_none()
+            && self.parts.routing.origins.failing().get(key).is_none();
+        may_skip.then_some(idle)
     }
 
     fn is_ready(&self, key: &Key) -> bool {
@@ -229,7 +313,14 @@ impl State {
         self.running += 1;
         let (update, myself) = (self.update.clone(), self.myself.clone());
         let patience = self.parts.context.config.update_timeout;
+        let (activity, idle) = (self.activity.clone(), self.skip_if_idle_for(&key));
         self.parts.context.spawn(async move {
+            if let Some(idle) = idle
+                && is_idle(&activity, &key, &holders, idle).await
+            {
+                let _ = myself.send_message(Message::Ended { deleted: None });
+                return;
+            }
             let outcome = update_held(&update, &key, holders, patience).await;
             let is_deleted = matches!(outcome, Some(Err(RouteError::Deleted { .. })));
             match outcome {
@@ -245,4 +336,15 @@ impl State {
             let _ = myself.send_message(Message::Ended { deleted: is_deleted.then_some(key) });
         });
     }
+}
+
+/// Returns whether all `holders` confirm that no client has requested `key` for `idle`.
+async fn is_idle(parts: &activity::Parts, key: &Key, holders: &[NodeName], idle: Duration) -> bool {
+    for holder in holders {
+        let Some(activity) = activity::at(parts, holder, key).await else { return false };
+        if activity.idle_seconds.is_some_and(|seconds| seconds <= idle.as_secs()) {
+            return false;
+        }
+    }
+    true
 }

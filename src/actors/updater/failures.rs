@@ -1,0 +1,113 @@
+//! The consequences of a failed update: the reply to its callers, its backoff, and the claim in the ledger.
+
+use std::{sync::Arc, time::Duration};
+
+use tracing::debug;
+
+use super::Parts;
+use crate::{
+    core::{
+        events::{What, Why},
+        registry::{ClaimState, HolderState},
+        updater::{Ensured, OriginAccess, Query, Work, clamp_retry_after},
+    },
+    key::Key,
+    provider::{UpdateError, UpdateReason},
+    runtime::origins::denial,
+};
+
+/// The delay before the balancer retries a key that the origin lacks or the operator does not allow.
+const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
+
+/// Returns the reply to give instead of doing `work`, if a backoff applies to it.
+pub(super) fn cached_reply(parts: &Parts, key: &Key, work: &Work, reason: UpdateReason) -> Option<Ensured> {
+    let applies = match work {
+        Work::Ensure { origin } => *origin != OriginAccess::Bypass,
+        // Other refreshes are explicit, or come from the refresher, which checks rate limits itself.
+        Work::Refresh { .. } => reason == UpdateReason::Request,
+        Work::Remove => false,
+    };
+    if !applies {
+        return None;
+    }
+    let (now, origin) = (parts.context.uptime(), parts.routing.origins.name_of(key));
+    let backoff = parts.routing.origins.backoff();
+    let limit = backoff.rate_limit(now, &origin, key).filter(|_| work.may_ask_origin());
+    let limited = limit.map(|limit| later(parts, &limit.reason, limit.retry_after));
+    limited.or_else(|| backoff.cached_reply(now, key, work.source(), reason).cloned())
+}
+
+/// Records a failure and returns the reply to the callers. The claim on a held key stays. `jitter` is in `0.0..1.0`.
+pub(super) fn record(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> Ensured {
+    let (reply, backoff) = start_backoff(parts, key, work, error, jitter);
+    let is_held = parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
+    if !work.may_ask_origin() {
+        parts.balancer.pause(key.clone(), backoff);
+    } else if !is_held {
+        parts.routing.origins.backoff().suspend(parts.context.uptime(), key, Query::Repair, backoff);
+    }
+    if is_held {
+        parts.events.note(&What::NotRefreshed(key.clone(), reply.error_text().unwrap_or_default()));
+    } else if let Ensured::Failed { reason, retry_after_ms, .. } = &reply {
+        debug!(%key, ?backoff, "the update will be retried");
+        let retry_at_ms = parts.context.world.unix_ms().saturating_add((*retry_after_ms).into());
+        parts.registry.note_claim(key.clone(), ClaimState::failed(reason, retry_at_ms), Why::Missing);
+    } else {
+        // A failed claim would make the next owner ask the origin, only to get the same response.
+        parts.registry.note_release(key.clone(), Why::Missing);
+    }
+    reply
+}
+
+/// Returns the reply for `error`, and the delay before the balancer's next attempt.
+fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> (Ensured, Duration) {
+    let (now, ttl) = (parts.context.uptime(), parts.context.config.not_found_ttl);
+    let mut backoff = parts.routing.origins.backoff();
+    // Peers do not speak for the origin.
+    let from_origin = work.may_ask_origin();
+    let (reply, ttl, delay) = match error {
+        UpdateError::NotFound if from_origin => {
+            let ttl = if matches!(work, Work::Ensure { .. }) { ttl } else { Duration::ZERO };
+            (Ensured::NotFound, ttl, REFUSED_BACKOFF)
+        }
+        UpdateError::Forbidden(reason) => (Ensured::Forbidden(reason), ttl, REFUSED_BACKOFF),
+        // The job has recorded the rate limit itself.
+        UpdateError::Later { reason, after } if from_origin => {
+            (later(parts, &reason, clamp_retry_after(after)), Duration::ZERO, Duration::ZERO)
+        }
+        error => {
+            let reason = match error {
+                UpdateError::Denied(reason) if from_origin => denial(&reason),
+                other => other.to_string(),
+            };
+            let delay = backoff.record_failure(now, key, work.source(), failed(parts, &reason, Duration::ZERO), jitter);
+            return (failed(parts, &reason, delay), delay);
+        }
+    };
+    backoff.record_refusal(now, key, reply.clone(), ttl);
+    (reply, delay)
+}
+
+/// Updates the origin problems that this node announces.
+pub(super) fn publish_problems(parts: &Parts) {
+    let Parts { context, lookup, gossip, routing, .. } = parts;
+    let is_held = |key: &Key| {
+        lookup.own_claim(key).is_some_and(HolderState::has_it) || lookup.policy.standing(key).pinned.is_some()
+    };
+    let problems = routing.origins.failing().summarize(context.uptime(), &context.name, is_held);
+    if problems != *gossip.own_origin_problems.snapshot() {
+        gossip.own_origin_problems.publish(Arc::new(problems));
+    }
+}
+
+pub(super) fn failed(parts: &Parts, reason: &str, retry_after: Duration) -> Ensured {
+    Ensured::Failed { node: parts.context.name.clone(), reason: reason.to_owned(), retry_after_ms: millis(retry_after) }
+}
+
+pub(super) fn later(parts: &Parts, reason: &str, retry_after: Duration) -> Ensured {
+    Ensured::Later { node: parts.context.name.clone(), reason: reason.to_owned(), retry_after_ms: millis(retry_after) }
+}
+
+fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}

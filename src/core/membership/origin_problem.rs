@@ -1,0 +1,61 @@
+//! Problems with origins that only an operator can fix. Members announce them, so that every node can report them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::key::{Key, NodeName};
+
+/// A problem that one member has with one origin. Existing copies are still served, but are not updated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OriginProblem {
+    /// The member.
+    pub node: NodeName,
+    /// The [name of the origin](crate::provider::Provider::origin_of). It may be empty if there is only one.
+    pub origin: String,
+    /// What is wrong.
+    pub kind: OriginProblemKind,
+    /// The number of affected keys.
+    pub keys: usize,
+    /// How many of them the member holds or has to hold because of a pin.
+    pub held: usize,
+    /// One of the keys.
+    pub example: Key,
+    /// The error for that key.
+    pub reason: String,
+}
+
+/// The kind of an [`OriginProblem`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum OriginProblemKind {
+    /// The origin rejects the member's credentials.
+    Denied,
+    /// Most keys of the origin disappeared together, so [`drop_deleted`](crate::config::NodeConfig::drop_deleted) keeps them.
+    /// Forges respond with 404 to a token that has lost its access.
+    Vanished,
+}
+
+impl OriginProblem {
+    /// Encodes problems for gossip, one line of JSON each.
+    pub(crate) fn encode(problems: &[Self]) -> String {
+        let line = |problem| serde_json::to_string(problem).expect("numbers and strings are valid JSON");
+        problems.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Decodes problems, and skips kinds that a later release has added.
+    pub(crate) fn decode(text: &str) -> Vec<Self> {
+        text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+}
+
+impl fmt::Display for OriginProblemKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Denied => "denied",
+            Self::Vanished => "vanished",
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! Asks members what their claims do not show: when a key was last used, and which keys fail at their origins.
+
+use std::time::Duration;
+
+use crate::{
+    core::updater::Ensured,
+    key::{Key, NodeName},
+    net::wire::calls::{Activity, FailingKeys, KeyActivity},
+    runtime::shared::parts,
+};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Failing keys in one reply. Even the longest keys and reasons fit into a frame.
+const PAGE_KEYS: usize = 256;
+
+parts! {
+    /// The parts of the node that these queries use.
+    pub(crate) struct Parts {
+        takes: context, peers, traffic, routing;
+    }
+}
+
+/// Returns the activity of `key` at `node`, or `None` if the node does not reply or predates the call.
+pub(crate) async fn at(parts: &Parts, node: &NodeName, key: &Key) -> Option<Activity> {
+    if *node == parts.context.name {
+        return Some(local(parts, key));
+    }
+    let call = async { parts.peers.peer(node).await?.call(KeyActivity { key: key.clone() }, CALL_TIMEOUT).await };
+    tokio::time::timeout(CALL_TIMEOUT, call).await.ok()?.ok()
+}
+
+/// Returns the activity of `key` at this node.
+pub(crate) fn local(parts: &Parts, key: &Key) -> Activity {
+    let now = parts.context.uptime();
+    let failure = parts.routing.origins.backoff().last_failure(now, key).map(|last| last.reply.clone());
+    Activity {
+        idle_seconds: parts.traffic.last_access.last(key).map(|second| now.as_secs().saturating_sub(second.into())),
+        failed: failure.is_some(),
+        not_found: failure == Some(Ensured::NotFound),
+    }
+}
+
+/// Returns the first `limit` or more keys with `prefix` that have an origin problem at `node`, with the reasons. The list is
+/// incomplete if the node stops replying.
+pub(crate) async fn failing_keys(parts: &Parts, node: &NodeName, prefix: &str, limit: usize) -> Vec<(Key, String)> {
+    let mut found: Vec<(Key, String)> = Vec::new();
+    loop {
+        let request = FailingKeys { prefix: prefix.to_owned(), after: found.last().map(|(key, _)| key.clone()) };
+        let page = if *node == parts.context.name {
+            local_failing_keys(parts, &request)
+        } else {
+            async { parts.peers.peer(node).await?.call(request, CALL_TIMEOUT).await }.await.unwrap_or_default()
+        };
+        let is_last = page.is_empty();
+        found.extend(page);
+        if is_last || found.len() >= limit {
+            return found;
+        }
+    }
+}
+
+/// Returns one page of this node's failing keys.
+pub(crate) fn local_failing_keys(parts: &Parts, request: &FailingKeys) -> Vec<(Key, String)> {
+    parts.routing.origins.failing().page(&request.prefix, request.after.as_ref(), PAGE_KEYS)
+}

@@ -1,0 +1,56 @@
+//! Forgets a key with its children, or all keys that match a pattern.
+//!
+//! The node that gets the request expands it into one ordinary forget per key. Members of every release understand those, and a
+//! member that is away catches up on them. The price is a catalog record per key, until tombstones are collected.
+
+use std::collections::BTreeSet;
+
+use super::{key_sets, spread};
+use crate::{
+    core::catalog::{Intent, IntentAck, IntentError, KeyPattern},
+    key::Key,
+    runtime::Shared,
+};
+
+/// The parts of the node that forgetting uses.
+#[derive(Clone)]
+pub(crate) struct Parts {
+    keys: key_sets::Parts,
+    intents: spread::Parts,
+}
+
+impl From<&Shared> for Parts {
+    fn from(shared: &Shared) -> Self {
+        Self { keys: shared.into(), intents: shared.into() }
+    }
+}
+
+/// Forgets `key` and the keys that belong to it.
+pub(crate) async fn key(parts: &Parts, key: &Key) -> Result<IntentAck, IntentError> {
+    let children = key_sets::children(&parts.keys, key).await.map_err(|_| IntentError::Stopping)?;
+    let ack = spread::write(&parts.intents, key.clone(), Intent::Forget).await?;
+    parts.keys.lookup.index.count_change(key);
+    forget_all(parts, ack, &children).await
+}
+
+/// Forgets the known or pinned keys that match `pattern`, and the keys that belong to them.
+pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, IntentError> {
+    let matcher = KeyPattern::new(pattern);
+    let known = key_sets::matching(&parts.keys, &matcher).await.map_err(|_| IntentError::Stopping)?;
+    let pinned = parts.keys.lookup.policy.pinned_keys().into_iter().filter(|key| matcher.matches(key));
+    let keys: BTreeSet<Key> = known.into_iter().chain(pinned).collect();
+    forget_all(parts, IntentAck::empty(pattern.clone()), &Vec::from_iter(keys)).await
+}
+
+/// Forgets `keys` in batches, as far as the catalog has space, and adds the results to `ack`.
+async fn forget_all(parts: &Parts, mut ack: IntentAck, keys: &[Key]) -> Result<IntentAck, IntentError> {
+    for batch in keys.chunks(parts.keys.context.limits.page_records) {
+        match spread::write_all(&parts.intents, batch, Intent::Forget).await {
+            Ok(written) => ack.merge(written),
+            Err(IntentError::Full { .. }) => ack.skipped += batch.len(),
+            Err(error) => return Err(error),
+        }
+        batch.iter().for_each(|key| parts.keys.lookup.index.count_change(key));
+    }
+    Ok(ack)
+}

@@ -1,0 +1,51 @@
+//! Finds sets of known keys: those that match a pattern, and the [children](crate::provider::Provider::parent_of) of a key.
+//!
+//! The registry also knows the keys of dead members, so the sets include those.
+
+use crate::{
+    core::catalog::KeyPattern,
+    key::Key,
+    runtime::{mailbox::Gone, ports::registry::Which, shared::parts},
+};
+
+parts! {
+    /// The parts of the node that these searches use.
+    pub(crate) struct Parts {
+        takes: context, lookup;
+        asks: registry;
+    }
+}
+
+/// Returns the keys that belong to `parent`, in order.
+pub(crate) async fn children(parts: &Parts, parent: &Key) -> Result<Vec<Key>, Gone> {
+    let is_child = |key: &Key| parts.lookup.policy.parent_of(key).as_ref() == Some(parent);
+    find(parts, Which::All, &format!("{parent}/"), usize::MAX, is_child).await
+}
+
+/// Returns the keys that match `pattern` or whose parent does, in order.
+pub(crate) async fn matching(parts: &Parts, pattern: &KeyPattern) -> Result<Vec<Key>, Gone> {
+    let matches = |key: &Key| {
+        pattern.matches(key) || parts.lookup.policy.parent_of(key).is_some_and(|parent| pattern.matches(&parent))
+    };
+    find(parts, Which::All, pattern.prefix(), usize::MAX, matches).await
+}
+
+/// Returns the first `limit` keys with `prefix` that pass `filter`, in order.
+pub(crate) async fn find(
+    parts: &Parts,
+    which: Which,
+    prefix: &str,
+    limit: usize,
+    filter: impl Fn(&Key) -> bool,
+) -> Result<Vec<Key>, Gone> {
+    let (mut found, mut after, size) = (Vec::new(), None, parts.context.limits.page_keys);
+    loop {
+        let page = parts.registry.keys(which, after, prefix, size).await?;
+        after = page.last().filter(|_| page.len() == size).cloned();
+        found.extend(page.into_iter().filter(&filter));
+        if after.is_none() || found.len() >= limit {
+            found.truncate(limit);
+            return Ok(found);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! What this node knows about its origins: backoffs, the operator's limits, and problems to report.
+//!
+//! Updates, validations, HEAD requests and probes all consult and feed this one state, so a rate limit that one of them runs into
+//! holds for all. It survives restarts of the actors.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use tracing::warn;
+
+use super::context::Context;
+use crate::{
+    core::{
+        membership::OriginProblemKind,
+        updater::{FailingKeys, OriginBackoff, OriginLimits, Query},
+    },
+    key::Key,
+    provider::{AtLeast, UpdateError},
+    util::ttl_map::TtlMap,
+};
+
+const SEARCHES_MAX: usize = 1_024;
+/// How long a finished search is remembered for the requests that waited for it.
+const SEARCH_TTL: Duration = Duration::from_secs(60);
+
+/// The shared state about origins. No method blocks for long or calls the provider under a lock.
+pub(crate) struct Origins {
+    context: Arc<Context>,
+    backoff: Mutex<OriginBackoff>,
+    limits: Mutex<OriginLimits>,
+    failing: Mutex<FailingKeys>,
+    searches: Mutex<TtlMap<Key, Duration>>,
+}
+
+impl Origins {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self {
+            backoff: Mutex::default(),
+            limits: Mutex::new(OriginLimits::new(&context.config.upstreams)),
+            failing: Mutex::default(),
+            searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
+            context,
+        }
+    }
+
+    /// Returns the name of the key's origin. It is empty on an observer, or if the provider panics.
+    pub(crate) fn name_of(&self, key: &Key) -> String {
+        let provider = self.context.provider.as_ref();
+        provider
+            .and_then(|provider| catch_unwind(AssertUnwindSafe(|| provider.origin_of(key))).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns the remaining time of the rate limit that the origin has imposed on `key`, if any.
+    pub(crate) fn rate_limit(&self, key: &Key) -> Option<Duration> {
+        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        self.backoff().rate_limit(now, &origin, key).map(|limit| limit.until - now)
+    }
+
+    /// See [`OriginLimits::reserve`].
+    pub(crate) fn reserve(&self, key: &Key, max_wait: Duration) -> Option<Duration> {
+        self.limits().reserve(self.context.uptime(), key, max_wait)
+    }
+
+    /// Records the result of an update or a validation at the origin. `None` is a success.
+    pub(crate) fn record(&self, key: &Key, error: Option<&UpdateError>) {
+        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        self.backoff().record_response(now, &origin, key, error);
+        let mut failing = self.failing();
+        let was_denied = matches!(failing.get(key), Some((OriginProblemKind::Denied, _)));
+        match error {
+            None => failing.remove(key),
+            Some(UpdateError::NotFound) if was_denied => failing.remove(key),
+            Some(UpdateError::Denied(reason)) => {
+                failing.insert(now, &origin, key, OriginProblemKind::Denied, &denial(reason));
+                drop(failing);
+                if !was_denied {
+                    warn!(%key, %reason, "the origin rejected this node's credentials; existing copies are kept");
+                }
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns whether a HEAD request for `key` may go to the origin.
+    pub(crate) fn may_head(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.backoff().may_head(self.context.uptime(), &origin, key)
+    }
+
+    /// Records a failed HEAD request. Only a rate limit carries over to fetches: some origins refuse HEAD but allow GET.
+    pub(crate) fn record_failed_head(&self, key: &Key, error: &UpdateError) {
+        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        self.backoff().record_response(now, &origin, key, Some(error));
+        if matches!(error, UpdateError::NotFound | UpdateError::Forbidden(_) | UpdateError::Denied(_)) {
+            self.backoff().suspend(now, key, Query::Head, self.context.config.not_found_ttl);
+        }
+    }
+
+    /// Returns whether the origin may be asked if it still has `key`, in order to evict the last copy.
+    pub(crate) fn may_probe(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.backoff().may_probe(self.context.uptime(), &origin, key)
+    }
+
+    /// Returns whether the origin recently lacked `wanted`.
+    pub(crate) fn lacks(&self, key: &Key, wanted: &AtLeast) -> bool {
+        self.backoff().suspended_until(self.context.uptime(), key, wanted.into()).is_some()
+    }
+
+    /// Records that the origin lacks `wanted`. Repeated requests do not extend the entry.
+    pub(crate) fn record_lacking(&self, key: &Key, wanted: &AtLeast) {
+        if !self.lacks(key, wanted) {
+            self.backoff().suspend(self.context.uptime(), key, wanted.into(), self.context.config.not_found_ttl);
+        }
+    }
+
+    /// Returns the start time of the last successful refresh of `key` in search of a missing part, if it is recent.
+    pub(crate) fn last_search(&self, key: &Key) -> Option<Duration> {
+        lock(&self.searches).get(key, self.context.uptime()).copied()
+    }
+
+    /// Records such a refresh.
+    pub(crate) fn record_search(&self, key: &Key, began: Duration) {
+        lock(&self.searches).insert(key.clone(), began, self.context.uptime(), SEARCH_TTL);
+    }
+
+    pub(crate) fn backoff(&self) -> MutexGuard<'_, OriginBackoff> {
+        lock(&self.backoff)
+    }
+
+    pub(crate) fn limits(&self) -> MutexGuard<'_, OriginLimits> {
+        lock(&self.limits)
+    }
+
+    pub(crate) fn failing(&self) -> MutexGuard<'_, FailingKeys> {
+        lock(&self.failing)
+    }
+}
+
+/// Describes an [`UpdateError::Denied`] as a credentials problem, however the provider has worded it.
+pub(crate) fn denial(reason: &str) -> String {
+    if reason.contains("credentials") {
+        reason.to_owned()
+    } else {
+        format!("the origin rejected the node's credentials: {reason}")
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}
+
+impl std::fmt::Debug for Origins {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Origins").finish_non_exhaustive()
+    }
+}
