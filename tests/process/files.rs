@@ -284,7 +284,7 @@ async fn a_file_that_the_origin_denies_or_refuses_is_not_requested_again_each_ti
     upstream.put_file("secret", "content", "text/plain");
     let cluster = Cluster::start(2, QUICK, &["--files", &upstream.files_url()]).await;
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.http).collect();
-    for (path, status) in [("/none", StatusCode::NOT_FOUND), ("/secret", StatusCode::FORBIDDEN)] {
+    for (path, status) in [("/none", StatusCode::NOT_FOUND), ("/secret", StatusCode::NOT_FOUND)] {
         if path == "/secret" {
             upstream.set_authorization("Basic eDp4");
         }

@@ -360,6 +360,8 @@ async fn update(
     let context = UpdateContext::new(*reason, peers, Arc::new(client));
     let context = context.with_progress(progress.clone()).asked_at(asked_at);
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
+    let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
+    let context = context.with_parent_holders(parent_holders.unwrap_or_default());
     let (provider, updated_key, told) = (provider.clone(), key.clone(), context.clone());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     let running = async move { provider.update(&updated_key, told).await };
