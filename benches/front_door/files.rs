@@ -17,8 +17,8 @@ const LARGE_BYTES: usize = 1 << 20;
 /// Files in the cluster for [`Workload::Distinct`]. The load uses the third that one node holds.
 const DISTINCT_FILES: usize = 1_200;
 
-/// Cycles through `paths`. The unique header keeps a later cycle from being coalesced with an earlier one, or served from a
-/// response cache.
+/// Cycles through `paths`. The unique header keeps a later cycle from being coalesced with an earlier one, or served
+/// from a response cache.
 const CYCLE: &str = r"
 local threads, sent = 0, 0
 setup = function(thread) threads = threads + 1; thread:set('id', threads) end

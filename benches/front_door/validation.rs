@@ -1,7 +1,7 @@
 //! The cost of checking the origin for every listing of git references: the client's latency, and the origin's load.
 //!
-//! The origin is `git http-backend`, a round trip of 50 ms away. It uses plain HTTP, which favors the baseline: TLS would add a
-//! round trip to each of its new connections.
+//! The origin is `git http-backend`, a round trip of 50 ms away. It uses plain HTTP, which favors the baseline: TLS
+//! would add a round trip to each of its new connections.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! The cluster in numbers, as one node sees it.
+//! The status of the cluster, as one node sees it.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,79 +13,111 @@ use crate::{
     provider::Capacity,
 };
 
-/// `/-/status`. See [`crate::Status`] for what each field means.
+/// The response of `GET /-/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "they are those of `crate::client::Status`")]
 pub struct Status {
+    /// The reporting node.
     pub node: NodeName,
+    /// The number of live members.
     pub members: usize,
+    /// The number of observers that follow this node.
     #[serde(default)]
     pub observers: usize,
+    /// The number of known keys.
     pub keys: usize,
+    /// The number of keys with too few live replicas.
     pub under_replicated: usize,
+    /// The first under-replicated keys, with reasons.
     #[serde(default)]
     pub lacking: Vec<Shortage>,
+    /// The number of keys with extra replicas because of their request rate.
     #[serde(default)]
     pub hot: usize,
+    /// The number of fetches in progress in the cluster.
     pub fetching: usize,
+    /// The updates in progress on this node, oldest first.
     #[serde(default)]
     pub updates: Vec<RunningUpdate>,
+    /// The progress of this node's drain, if it is draining.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub draining: Option<Draining>,
+    /// Replicas that this node has yet to restore or take over.
     #[serde(default)]
     pub repairs_waiting: usize,
+    /// Repairs in progress on this node.
     #[serde(default)]
     pub repairs_running: usize,
+    /// Why repairs are paused, if they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repairs_paused: Option<String>,
+    /// Whether this node has caught up with its peers and has no work left that it could do.
     pub converged: bool,
+    /// During the disk scan at startup: the number of keys found so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scanning: Option<usize>,
+    /// The configured seeds, and whether they are reachable.
     #[serde(default)]
     pub seeds: Vec<Seed>,
+    /// Members with a clock skew of more than a minute.
     #[serde(default)]
     pub clocks_apart: Vec<Clock>,
+    /// Members that disagree on a cluster-wide setting.
     #[serde(default)]
     pub settings_differ: Vec<Setting>,
     /// Problems that members have with their origins, such as rejected credentials. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origin_problems: Vec<OriginProblem>,
+    /// Peers with an open circuit breaker.
     #[serde(default)]
     pub avoided: Vec<Avoided>,
+    /// The delay before a request is hedged to a second holder.
     #[serde(default)]
     pub hedge_after_ms: u64,
+    /// Conditions that need an operator, such as missing members.
     #[serde(default)]
     pub waiting_for: Vec<String>,
+    /// The number of connections to peers.
     #[serde(default)]
     pub connections: usize,
+    /// Gossip messages sent since startup.
     #[serde(default)]
     pub gossip_messages: u64,
+    /// Their total size.
     #[serde(default)]
     pub gossip_bytes: u64,
+    /// The size of the largest one; the limit is 65,507 bytes.
     #[serde(default)]
     pub gossip_largest: u64,
+    /// The number of node incarnations in the gossip state.
     #[serde(default)]
     pub gossip_identities: usize,
-    /// Keys of which a live node has an old version.
+    /// Keys with an outdated replica on a live node.
     #[serde(default)]
     pub stale: usize,
+    /// Corrupt local copies that await repair.
     #[serde(default)]
     pub damaged: usize,
+    /// Corrupt local copies found since startup.
     #[serde(default)]
     pub damage_found: u64,
+    /// Bytes scrubbed since startup.
     #[serde(default)]
     pub checked_bytes: u64,
+    /// Keys checked in the current scrub pass.
     #[serde(default)]
     pub checked_keys: u64,
-    /// Copies of other nodes' ledgers that differed from the ledger; more than 0 is a defect.
+    /// Replicated ledgers that failed their consistency check. Any value above 0 indicates a bug.
     #[serde(default)]
     pub ledger_mismatches: u64,
+    /// Whether this node accepts no new keys because its disk is full.
     #[serde(default)]
     pub full: bool,
+    /// This node's disk usage, if its provider reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
+    /// Why the node is degraded, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
@@ -133,18 +165,18 @@ impl From<crate::client::Status> for Status {
     }
 }
 
-/// An update of a key that runs on the node.
+/// An update in progress on the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct RunningUpdate {
     /// The key.
     pub key: Key,
-    /// Seconds since it began.
+    /// Seconds since it started.
     pub seconds: u64,
-    /// What it has received, in bytes.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// What it will have received in the end, if that is known.
+    /// The expected total in bytes, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<u64>,
 }
@@ -156,18 +188,18 @@ impl From<crate::client::RunningUpdate> for RunningUpdate {
     }
 }
 
-/// How far the node has come that drains.
+/// The progress of a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Draining {
-    /// Seconds since it began.
+    /// Seconds since it started.
     pub seconds: u64,
-    /// Keys that no other live node had when it began.
+    /// Keys that had no replica on another live node at the start.
     pub keys: u64,
-    /// Those that still no other live node has.
+    /// Keys that still have none.
     pub remaining: u64,
-    /// What other nodes have copied from it since then, in bytes.
+    /// Bytes that other nodes have copied from this one since the start.
     pub bytes: u64,
 }
 
@@ -178,20 +210,20 @@ impl From<drain::Draining> for Draining {
     }
 }
 
-/// A key that has fewer replicas than it should: an entry of `/-/keys?under_replicated=true`.
+/// An under-replicated key: an entry of `GET /-/keys?under_replicated=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Shortage {
     /// The key.
     pub key: Key,
-    /// How many nodes should keep it.
+    /// The target number of replicas.
     pub replicas: usize,
-    /// How many live nodes have it.
+    /// The number of live replicas.
     pub ready: usize,
     /// Seconds since the node learned that the key lacks replicas.
     pub seconds: u64,
-    /// The reason, as far as it is known.
+    /// The reason, if known.
     pub reason: Option<String>,
 }
 
@@ -207,11 +239,11 @@ impl From<crate::client::Shortage> for Shortage {
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Seed {
-    /// As it is configured.
+    /// The configured address.
     pub address: String,
-    /// Whether it answers.
+    /// Whether it is reachable.
     pub answers: bool,
-    /// The reason, if it does not.
+    /// The error, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -223,14 +255,14 @@ impl From<SeedStatus> for Seed {
     }
 }
 
-/// A member whose wall clock is far from the node's.
+/// A member with clock skew.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Clock {
     /// The member.
     pub node: NodeName,
-    /// By how many seconds it is ahead; negative if it is behind.
+    /// The skew in seconds: positive if its clock is ahead.
     pub ahead_seconds: i64,
 }
 
@@ -241,7 +273,7 @@ impl From<ClockDifference> for Clock {
     }
 }
 
-/// A member that has another value of a setting that all have to share.
+/// A member that disagrees on a cluster-wide setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -263,14 +295,14 @@ impl From<SettingDifference> for Setting {
     }
 }
 
-/// A peer that did not answer the last requests of the node.
+/// A peer whose circuit breaker is open: recent requests to it failed, so it is tried last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Avoided {
     /// The peer.
     pub node: NodeName,
-    /// Requests in a row that it did not answer.
+    /// The number of consecutive failures.
     pub failures: u32,
 }
 
@@ -281,14 +313,14 @@ impl From<AvoidedPeer> for Avoided {
     }
 }
 
-/// Space on a disk.
+/// Disk usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Disk {
-    /// Bytes that are in use.
+    /// Used bytes.
     pub used: u64,
-    /// Bytes that can be used, including those in use.
+    /// The capacity in bytes.
     pub total: u64,
 }
 

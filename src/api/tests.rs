@@ -1,4 +1,4 @@
-//! The form of each document, which must not change.
+//! Pins the JSON format of each type.
 
 use std::fmt::Debug;
 
@@ -19,7 +19,7 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
-/// Checks that the library's `value` is written as `text`, and that it is read back from that.
+/// Asserts that `value` serializes to `text`, and round-trips.
 fn is_written<T, D>(value: T, text: &str)
 where
     D: From<T> + Serialize + DeserializeOwned + PartialEq + Debug,

@@ -124,7 +124,8 @@ impl AuthOptions {
         let hosts = provider.allow.as_deref().unwrap_or_default();
         if template.contains("://{key}") && (hosts.is_empty() || !hosts.iter().all(names_host)) {
             return Err(Failure::Usage(
-                "--auth origin sends clients' credentials to the host in the key, so list the trusted hosts with --allow 'HOST/*'"
+                "--auth origin sends clients' credentials to the host in the key, so list the trusted \
+                 hosts with --allow 'HOST/*'"
                     .into(),
             ));
         }

@@ -62,7 +62,8 @@ pub(crate) fn describe(headers: &mut HeaderMap, served_by: &ServedBy) {
     headers.append(CACHE_STATUS, status);
 }
 
-/// Returns the `Cache-Status` of a response whose validation failed. A negative `ttl` means stale (RFC 9211, section 2.4).
+/// Returns the `Cache-Status` of a response whose validation failed. A negative `ttl` means stale (RFC 9211, section
+/// 2.4).
 fn stale_status(headers: &HeaderMap) -> Option<HeaderValue> {
     let reason = headers.get(VALIDATION).filter(|reason| *reason != FRESH)?;
     HeaderValue::from_bytes(&[b"datad-gossip; hit; ttl=-1; detail=stale-", reason.as_bytes()].concat()).ok()

@@ -270,8 +270,8 @@ mod tests {
             let text = format!("{error:?}");
             let response = error.into_response();
             assert_eq!(response.status(), status, "{text}");
-            let said = response.headers().get(header::RETRY_AFTER).map(|value| value.to_str().unwrap());
-            assert_eq!(said, retry_after, "{text}");
+            let found = response.headers().get(header::RETRY_AFTER).map(|value| value.to_str().unwrap());
+            assert_eq!(found, retry_after, "{text}");
             assert_eq!(response.headers()[header::CONTENT_TYPE], "application/problem+json");
         }
     }

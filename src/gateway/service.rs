@@ -89,8 +89,8 @@ impl Service {
         request.extensions_mut().insert(principal);
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(self.closing.clone());
-        let answered = self.admin.clone().oneshot(request).await;
-        answered.unwrap_or_else(|never| match never {})
+        let response = self.admin.clone().oneshot(request).await;
+        response.unwrap_or_else(|never| match never {})
     }
 }
 

@@ -19,8 +19,8 @@ use crate::cli::{
 
 #[derive(Args)]
 pub(crate) struct Whose {
-    /// Show what this subject may do with KEY, and which line of --rules allows it. @NAME is a member of that group, and
-    /// `anyone` is a client without credentials
+    /// Show what this subject may do with KEY, and which line of --rules allows it. @NAME is a member of that group,
+    /// and `anyone` is a client without credentials
     #[arg(long = "as", env = "DATAD_AS", value_name = "SUBJECT", requires = "key")]
     subject: Option<String>,
     /// A key, or the path of a request without its leading slash

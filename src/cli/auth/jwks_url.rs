@@ -1,4 +1,5 @@
-//! Downloads a JWT issuer's keys. Whoever controls the response can sign tokens, so it must come over TLS or from this machine.
+//! Downloads a JWT issuer's keys. Whoever controls the response can sign tokens, so it must come over TLS or from this
+//! machine.
 
 use std::{fmt, io};
 

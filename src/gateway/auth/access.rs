@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_answers_under_its_own_names_only() {
+    fn only_known_host_names_are_accepted() {
         let access = Access { names: ["node.example", "2001:db8::1"].map(str::to_owned).into(), ..Access::default() };
         let asked = |peer, uri: &str, host: Option<&str>| {
             let mut request = Request::get(uri);

@@ -55,7 +55,8 @@ impl Authenticator {
         principal
     }
 
-    /// Returns whether an `Authorization` header contains a token of this cluster. Such a header must never reach an origin.
+    /// Returns whether an `Authorization` header contains a token of this cluster. Such a header must never reach an
+    /// origin.
     pub(crate) fn is_cluster_token(&self, authorization: &HeaderValue) -> bool {
         let (access, policy) = (self.access.load(), self.policy());
         let is_ours = |token: &str| {

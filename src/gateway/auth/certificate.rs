@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_with_two_common_names_or_without_an_end_is_nobodys() {
+    fn ambiguous_or_truncated_names_are_rejected() {
         let name = |text: &str| {
             let value = [&[0x0c, text.len() as u8], text.as_bytes()].concat();
             let pair = [&[0x06, 3][..], &COMMON_NAME, &value].concat();

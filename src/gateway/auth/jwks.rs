@@ -1,7 +1,8 @@
 //! Keeps an issuer's key set current.
 //!
-//! The set is fetched at intervals, so that withdrawn keys stop working, and when a token suggests a rotation, so that new keys
-//! work at once. Any client can send such a token, so those fetches are rate limited. A failed fetch keeps the last good keys.
+//! The set is fetched at intervals, so that withdrawn keys stop working, and when a token suggests a rotation, so that
+//! new keys work at once. Any client can send such a token, so those fetches are rate limited. A failed fetch keeps the
+//! last good keys.
 
 use std::{
     fmt, io,

@@ -166,7 +166,8 @@ fn quote(value: &Value) -> String {
 }
 
 impl KeySet {
-    /// Parses a JWKS document. Skips unsupported keys, and malformed ones if a usable key remains (RFC 7517, section 5).
+    /// Parses a JWKS document. Skips unsupported keys, and malformed ones if a usable key remains (RFC 7517, section
+    /// 5).
     pub(super) fn parse(text: &str) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
         struct Document {

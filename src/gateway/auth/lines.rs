@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_knows_its_place_and_comments_are_left_out() {
+    fn words_have_positions_and_comments_are_skipped() {
         let read: Vec<Vec<_>> = lines("\u{feff}\n# all\n a  ö#x y # z\r\n")
             .map(|words| words.iter().map(|word| word.error(word.text).to_string()).collect())
             .collect();

@@ -76,7 +76,7 @@ struct Entry {
 
 impl fmt::Debug for OriginAuthorizer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AtOrigin").field("settings", &self.settings).finish_non_exhaustive()
+        f.debug_struct("OriginAuthorizer").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_counts_for_a_while_and_longer_while_the_origin_is_silent() {
+    async fn a_decision_is_cached_and_lasts_longer_during_an_outage() {
         tokio::time::advance(Duration::from_secs(10_000)).await;
         let settings = OriginRights { kept: Duration::from_secs(60), kept_offline: Duration::from_secs(3_600) };
         let origin = OriginAuthorizer::new(settings);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_do_not_push_out_what_the_origin_has_granted() {
+    fn denials_do_not_evict_the_grants_of_other_clients() {
         let settings = OriginRights { kept: Duration::from_secs(60), kept_offline: Duration::from_secs(3_600) };
         let (origin, key) = (OriginAuthorizer::new(settings), Key::new("a").unwrap());
         let credential = |text: String| HeaderValue::from_str(&text).unwrap();

@@ -78,7 +78,8 @@ impl Principal {
         self.may(Right::Read, key) || self.may(Right::Monitor, ALL)
     }
 
-    /// Like [`may_see`](Self::may_see), but a key that belongs to another one, such as an LFS object, follows its parent.
+    /// Like [`may_see`](Self::may_see), but a key that belongs to another one, such as an LFS object, follows its
+    /// parent.
     pub(crate) fn may_see_key(&self, client: &Client, key: &Key) -> bool {
         self.may_see(client.read_as(key).as_str())
     }

@@ -49,14 +49,15 @@ impl JwtConfig {
 
     /// Accepts tokens for `audience` that are signed by a key from `source`.
     ///
-    /// A token with an unknown key causes a fetch, at most once in 10 seconds. [`Rights::follow`] also fetches the keys every
-    /// 5 minutes; without it, a key that the issuer has withdrawn may stay valid.
+    /// A token with an unknown key causes a fetch, at most once in 10 seconds. [`Rights::follow`] also fetches the keys
+    /// every 5 minutes; without it, a key that the issuer has withdrawn may stay valid.
     pub fn from_source(source: impl JwksSource, audience: impl Into<String>) -> Self {
         let keys = KeySource::Remote(Arc::new(RemoteKeys::new(source)));
         Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys }
     }
 
-    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the same keys.
+    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the
+    /// same keys.
     #[must_use]
     pub fn issuer(mut self, issuer: impl Into<String>) -> Self {
         self.verifier.issuer = Some(issuer.into());
@@ -104,8 +105,8 @@ impl Rights {
         Self::read(RightsFiles::default()).expect("there is no file to read")
     }
 
-    /// Reloads the files when they change, and refreshes the keys of a [`JwksSource`]. Never returns. Invalid content is
-    /// logged and ignored.
+    /// Reloads the files when they change, and refreshes the keys of a [`JwksSource`]. Never returns. Invalid content
+    /// is logged and ignored.
     pub async fn follow(&self) {
         let remote = self.current().remote_keys().cloned();
         tokio::join!(self.0.follow(), OptionFuture::from(remote.as_deref().map(RemoteKeys::follow)));

@@ -236,8 +236,8 @@ ops          drain,monitor *
     }
 
     #[test]
-    fn a_mistake_has_its_line_and_column() {
-        for (text, place, what) in [
+    fn an_error_has_its_line_and_column() {
+        for (text, position, what) in [
             ("alice raed x", "1:7", "`raed` is not a right; expected one of: read"),
             ("\nalice read, x", "2:7", "`` is not"),
             ("alice read", "1:7", "WHO RIGHTS KEYS"),
@@ -247,7 +247,7 @@ ops          drain,monitor *
             ("builders = a", "1:1", "begins with @"),
         ] {
             let error = Rules::parse(text).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{place}: ")) && error.contains(what), "{text}: {error}");
+            assert!(error.starts_with(&format!("{position}: ")) && error.contains(what), "{text}: {error}");
         }
     }
 

@@ -67,11 +67,11 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_has_its_place_and_not_the_content() {
+    fn an_error_has_its_position_but_not_the_content() {
         let twice = format!("{}\n{}", token_line("alice", "x"), token_line("bob", "x"));
-        for (text, place) in [("alice", "1:1"), ("\nalice canary", "2:7"), ("a b canary", "1:5"), (&twice, "2:5")] {
+        for (text, position) in [("alice", "1:1"), ("\nalice canary", "2:7"), ("a b canary", "1:5"), (&twice, "2:5")] {
             let error = Tokens::parse(text).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{place}: ")) && !error.contains("canary"), "{error}");
+            assert!(error.starts_with(&format!("{position}: ")) && !error.contains("canary"), "{error}");
         }
     }
 }

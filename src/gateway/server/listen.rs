@@ -163,7 +163,7 @@ pub(crate) async fn serve(
                     connections.spawn(async move {
                         tokio::select! {
                             () = connection => {}
-                            Some(()) = revoked => debug!("closing a connection: its client certificate is no longer trusted"),
+                            Some(()) = revoked => debug!("closing a connection with a revoked client certificate"),
                             () = abort.cancelled() => {}
                         }
                         drop(slot);

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_falls_silent_fails_and_one_that_goes_on_does_not() {
+    async fn only_an_idle_body_times_out() {
         let (mut sender, body) = Channel::<Bytes, BoxError>::new(1);
         let mut body = IdleTimeoutBody::new(body, Duration::from_secs(10));
         for _ in 0..3 {

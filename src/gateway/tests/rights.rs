@@ -45,7 +45,7 @@ fn whole(response: Response<Bytes>) -> (StatusCode, Vec<(String, String)>, Bytes
 }
 
 #[tokio::test]
-async fn who_has_no_right_cannot_tell_a_held_key_from_others() {
+async fn a_denial_does_not_reveal_whether_a_key_is_held() {
     let folder = tempfile::tempdir().unwrap();
     let front = ruled(folder.path()).await;
     assert_eq!(front.post("/-/update/x/held?wait=true").await.status(), StatusCode::OK);
@@ -89,12 +89,12 @@ async fn rights_are_decided_before_the_node_can_look_anything_up() {
 }
 
 #[tokio::test]
-async fn no_door_is_open_to_those_without_rights() {
+async fn every_endpoint_checks_rights() {
     let folder = tempfile::tempdir().unwrap();
     let front = ruled(folder.path()).await;
     assert_eq!(front.post("/-/update/x/held?wait=true").await.status(), StatusCode::OK);
     let description = json_of(&front.get("/-/openapi.json").await);
-    let mut doors = 0;
+    let mut endpoints = 0;
     for (path, methods) in description["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys() {
             let (method, path) = (method.to_uppercase(), path.replace("{key}", "x/held").replace("{name}", "n1"));
@@ -116,10 +116,10 @@ async fn no_door_is_open_to_those_without_rights() {
                 assert_eq!(response.status(), expected, "{who:?} {method} {path}: {}", text(&response));
                 assert!(!text(&response).contains("x/held"), "{who:?} {method} {path}: {}", text(&response));
             }
-            doors += 1;
+            endpoints += 1;
         }
     }
-    assert!(doors > 20, "{doors}");
+    assert!(endpoints > 20, "{endpoints}");
     front.stop().await;
 }
 
@@ -187,7 +187,7 @@ async fn a_page_of_another_site_cannot_use_the_password_of_a_subject() {
 }
 
 #[tokio::test]
-async fn events_are_told_to_those_who_may_know_of_their_keys() {
+async fn events_are_filtered_by_rights() {
     let folder = tempfile::tempdir().unwrap();
     let front = ruled(folder.path()).await;
     for key in ["x/1", "a/1", "x/2", "a/2"] {

@@ -78,7 +78,7 @@ async fn keys_from_a_url_follow_a_rotation() {
     upstream.redirect("/files/moved", "/files/jwks");
     let cluster = start(&folder, &upstream, &format!("{}/files/moved", upstream.url())).await;
     let signed_by = async |id| status(&cluster.nodes[0], "/a", &token(id, &json!({}))).await;
-    eventually("the keys are fetched at the start", async || upstream.reads("jwks") == 1).await;
+    until_logged(&cluster.nodes[0], "fetched the JWT keys").await;
     assert_eq!(signed_by(1).await, 200);
     upstream.put_file("jwks", key_set(2), "application/json");
     assert_eq!(join_all((0..10).map(|_| signed_by(2))).await, [200; 10]);

@@ -1,7 +1,8 @@
 //! Finds the other keys under which a repository is mirrored.
 //!
-//! Forges ignore case and redirect former names, so clients may use names that no webhook mentions. A wrong guess only costs a
-//! request, because each key is updated from its own URL. Renames are learned from this node's webhooks and kept in memory.
+//! Forges ignore case and redirect former names, so clients may use names that no webhook mentions. A wrong guess only
+//! costs a request, because each key is updated from its own URL. Renames are learned from this node's webhooks and
+//! kept in memory.
 
 use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 

@@ -5,8 +5,8 @@
 //!   handler           signature     payload                 aliases
 //! ```
 //!
-//! An event for a repository that nobody has requested or pinned is ignored, so a webhook for a whole organization does not fill
-//! the disks.
+//! An event for a repository that nobody has requested or pinned is ignored, so a webhook for a whole organization does
+//! not fill the disks.
 
 pub(crate) mod aliases;
 pub(super) mod handler;

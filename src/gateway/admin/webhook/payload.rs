@@ -1,7 +1,7 @@
 //! The forges' event names and payload formats. Pure.
 //!
-//! Gitea, Forgejo and Gogs follow GitHub, which describes a `repository`. GitLab describes a `project`. For a pull or merge
-//! request, that is the target repository, which has the request's references.
+//! Gitea, Forgejo and Gogs follow GitHub, which describes a `repository`. GitLab describes a `project`. For a pull or
+//! merge request, that is the target repository, which has the request's references.
 
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode;
