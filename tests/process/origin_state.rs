@@ -30,10 +30,10 @@ async fn load_files(cluster: &Cluster, upstream: &Upstream, keys: &[&str]) {
 async fn an_expired_token_is_reported_at_every_node_and_deletes_nothing() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("README", b"hello")]).await;
-    let (valid, credentials) = ("Basic dTpzM2NyZXQ=", format!("{} u s3cret", upstream.address()));
+    let (valid, credentials) = ("Basic dTpzM2NyZXQ=", "127.0.0.1 u s3cret");
     upstream.set_authorization(valid);
     let settings = refreshing("interval = \"500ms\"");
-    let sign_in = |node: &mut Serve| node.with_variable("DATAD_ORIGIN_CREDENTIALS", &credentials);
+    let sign_in = |node: &mut Serve| node.with_variable("DATAD_ORIGIN_CREDENTIALS", credentials);
     let cluster = Cluster::start_with(3, &settings, &["--git", &upstream.git_template()], sign_in).await;
     Checkout::clone(cluster.nodes[0].http, "/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;

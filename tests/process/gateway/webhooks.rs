@@ -7,7 +7,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use super::Folder;
-use crate::harness::{Cluster, QUICK, Upstream, eventually, send};
+use crate::harness::{Cluster, QUICK, Upstream, eventually, get, send};
 
 const SECRET: &str = "hush";
 
@@ -141,4 +141,17 @@ async fn a_mirror_under_a_former_name_is_updated() {
         let (push, payload) = (if forge == "gitlab" { "Push Hook" } else { "push" }, fixture.payload(forge, id, new));
         fixture.assert_updates(new, &[old], fixture.deliver(forge, push, Encoding::Json, &payload)).await;
     }
+}
+
+#[tokio::test]
+async fn a_push_overrides_a_cached_not_found() {
+    let fixture = Fixture::start(&[]).await;
+    let missing = get(fixture.cluster.nodes[0].http, "/org/new/info/refs?service=git-upload-pack").await.unwrap();
+    assert_eq!(missing.status, 404);
+    for (id, key, status) in [(1, "org/new", 202), (2, "org/unrequested", 200)] {
+        fixture.upstream.create(key, &[("file", b"first")]).await;
+        let payload = fixture.payload("github", id, key);
+        assert_eq!(fixture.deliver("github", "push", Encoding::Json, &payload).await, status, "{key}");
+    }
+    fixture.cluster.until_held("org/new", 1).await;
 }

@@ -116,6 +116,10 @@ async fn update(state: &State, key: &Key, names: &[Key]) -> Result<Response, Pro
     for name in names {
         keys.extend(spellings(&state.client, name).await);
     }
+    // The push may have created a repository that is pinned, or whose absence is cached.
+    if !keys.contains(key) && state.client.is_in_demand(key).await {
+        keys.insert(key.clone());
+    }
     info!(%key, updates = keys.len(), "received a webhook");
     let Some(reported) = keys.get(key).or(keys.first()) else {
         return Ok(ignored(Some(key.clone()), "no node holds it"));
