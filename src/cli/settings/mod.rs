@@ -44,6 +44,7 @@ pub(crate) const PORT: u16 = 8400;
 const MIRRORS_REFRESHED: Duration = Duration::from_secs(5 * 60);
 const MIRRORS_REFRESHED_MIN: Duration = Duration::from_secs(60);
 const MIRRORS_REFRESHED_MAX: Duration = Duration::from_secs(60 * 60);
+const MIRRORS_REFRESHED_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Groups of related settings. Setting one by flag or variable discards the whole group from the file.
 const GROUPS: [&[&str]; 2] = [
@@ -174,7 +175,12 @@ impl Settings {
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
         let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
-            settings.node.refresh.insert(String::new(), refresh_of_mirrors());
+            let mut policy = refresh_of_mirrors();
+            settings.node.refresh.insert(String::new(), policy);
+            // Files are not validated at request time, so idle ones have to be polled too.
+            policy.idle = None;
+            let folders = settings.own.provider.files_prefix.iter().flatten();
+            settings.node.refresh.extend(folders.map(|folder| (format!("{}/", folder.trim_matches('/')), policy)));
         }
         Ok(settings)
     }
@@ -196,10 +202,11 @@ impl Settings {
 }
 
 /// Returns the default refresh policy for git. A refresh costs one origin request per repository, and backs off for
-/// repositories that do not change.
+/// repositories that do not change or are idle. Requests validate their mirror, so polling only keeps it warm.
 fn refresh_of_mirrors() -> RefreshPolicy {
     let mut policy = RefreshPolicy::every(MIRRORS_REFRESHED);
     (policy.min, policy.max) = (Some(MIRRORS_REFRESHED_MIN), Some(MIRRORS_REFRESHED_MAX));
+    policy.idle = Some(MIRRORS_REFRESHED_IDLE);
     policy
 }
 
@@ -412,6 +419,10 @@ mod tests {
         let of_all = |arguments: &[&str]| merged(arguments, "").node.refresh.get("").map(|policy| policy.interval);
         let git = ["--git", "https://{key}.git"];
         assert_eq!(of_all(&git), Some(Duration::from_secs(300)));
+        let idle = |more: &[&str], prefix: &str| merged(&[&git[..], more].concat(), "").node.refresh[prefix].idle;
+        assert_eq!(idle(&[], ""), Some(Duration::from_secs(86_400)));
+        assert_eq!(idle(&["--refresh", "5m:1m..1h"], ""), None);
+        assert_eq!(idle(&["--files", "/srv", "--files-prefix", "dist"], "dist/"), None);
         assert_eq!(of_all(&[&git[..], &["--refresh", "0s"]].concat()), Some(Duration::ZERO));
         assert_eq!(of_all(&[&git[..], &["--refresh", "a/=1h"]].concat()), None);
         assert_eq!(of_all(&["--files", "/f"]), None);

@@ -105,7 +105,8 @@ pub(crate) struct NodeOptions {
     mass_failure_pause: Option<Duration>,
     /// Background refresh interval for keys with this prefix, or for all keys if the prefix is omitted. Must match on
     /// all nodes. `1h:5m..1d` adapts between 5m for keys that change and 1d for those that do not; `0s` disables it.
-    /// Repeatable or comma-separated; a table in the config file [default: `5m:1m..1h` with --git, never with --files]
+    /// Repeatable or comma-separated; a table in the config file [default: `5m:1m..1h` with --git, but daily
+    /// for unpinned repositories that were not used for a day; never with --files]
     #[arg(long, env = "DATAD_REFRESH", value_name = "PREFIX=TIME", value_delimiter = ',')]
     #[arg(value_parser = parse_refresh, help_heading = "Tuning")]
     #[serde(serialize_with = "as_table")]
