@@ -1,5 +1,7 @@
 //! Where a key is, and the results of pins and updates.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Text, documents};
@@ -27,12 +29,38 @@ pub struct Location {
     pub holders: Vec<Holding>,
     /// Whether a pin keeps it always.
     pub pinned: bool,
+    /// The keys that belong to this one, such as the LFS objects of a repository. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<Children>,
+}
+
+/// The keys that belong to another key. Each is placed by itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Children {
+    /// Their number.
+    pub keys: usize,
+    /// How many of them each live member holds.
+    pub holders: BTreeMap<NodeName, usize>,
+}
+
+impl Children {
+    /// Counts children, given the holders of each.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn count(children: impl ExactSizeIterator<Item = crate::client::Nodes>) -> Option<Self> {
+        let mut counted = Self { keys: children.len(), holders: BTreeMap::new() };
+        for node in children.flatten() {
+            *counted.holders.entry(node).or_default() += 1;
+        }
+        (counted.keys > 0).then_some(counted)
+    }
 }
 
 impl From<crate::client::Location> for Location {
     fn from(location: crate::client::Location) -> Self {
         let crate::client::Location { key, owners, holders, pinned } = location;
-        Self { key, owners, holders: documents(holders), pinned }
+        Self { key, owners, holders: documents(holders), pinned, children: None }
     }
 }
 
@@ -291,17 +319,20 @@ pub struct Started {
     pub reason: Option<Text>,
     /// Whether an update was started.
     pub started: bool,
+    /// The number of matching keys, if `key` is a pattern.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<usize>,
 }
 
 impl Started {
     /// An update of `key` was started.
     pub(crate) fn of(key: Key) -> Self {
-        Self { key: Some(key), reason: None, started: true }
+        Self { key: Some(key), reason: None, started: true, keys: None }
     }
 
     /// Nothing was started, for this reason.
     pub(crate) fn nothing(key: Option<Key>, reason: &'static str) -> Self {
-        Self { key, reason: Some(reason.into()), started: false }
+        Self { key, reason: Some(reason.into()), started: false, keys: None }
     }
 }
 
@@ -314,6 +345,30 @@ pub struct UpdatedKey {
     pub key: Key,
     /// The result on each node that has it.
     pub replicas: Vec<UpdatedReplica>,
+}
+
+/// The response to `POST /-/update/PATTERN?wait=true`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct UpdatedKeys {
+    /// The pattern.
+    pub pattern: Key,
+    /// The result for each matching key, in order.
+    pub keys: Vec<UpdateResult>,
+}
+
+/// The result of updating one of several keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct UpdateResult {
+    /// The key.
+    pub key: Key,
+    /// The result on each holder. Empty if there is an `error`.
+    pub replicas: Vec<UpdatedReplica>,
+    /// Why no replica could be updated.
+    pub error: Option<String>,
 }
 
 /// The result of the update of one replica.

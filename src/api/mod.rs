@@ -37,8 +37,8 @@ use std::borrow::Cow;
 pub(crate) use self::members::state_name;
 pub use self::{
     keys::{
-        Data, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin, PlannedAction, RingStep,
-        Started, Unanswered, Unconfirmed, UpdatedKey, UpdatedReplica,
+        Children, Data, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin, PlannedAction,
+        RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys, UpdatedReplica,
     },
     members::{Drained, Member, Reloaded, RemovedMember},
     plan::{Plan, PlannedNode},

@@ -56,9 +56,12 @@ pub(crate) struct UnpinKey {
 }
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  datad-gossip forget github.com/octocat/Hello-World")]
+#[command(after_help = "\
+Examples:
+  datad-gossip forget github.com/octocat/Hello-World    the repository and its LFS objects
+  datad-gossip forget 'github.com/my-org/*'")]
 pub(crate) struct ForgetKey {
-    /// The key
+    /// The key, or a pattern: `*` matches any characters, including slashes; `?` matches one
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
     #[command(flatten)]
@@ -144,17 +147,31 @@ pub(super) async fn unpin(unpin: &UnpinKey) -> Result<(), Failure> {
 
 pub(super) async fn forget(forget: &ForgetKey) -> Result<(), Failure> {
     let path = format!("keys/{}", in_path(&forget.key));
-    recorded(&forget.ask, forget.ask.endpoint.change(Method::DELETE, &path, &[]).await?)
+    let document = forget.ask.endpoint.change(Method::DELETE, &path, &[]).await?;
+    let ack: IntentAck = typed(document.clone())?;
+    recorded(&forget.ask, document)?;
+    match ack.skipped {
+        None => Ok(()),
+        Some(keys) => {
+            Err(anyhow::anyhow!("{keys} keys were not forgotten: the catalog is full; its forgets expire after a week")
+                .into())
+        }
+    }
 }
 
 /// Prints which members have recorded the intent. Pending members are not an error: it is durable and reaches them
 /// later.
 fn recorded(ask: &Ask, document: Value) -> Result<(), Failure> {
     print(document, ask.json, |recorded: &IntentAck| {
+        if recorded.keys == Some(0) {
+            let reason = if recorded.skipped.is_some() { "" } else { ": no known key matches" };
+            return format!("nothing forgotten{reason}");
+        }
         let mut lines = vec![format!(
             "recorded by {}",
             recorded.confirmed.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")
         )];
+        lines.extend(recorded.keys.map(|keys| format!("{keys} keys forgotten")));
         lines.extend(recorded.lacking.iter().map(|lacking| format!("pending on {}: {}", lacking.node, lacking.reason)));
         lines.join("\n")
     })

@@ -31,8 +31,8 @@ pub(crate) struct Keys {
     under_replicated: bool,
     #[command(flatten)]
     state: State,
-    /// Also show the size of each key
-    #[arg(long, requires = "State")]
+    /// Also show the size of each key, including its LFS objects; at most 10,000 keys, and the sizes found within 5 s
+    #[arg(long, conflicts_with = "under_replicated")]
     sizes: bool,
     #[command(flatten)]
     ask: Ask,
@@ -42,7 +42,7 @@ pub(crate) struct Keys {
 #[derive(Args)]
 #[group(multiple = false, conflicts_with = "under_replicated")]
 struct State {
-    /// Only keys that a node failed to fetch or store, with the reason
+    /// Only keys that a node failed to fetch or store, or whose origin rejects its credentials, with the reason
     #[arg(long)]
     failed: bool,
     /// Only keys that a node is fetching or copying
@@ -68,7 +68,7 @@ pub(super) async fn keys(keys: &Keys) -> Result<(), Failure> {
     if keys.under_replicated {
         return shortages(keys).await;
     }
-    if let Some(state) = keys.state.name() {
+    if let Some(state) = keys.state.name().or(keys.sizes.then_some("any")) {
         return listed(keys, state).await;
     }
     let mut all: Vec<Value> = Vec::new();

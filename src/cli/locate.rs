@@ -45,7 +45,7 @@ fn row(report: &NodeReport) -> [String; 7] {
         humantime::format_rfc3339_seconds(at).to_string()
     });
     let intends = match (&report.intention.waits_for, &*report.intention.action) {
-        (_, "nothing") => "nothing".to_owned(),
+        (Some(why), "nothing") => format!("nothing ({why})"),
         (None, action) => action.to_owned(),
         (Some(why), action) => format!("{action} (waiting: {why})"),
     };
@@ -97,7 +97,14 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
             ("owners", location.owners.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")),
             ("pinned", yes_no(location.pinned)),
         ];
-        let head = Table::of_pairs(pairs).text();
+        let children = location.children.as_ref().map(|children| {
+            let holders = children.holders.iter().map(|(node, keys)| format!("{keys} on {node}"));
+            (
+                "child keys",
+                [format!("{} in total", children.keys)].into_iter().chain(holders).collect::<Vec<_>>().join(", "),
+            )
+        });
+        let head = Table::of_pairs(pairs.into_iter().chain(children)).text();
         if location.holders.is_empty() {
             return format!("{head}\n\nNo node holds this key; the first request will fetch it.");
         }

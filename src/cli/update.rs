@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 use clap::Args;
 use datad_gossip::{
-    api::{Explanation, UpdatedKey},
+    api::{Explanation, Started, UpdateResult, UpdatedKey, UpdatedKeys},
     key::Key,
     provider::AtLeast,
 };
@@ -19,9 +19,12 @@ use super::{
 };
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  datad-gossip update github.com/octocat/Hello-World --wait")]
+#[command(after_help = "\
+Examples:
+  datad-gossip update github.com/octocat/Hello-World --wait
+  datad-gossip update 'github.com/my-org/*'")]
 pub(crate) struct Update {
-    /// The key
+    /// The key, or a pattern for up to 10,000 known keys: `*` matches any characters, including slashes; `?` matches one
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
     /// Wait for completion, and show each node's result
@@ -43,9 +46,14 @@ pub(super) async fn update(update: &Update) -> Result<(), Failure> {
     let change = update.ask.endpoint.change(Method::POST, &path, &query);
     let document = if waits { with_progress(change, async || progress(update).await).await? } else { change.await? };
     if !waits {
-        return print(document, update.ask.json, |_: &Value| {
-            format!("started; see `datad-gossip locate {}`", update.key)
+        return print(document, update.ask.json, |started: &Started| match started.keys {
+            Some(1) => "started for 1 key".to_owned(),
+            Some(keys) => format!("started for {keys} keys"),
+            None => format!("started; see `datad-gossip locate {}`", update.key),
         });
+    }
+    if document.get("pattern").is_some() {
+        return print_keys(document, &update.ask);
     }
     let result: UpdatedKey = typed(document.clone())?;
     print(document, update.ask.json, |updated: &UpdatedKey| {
@@ -59,6 +67,27 @@ pub(super) async fn update(update: &Update) -> Result<(), Failure> {
         0 => Ok(()),
         failed => Err(anyhow!("{failed} of {} replicas could not be updated", result.replicas.len()).into()),
     }
+}
+
+/// Prints the results for a pattern, and fails if any key has failed.
+fn print_keys(document: Value, ask: &Ask) -> Result<(), Failure> {
+    let result: UpdatedKeys = typed(document.clone())?;
+    print(document, ask.json, |updated: &UpdatedKeys| {
+        let mut table = Table::new(&["key", "result"]);
+        for one in &updated.keys {
+            table.row([one.key.to_string(), first_error(one).unwrap_or_else(|| "up to date".to_owned())]);
+        }
+        table.text()
+    })?;
+    match result.keys.iter().filter_map(first_error).count() {
+        0 => Ok(()),
+        failed => Err(anyhow!("{failed} of {} keys could not be updated", result.keys.len()).into()),
+    }
+}
+
+fn first_error(result: &UpdateResult) -> Option<String> {
+    let of_replica = || result.replicas.iter().find_map(|one| Some(format!("{}: {}", one.node, one.error.as_ref()?)));
+    result.error.clone().or_else(of_replica)
 }
 
 /// Describes what each node is waiting for.

@@ -228,7 +228,7 @@ async fn operations_accept_a_repository_as_users_write_it() {
     let (status, forgotten) = change("DELETE", "/-/keys/some/repo.git").await;
     assert_eq!((status, &forgotten["key"]), (200, &REPO.into()), "{forgotten}");
     cluster.until_held(REPO, 0).await;
-    for (method, path) in [("POST", "/-/update/some/$(id)"), ("DELETE", "/-/keys/some/*"), ("PUT", "/-/pins/a;b")] {
+    for (method, path) in [("POST", "/-/update/some/$(id)"), ("DELETE", "/-/keys/some/a;b"), ("PUT", "/-/pins/a;b")] {
         assert_eq!(change(method, path).await.0, 400, "{path}");
     }
 }

@@ -67,6 +67,7 @@ pub(crate) mod harness;
 mod https;
 mod input;
 mod intents;
+mod key_sets;
 mod large;
 mod life;
 mod lifeline;

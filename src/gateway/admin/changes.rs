@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
+    Extension,
     extract::State as Shared,
     response::{IntoResponse, Response},
 };
@@ -10,11 +11,16 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::extract::{Drainer, MemberName, Operator, Parameters, ToPin, ToUnpin, ToUpdate, VisibleKey, json_response};
+use super::{
+    bulk_update::BulkUpdate,
+    extract::{Drainer, MemberName, Operator, Parameters, ToForget, ToPin, ToUnpin, ToUpdate, json_response},
+};
 use crate::{
     api,
     config::REPLICAS_MAX,
+    core::catalog::is_pattern,
     gateway::{
+        auth::{principal::Principal, rules::Right},
         problem::Problem,
         state::{Controls, State},
     },
@@ -36,9 +42,24 @@ pub(super) struct UpdateParams {
 pub(super) async fn update(
     Shared(state): Shared<Arc<State>>,
     ToUpdate(key): ToUpdate,
+    Extension(principal): Extension<Principal>,
     Parameters(UpdateParams { wait, at_least }): Parameters<UpdateParams>,
 ) -> Result<Response, Problem> {
     let overloaded = || Problem::overloaded("too many updates are in progress; retry later");
+    if is_pattern(&key) {
+        let permit = state.background.permit().ok_or_else(overloaded)?;
+        let mut keys = state.client.keys_matching(&key).await;
+        keys.retain(|key| principal.may(Right::Update, key.as_str()));
+        // File names may contain wildcard characters.
+        let is_literal = keys.contains(&key) || (keys.is_empty() && !key.as_str().contains('*'));
+        if !is_literal {
+            if at_least.is_some() {
+                return Err(Problem::bad_request(format!("`at-least` takes a key, not a pattern: {key}")));
+            }
+            let update = BulkUpdate::new(state.client.clone(), key, keys, permit)?;
+            return Ok(if wait { json_response(update.run().await) } else { update.start() });
+        }
+    }
     if wait || at_least.is_some() {
         let _permit = state.background.permit().ok_or_else(overloaded)?;
         let updated = match at_least {
@@ -75,9 +96,10 @@ pub(super) async fn unpin(Shared(state): Shared<Arc<State>>, ToUnpin(key): ToUnp
 pub(super) async fn forget(
     Shared(state): Shared<Arc<State>>,
     _: Operator,
-    VisibleKey(key): VisibleKey,
+    ToForget(key): ToForget,
 ) -> Result<Response, Problem> {
-    Ok(json_response(api::IntentAck::from(state.client.forget(&key).await?)))
+    let ack = if is_pattern(&key) { state.client.forget_matching(&key).await } else { state.client.forget(&key).await };
+    Ok(json_response(api::IntentAck::from(ack?)))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -144,7 +144,7 @@ impl FromRequestParts<Arc<State>> for ToUpdate {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        allowed(provider_key(state, &parts.uri), |key| principal(parts).authorize(Right::Update, key)).map(Self)
+        allowed(key_or_pattern(state, &parts.uri), |key| principal(parts).authorize(Right::Update, key)).map(Self)
     }
 }
 
@@ -155,7 +155,7 @@ impl FromRequestParts<Arc<State>> for ToPin {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        allowed(to_pin(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self)
+        allowed(key_or_pattern(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self)
     }
 }
 
@@ -170,7 +170,9 @@ impl FromRequestParts<Arc<State>> for ToUnpin {
         let literal_key = allowed(literal_key, |key| principal(parts).authorize(Right::Pin, key));
         match literal_key {
             Ok(literal_key) if state.client.has_pin(&literal_key) => Ok(Self(literal_key)),
-            _ => allowed(to_pin(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self),
+            _ => {
+                allowed(key_or_pattern(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self)
+            }
         }
     }
 }
@@ -181,7 +183,18 @@ fn allowed(key: Result<Key, Problem>, authorize: impl Fn(&str) -> Result<(), Pro
     key
 }
 
-fn to_pin(state: &State, uri: &Uri) -> Result<Key, Problem> {
+/// The key or pattern to forget. The handler must check for the [`Operator`] first.
+pub(super) struct ToForget(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for ToForget {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        key_or_pattern(state, &parts.uri).map(Self)
+    }
+}
+
+fn key_or_pattern(state: &State, uri: &Uri) -> Result<Key, Problem> {
     match literal_key(uri) {
         Ok(pattern) if is_pattern(&pattern) => Ok(pattern),
         _ => provider_key(state, uri),

@@ -13,6 +13,7 @@
 
 pub(super) mod audit;
 pub(super) mod background;
+mod bulk_update;
 mod changes;
 pub(super) mod control;
 mod events;

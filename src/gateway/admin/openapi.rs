@@ -129,15 +129,21 @@ fn queries(schemas: &mut Schemas) -> Vec<Operation> {
 fn changes(schemas: &mut Schemas) -> Vec<Operation> {
     let s = schemas;
     vec![
-        Operation::new("post", "/-/update/{key}", "Update a key from its origin")
+        Operation::new("post", "/-/update/{key}", "Update a key, or the known keys that match a pattern")
             .query::<UpdateParams>(s)
             .json::<api::UpdatedKey>(s, 200)
+            .json::<api::UpdatedKeys>(s, 200)
             .json::<api::Started>(s, 202),
         Operation::new("put", "/-/pins/{key}", "Pin a key or a pattern")
             .query::<PinParams>(s)
             .json::<api::IntentAck>(s, 200),
         Operation::new("delete", "/-/pins/{key}", "Remove a pin").json::<api::IntentAck>(s, 200),
-        Operation::new("delete", "/-/keys/{key}", "Forget a key: remove all copies").json::<api::IntentAck>(s, 200),
+        Operation::new(
+            "delete",
+            "/-/keys/{key}",
+            "Remove all copies of a key and its children, or of all keys that match a pattern",
+        )
+        .json::<api::IntentAck>(s, 200),
         Operation::new("delete", "/-/members/{name}", "Remove a dead member; 409 if it is alive")
             .json::<api::RemovedMember>(s, 200),
         Operation::new("post", "/-/members/{name}/drain", "Drain a node; 409 while it has the last replica of a key")

@@ -77,6 +77,7 @@ enum KeyState {
     Fetching,
     Stale,
     Hot,
+    Any,
 }
 
 impl From<KeyState> for Condition {
@@ -86,6 +87,7 @@ impl From<KeyState> for Condition {
             KeyState::Fetching => Self::On(HoldingState::Fetching),
             KeyState::Stale => Self::On(HoldingState::Stale),
             KeyState::Hot => Self::Hot,
+            KeyState::Any => Self::TopLevel,
         }
     }
 }
@@ -175,7 +177,9 @@ pub(super) async fn locate(
         let _permit = state.admin_limits.explanations.acquire().await?;
         return Ok(json_response(api::Explanation::from(state.client.explain(&key).await)));
     }
-    Ok(json_response(api::Location::from(state.client.locate(&key))))
+    let children = state.client.children(&key).await;
+    let children = api::Children::count(children.iter().map(|child| state.client.nodes_for_key(child)));
+    Ok(json_response(api::Location { children, ..state.client.locate(&key).into() }))
 }
 
 #[cfg(feature = "metrics")]
