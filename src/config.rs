@@ -1,7 +1,7 @@
 //! Every setting of a node: its meaning, unit, range, default and how to choose it.
 //!
-//! [`NodeConfig`] is a plain struct. A program starts from its `Default`, changes what it needs,
-//! and hands it to the builder, which checks it once. Code behind that check relies on it.
+//! [`NodeConfig`] is a plain struct. Start from its `Default`, change what you need, and pass it to the builder, which
+//! validates it.
 
 mod changeable;
 mod policy;
@@ -14,17 +14,20 @@ use serde::{Deserialize, Serialize};
 use self::policy::YEAR;
 pub(crate) use self::{changeable::Changeable, policy::of_prefix};
 pub use self::{
-    policy::{RefreshPolicy, UpstreamLimit},
+    policy::{OriginLimit, RefreshPolicy},
     profile::{Profile, ProfileName},
 };
 use crate::key::NodeName;
 
-/// Most replicas a key may have; preference lists are precomputed to about this depth.
+/// The former name of [`OriginLimit`].
+pub type UpstreamLimit = OriginLimit;
+
+/// The maximum number of replicas of a key. Preference lists are precomputed to about this depth.
 pub const REPLICAS_MAX: usize = 8;
 
 /// Settings of one node.
 ///
-/// End a literal with `..NodeConfig::default()`, because new versions have more settings:
+/// End a literal with `..NodeConfig::default()`, because new releases add fields:
 ///
 /// ```
 /// use datad_gossip::config::NodeConfig;
@@ -38,149 +41,132 @@ pub struct NodeConfig {
     /// UDP address of the endpoint. Default `0.0.0.0:0`: the system chooses a port, which is fine
     /// for tests. A member that other nodes use as a seed needs a fixed port.
     pub listen: SocketAddr,
-    /// The address that other nodes use, where it differs from `listen` (behind a port mapping, or
-    /// when `listen` is `0.0.0.0`). Default: the bound address; where that is `0.0.0.0`, the
-    /// address of this machine from which it reaches the first seed on another machine. A node that
-    /// listens on `0.0.0.0` and names no seed must set it.
+    /// The address at which other nodes reach this one, if it differs from `listen`, for example behind a port mapping.
+    /// Default: the bound address or, for `0.0.0.0`, the local address that routes to the first remote seed. It is
+    /// required if the node listens on `0.0.0.0` and has no seeds.
     pub advertise: Option<SocketAddr>,
-    /// Addresses of other members, `host:port`. The node resolves names again every minute. One
-    /// seed that is up is enough; three seeds, or all members, are safer. Empty: this is the first
-    /// node of a cluster.
+    /// Addresses of members, as `host:port`. Names are resolved again every minute. One reachable seed is enough, but
+    /// three or all members are safer. All nodes can use the same list, including the first. Default: none, so the node
+    /// waits for others to contact it.
     pub seeds: Vec<String>,
-    /// Live members, this node included, below which a node that has just started does not call
-    /// itself ready: `/-/readyz` and the program's `ready` line wait for them. Default 0: the node
-    /// waits for no other member. With half of the cluster or more, a load balancer does not use
-    /// nodes that were started with a wrong key or address. Losses after the start do not count.
+    /// The number of live members, including this node, that `/-/readyz` and the `ready` line wait for at startup.
+    /// Default 0. Set it to at least half the cluster, so that load balancers skip a node with a wrong key or address.
+    /// Later losses do not affect readiness.
     pub expect_members: usize,
-    /// Name of the cluster: written as that of a node. Default none. It stands in the certificates: nodes with different
-    /// names never join, even if they have the same key or authority, as after a copy of all settings. All nodes must have
-    /// the same name; to change it, restart them all.
+    /// The cluster's name, with the syntax of a node name. Default: none. It is part of the certificates, so nodes with
+    /// different cluster names never join, even with the same key or CA. Changing it requires restarting all nodes.
     pub cluster: Option<String>,
-    /// How many nodes keep each key: 1 to 8, default 2. All nodes must have the same value. A
-    /// cluster with fewer members keeps each key on all of them.
+    /// Replicas per key: 1 to 8, default 2. It must be the same on all nodes. A smaller cluster stores each key on
+    /// every member.
     pub replicas: usize,
-    /// How many nodes keep the keys that begin with a prefix, where that differs from `replicas`: 1
-    /// to 8 each. The longest prefix of a key counts. All nodes must have the same table. Default
-    /// none. To set single keys, and without a restart, pin them.
+    /// Overrides `replicas` by key prefix: 1 to 8 each. The longest matching prefix wins. It must be the same on all
+    /// nodes. Default: none. Use pins for single keys, or to avoid a restart.
     pub prefix_replicas: BTreeMap<String, usize>,
-    /// Share of the keys this node takes, relative to the others: 0 to 1,000, default 100. For
-    /// example, a machine with twice the disk takes 200. A node with 0 owns no keys.
+    /// This node's relative share of the keys: 0 to 1,000, default 100. Use 200 for a machine with twice the disk. With
+    /// 0, the node owns no keys.
     pub weight: u32,
-    /// Updates that run at once: 1 to 1,024, default 4. A higher number helps when the origin is
-    /// slow, not when the disk is.
+    /// Concurrent updates: 1 to 1,024, default 4. More help with a slow origin, but not with a slow disk.
     pub updaters: usize,
-    /// Of the updates that run at once, those that restore or move replicas: 1 to 1,024, default 3.
-    /// If there are two or more updaters, one is always left to requests.
+    /// How many of the concurrent updates may restore or move replicas: 1 to 1,024, default 3. With two or more
+    /// updaters, one is always reserved for requests.
     pub repairs: usize,
-    /// Bytes per second that this node copies from others to restore or move replicas, all
-    /// together. Default 0: no limit. Choose less than the network carries, so that requests have
-    /// bandwidth, and enough to copy a lost machine's share in time.
+    /// The total rate limit for copies that restore or move replicas to this node, in bytes per second. Default 0:
+    /// unlimited. Leave bandwidth for requests, but allow enough to replace a lost machine in time.
     pub repair_bytes_per_second: u64,
-    /// Updates that wait: 1 to 1,000,000, default 10,000. The node answers requests beyond that
-    /// with 503.
+    /// The capacity of the update queue: 1 to 1,000,000, default 10,000. Further requests get 503.
     pub update_queue: usize,
-    /// How long an update may run without progress, as its provider notes it. Default 10 minutes.
-    /// An update that makes progress has a day. A provider that notes nothing must finish within
-    /// `update_timeout`.
+    /// How long an update may run without reporting progress. Default 10 minutes. An update that makes progress may
+    /// take a day.
     #[serde(with = "humantime_serde")]
     pub update_timeout: Duration,
-    /// How long a request waits for a key that is being fetched. Default 60 s. A request that waits
-    /// longer gets 504. The fetch continues while a request waits for it or it makes progress.
+    /// The request timeout (`--request-timeout`): how long a request waits for a fetch before it gets 504. Default 60
+    /// s. The fetch continues while it has waiters or makes progress.
     #[serde(with = "humantime_serde")]
+    #[doc(alias = "request_timeout")]
     pub request_patience: Duration,
-    /// How long a fetch that no request waits for any more may stand still before the node cancels
-    /// it. Default 30 s: longer than a slow origin takes to answer. Pins, repairs, refreshes and
-    /// explicit updates continue until `update_timeout`.
+    /// The fetch stall timeout (`--fetch-stall-timeout`): how long a fetch without waiters may stall before it is
+    /// cancelled. Default 30 s; it should exceed a slow origin's response time. Pins, repairs, refreshes and explicit
+    /// updates use `update_timeout` instead.
     #[serde(with = "humantime_serde")]
+    #[doc(alias = "fetch_stall_timeout")]
     pub stalled_fetch_patience: Duration,
     /// How long a request waits for the origin to confirm that a copy is current. Default 3 s. After that, the copy counts as
     /// stale. This does not limit the update that follows if the origin reports a change.
     #[serde(with = "humantime_serde")]
     pub validation_timeout: Duration,
-    /// How long the node remembers that the origin has no such key, or refuses it without naming a
-    /// time for the next request. Default 30 s. With 0 the node asks the origin every time.
+    /// How long "not found" and "forbidden" results are cached. Default 30 s; 0 disables the cache. Updates, pins and
+    /// webhooks bypass it.
     #[serde(with = "humantime_serde")]
     pub not_found_ttl: Duration,
-    /// How long a member has to be dead before other nodes copy its keys. Default 60 s: longer than
-    /// a restart, so that a restart moves nothing. Each node waits up to a quarter longer, so that
-    /// not all of them begin at once.
+    /// How long a member must be dead before its keys are replicated elsewhere. Default 60 s, so that a restart moves
+    /// nothing. Each node adds up to 25 % of jitter.
     #[serde(with = "humantime_serde")]
     pub repair_delay: Duration,
-    /// How long a dead member stays on the list, with the keys it had: 1 s to a year, default a
-    /// week. The member stays longer while only dead members have some key. Choose longer than
-    /// machines are usually away: a member that returns later joins as a new one, and may bring
-    /// back keys that were forgotten meanwhile. Has no effect where etcd coordinates.
+    /// The dead member TTL (`--dead-member-ttl`): how long a dead member and its claims stay listed. 1 s to a year,
+    /// default a week. It stays longer while only dead members hold one of its keys. Choose more than the usual
+    /// downtime: a member that returns later may bring back forgotten keys. It has no effect with etcd.
     #[serde(with = "humantime_serde")]
+    #[doc(alias = "dead_member_ttl")]
     pub dead_kept: Duration,
-    /// When the cluster loses more than this share of its members within `mass_failure_pause`,
-    /// nodes copy nothing because of it: 0.0 to 1.0, default 0.5; with 1.0 they always copy. For
-    /// example, when 6 of 10 machines vanish together, a switch is the likelier cause.
+    /// Repairs pause if more than this share of the members is lost within `mass_failure_pause`: 0.0 to 1.0, default
+    /// 0.5; 1.0 disables the pause. If 6 of 10 machines vanish together, a network failure is the likely cause.
     pub mass_failure_share: f64,
-    /// For how long a loss counts towards `mass_failure_share`, and so for how long nodes hold
-    /// repairs back at most if no member returns. Default 30 min: enough for an operator to look.
+    /// How long a loss counts towards `mass_failure_share`, which is also the longest pause of repairs. Default 30 min,
+    /// to give an operator time to react.
     #[serde(with = "humantime_serde")]
     pub mass_failure_pause: Duration,
-    /// How often a node asks the origin for news of held keys that begin with a prefix. The longest
-    /// prefix of a key counts; the empty prefix covers all keys. All nodes must have the same
-    /// table. Default none: nodes refresh a held key when a client asks for it (`update`).
+    /// Background refresh policies by key prefix. The longest matching prefix wins, and the empty prefix matches all
+    /// keys. It must be the same on all nodes. Default: no background refreshes.
     pub refresh: BTreeMap<String, RefreshPolicy>,
-    /// How long copies stay after the origin has deleted a key, counted from the refresh that noticed it, for
-    /// as long as the node that refreshes the key runs. Default 0: nodes keep the copies. Then all of them drop
-    /// the key, unless it is pinned or has come back.
+    /// How long copies are kept after a refresh finds a key deleted at its origin. Default 0: forever. The timer
+    /// restarts with the refreshing node. Pinned keys and keys that the origin denies are never dropped. Neither is a
+    /// key if at least three keys of its origin, and over half of a sample, are missing: forges respond with 404 to a
+    /// token that has lost its access.
     #[serde(with = "humantime_serde")]
     pub drop_deleted: Duration,
-    /// The time within which a node reads all its data once to find damage, such as flipped bits on a disk.
-    /// Default 30 days. With 0, the node checks only what it reads for requests. Damaged copies are made anew.
+    /// The period in which a node reads all its data once to detect corruption. Default 30 days. With 0, data is only
+    /// verified when it is served. Damaged copies are replaced.
     #[serde(with = "humantime_serde")]
     pub scrub_interval: Duration,
-    /// Bytes per second that this node reads for that. Default 50,000,000; with 0 there is no limit.
+    /// The read rate limit for scrubbing, in bytes per second. Default 50,000,000; 0 is unlimited.
     pub scrub_bytes_per_second: u64,
-    /// How many requests this node may send to the origin of keys that begin with a prefix. The
-    /// longest prefix of a key counts. Default none: `updaters` is the only limit. End a host with
-    /// a slash.
-    pub upstreams: BTreeMap<String, UpstreamLimit>,
-    /// How often a node goes through all keys to determine what it should hold. Default 5 min. The
-    /// node also acts on each change at once, so this only catches changes that it missed.
+    /// Origin limits (`--origin-limits`) of this node, by key prefix. The longest matching prefix wins; end a host name
+    /// with a slash. Default: none, so only `updaters` limits requests.
+    #[doc(alias = "origin_limits")]
+    pub upstreams: BTreeMap<String, OriginLimit>,
+    /// How often a node checks the placement of all keys. Default 5 min. Changes are handled immediately, so this only
+    /// catches missed ones.
     #[serde(with = "humantime_serde")]
     pub balance_interval: Duration,
-    /// How long a node keeps a surplus replica after it became surplus. Default 60 s: members that
-    /// come and go quickly then cost no copies.
+    /// How long a surplus replica is kept. Default 60 s, so that brief membership changes cause no copies.
     #[serde(with = "humantime_serde")]
     pub trim_delay: Duration,
-    /// How long a node that is requested to stop or to drain hands over the keys that only it
-    /// holds. Default 10 s: enough for a few large keys, and below what service managers grant. A
-    /// node with 0 hands over nothing when it stops.
+    /// How long a stopping or draining node spends handing over keys that only it holds. Default 10 s, which is below
+    /// the usual stop timeout of service managers. With 0, a stopping node hands over nothing.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
-    /// The share of its disk above which a node takes no new keys, and gives up copies that other
-    /// nodes have too: more than `disk_low`, at most 1, default 0.90. Leave space for the fetches
-    /// that run at once, `updaters` times the largest key.
+    /// The high watermark: the disk usage above which a node rejects new keys and evicts copies that other nodes also
+    /// hold. More than `disk_low` and at most 1; default 0.90. Leave space for `updaters` times the largest key.
     pub disk_high: f64,
-    /// The share of its disk below which such a node takes new keys again: more than 0, default
-    /// 0.80. Above it, the node does not copy a key that has enough replicas elsewhere only because
-    /// the key belongs here. The further this is below `disk_high`, the more the node gives up at a
-    /// time, and the less often.
+    /// The low watermark: the disk usage below which a full node accepts keys again. More than 0; default 0.80. Above
+    /// it, the node takes no copies just for rebalancing. A wider gap to `disk_high` makes evictions larger and rarer.
     pub disk_low: f64,
-    /// What becomes of the only copy of an unpinned key when no node takes new keys and only such
-    /// copies could be removed. `evict`, the default, gives up the least recently used copy, once
-    /// its origin reports that it has the key; so a cluster of caches continues to take keys. With
-    /// `keep`, nodes refuse new keys until an operator frees disk space. All nodes must have the
-    /// same value.
+    /// What to do when all nodes are full and only last copies of unpinned keys could be removed. `evict`, the default,
+    /// removes the least recently used one after its origin confirms that it still has the key. `keep` rejects new keys
+    /// until an operator frees space. It must be the same on all nodes.
     pub last_copies: LastCopies,
-    /// Requests a second for one key at one holder that make the key hot, if they continue for some
-    /// seconds. More nodes then keep the key, one after the other. Default 100; with 0 no key
-    /// becomes hot.
+    /// The sustained requests per second, at one holder, that make a key hot. A hot key gains replicas one at a time.
+    /// Default 100; 0 disables this.
     pub hot_rate: u32,
-    /// How many nodes more than usual keep a hot key: 0 to 7, default 2. At most 8 nodes keep a key
-    /// in all.
+    /// The maximum extra replicas of a hot key: 0 to 7, default 2. The total never exceeds 8.
     pub hot_replicas: usize,
     /// How long a key stays hot after its requests have fallen below a quarter of `hot_rate`.
     /// Default 60 s. After that, one replica is removed at a time.
     #[serde(with = "humantime_serde")]
     pub hot_hold: Duration,
-    /// Attempts at different holders that may fail before the request fails: 1 to 8, default 3.
+    /// How many holders a request tries before it fails: 1 to 8, default 3.
     pub attempts: usize,
-    /// Pace of gossip and failure detection.
+    /// The timing of gossip and failure detection.
     pub profile: Profile,
 }
 
@@ -228,8 +214,7 @@ impl Default for NodeConfig {
     }
 }
 
-/// What becomes of the only copy of a key when no node has free disk space; see
-/// [`NodeConfig::last_copies`].
+/// The policy for last copies when all nodes are full; see [`NodeConfig::last_copies`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -240,9 +225,9 @@ pub enum LastCopies {
     Keep,
 }
 
-/// A setting out of its range.
+/// A setting that is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{field}` is {value}, but has to be {range}")]
+#[error("`{field}` is {value}, but must be {range}")]
 pub struct ConfigError {
     /// Its name.
     pub field: &'static str,
@@ -268,7 +253,8 @@ impl NodeConfig {
             within((1..=REPLICAS_MAX).contains(replicas), "prefix_replicas", value, "1 to 8")?;
         }
         for (prefix, policy) in &self.refresh {
-            let range = "0, or an interval between `min` and `max`, of at most a year, and a jitter of 0 to 1";
+            let range =
+                "0, or an interval with `min` <= `interval` <= `max` <= `idle` <= 1 year, and a jitter of 0 to 1";
             within(policy.is_valid(), "refresh", format!("{policy:?} for {prefix:?}"), range)?;
         }
         for (prefix, limit) in &self.upstreams {
@@ -297,7 +283,7 @@ impl NodeConfig {
         positive("balance_interval", self.balance_interval)?;
         let kept = self.dead_kept;
         within(kept >= Duration::from_secs(1), "dead_kept", format!("{kept:?}"), "1 s to a year")?;
-        // Times are added to the clock, which has an end.
+        // Larger durations could overflow when added to the clock.
         for (field, value) in [
             ("update_timeout", self.update_timeout),
             ("request_patience", self.request_patience),
@@ -342,7 +328,7 @@ mod tests {
     #[test]
     fn a_value_out_of_range_is_named_with_its_range() {
         let config = NodeConfig { replicas: 0, ..NodeConfig::default() };
-        assert_eq!(config.check().unwrap_err().to_string(), "`replicas` is 0, but has to be 1 to 8");
+        assert_eq!(config.check().unwrap_err().to_string(), "`replicas` is 0, but must be 1 to 8");
         let config = NodeConfig { repair_delay: Duration::MAX, ..NodeConfig::default() };
         assert_eq!(config.check().unwrap_err().field, "repair_delay");
         let config = NodeConfig { seeds: vec!["nowhere".into()], ..NodeConfig::default() };

@@ -158,15 +158,15 @@ pub use self::core::{
     router::AvoidedPeer,
 };
 pub use client::{
-    Client, Condition, DrainError, ForecastError, Holding, Listed, Location, MemberStatus, MessageError, Nodes,
-    RemovedMember, Replied, RunningUpdate, Shortage, Status, Watched,
+    Client, Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, MessageError, Nodes,
+    RemovedMember, Replied, RunningUpdate, Shortage, Status, WatchEvent,
 };
 pub use key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{Node, NodeBuilder};
 pub use operations::{
     drain::{Drained, Draining},
-    events::{Heard, History},
+    events::{EventItem, History},
     explain::{Explanation, NodeReport, RingStep, Unanswered},
     update::UpdatedReplica,
 };
@@ -177,6 +177,9 @@ pub use runtime::lifecycle::ActorKind;
 pub use transport::{KeyTransport, PathError, PathTransport};
 pub use util::trace::TRACES;
 pub use wiring::{AdvertiseError, StartError, StopReason};
+
+// Former names. Unlike a type alias, a re-export also works in `use Watched::*`.
+pub use self::{EventItem as Heard, KeyEntry as Listed, WatchEvent as Watched};
 
 /// The former name of [`NodeReport`].
 #[deprecated(note = "renamed to `NodeReport`")]

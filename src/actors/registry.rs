@@ -1,10 +1,9 @@
 //! The registry actor: owns this node's ledger, follows every other node's, keeps the index.
 //!
-//! Supervised by the node; a failure brings the whole set back under a new incarnation with an
-//! empty ledger and a new scan, since a version must never be given out twice. *In*: claims from
-//! updater, router and scan; views and ledger marks from membership; deltas from followers and
-//! pulls. *Out*: the index, which all actors read; changed keys to the balancer; deltas to the
-//! nodes that follow this one.
+//! Supervised by the node. A failure restarts all actors under a new incarnation, with an empty ledger and a new scan,
+//! because a version must never be reused. *In*: claims from the updater, the router and the scan; views and ledger
+//! digests from membership; deltas from feeds and pulls. *Out*: the index; changed keys to the balancer; deltas to
+//! followers.
 //!
 //! ```text
 //!   live member appears --> follow task: position? -> feed -> Received, Received, ... (again after a broken feed)
@@ -63,7 +62,7 @@ pub(crate) enum Message {
 receives!(Message: Asked(Request), OfLedgers(ledgers::Request));
 
 parts! {
-    /// What the registry uses of the node.
+    /// The parts of the node used by the registry.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, events;
         asks: membership, ledgers, balancer;
@@ -285,7 +284,7 @@ impl State {
                 self.follows.insert(name.clone(), (incarnation, task));
             }
         }
-        self.forget_strangers(&view).await;
+        self.drop_non_members(&view).await;
         self.index_listed(&view).await;
         // A node that has a newer version is back, or gone.
         let differing = self.freshness.differing().into_iter();
@@ -296,7 +295,7 @@ impl State {
     }
 
     /// Drops the ledgers of nodes that membership no longer remembers.
-    async fn forget_strangers(&mut self, view: &View) {
+    async fn drop_non_members(&mut self, view: &View) {
         for name in self.replicas.strangers(view) {
             self.drop_replica(&name).await;
         }
@@ -312,7 +311,7 @@ impl State {
         }
     }
 
-    /// Sends the changes in parts, because there may be many.
+    /// Drops a ledger replica, and reports the changed keys in batches.
     async fn drop_replica(&mut self, name: &NodeName) {
         let Some(replica) = self.replicas.remove(name) else { return };
         let mut keys = replica.states().map(|(key, _)| key.clone());
@@ -343,10 +342,9 @@ impl State {
         self.consider_serving();
     }
 
-    /// Two ledgers have the same version and different content, which is a defect. The node reads
-    /// the ledger again from the start.
+    /// Pulls a ledger again from the start after a digest mismatch, which indicates a bug.
     async fn start_over(&mut self, name: &NodeName, myself: &ActorRef<Message>) {
-        error!(member = %name, "the copy of this member's ledger does not match its digest; reading it anew");
+        error!(member = %name, "the replica of this member's ledger does not match its digest; pulling it again");
         self.mismatches += 1;
         self.drop_replica(name).await;
         self.follows.remove(name);
@@ -369,7 +367,7 @@ impl State {
         });
     }
 
-    /// Applies a part of the ledger of `node`. Returns whether it fits.
+    /// Applies a delta of the ledger of `node`. Returns whether it continues the replica.
     fn received(&mut self, node: &NodeName, mut delta: Delta, sender: Sender) -> bool {
         let view = self.parts.lookup.view.load();
         if view.member(node).is_none() && !view.reported_dead().contains(node) {
@@ -384,7 +382,7 @@ impl State {
         match applied {
             Ok(changes) if !changes.is_empty() => self.index_changes(node, changes),
             Ok(_) => {}
-            Err(error) => debug!(member = %node, %error, "a part of its ledger does not fit"),
+            Err(error) => debug!(member = %node, %error, "rejected a ledger delta"),
         }
         self.consider_serving();
         fits
@@ -416,7 +414,7 @@ impl State {
         self.following.is_caught_up(|name| self.replicas.known(name))
     }
 
-    /// A joining node serves once it knows which keys the others hold, or at once if it is alone.
+    /// Moves a joining node to serving once it knows its peers' keys, or immediately if it is alone.
     fn consider_serving(&mut self) {
         let alone = || self.parts.lookup.view.load().alive().nth(1).is_none();
         let has_seeds = !self.parts.context.config.seeds.is_empty();
@@ -434,7 +432,7 @@ impl State {
         if self.arrival.is_due(company) && self.parts.membership.announce(AdvertisedState::Serving).is_ok() {
             self.arrival.announced();
             if has_seeds && alone() {
-                warn!("no seed answers; serving alone until one does");
+                warn!("no seed is reachable; serving alone until one is");
             }
         }
     }
@@ -466,7 +464,7 @@ fn options(context: &Context) -> LedgerOptions {
     LedgerOptions { tombstones_kept_min: context.limits.tombstones, ..LedgerOptions::default() }
 }
 
-/// What `name` has of `key` by its claim.
+/// Returns the copy of `key` that `name` claims.
 fn copy_of(me: &NodeName, writer: &LedgerWriter, replicas: &Replicas, name: &NodeName, key: &Key) -> Option<Copied> {
     if name == me {
         let (_, claim) = writer.ledger().claim(key)?;

@@ -1,5 +1,4 @@
-//! The router actor: keeps the table of peers in step with membership, and sums up what requests
-//! have observed of the peers.
+//! The router actor: keeps the peer table in sync with membership, and aggregates latency statistics.
 //!
 //! Supervised by the node and restarted alone; requests continue meanwhile with the table they have.
 //! *In*: new views; what requests have written into the table. *Out*: the published [`PeerStats`]
@@ -19,7 +18,7 @@ use crate::{
     },
 };
 
-/// How often the observations are summed up: a few microseconds of work for each peer.
+/// The aggregation interval. Each run takes a few microseconds per peer.
 const TICK: Duration = Duration::from_secs(1);
 
 pub(crate) enum Message {
@@ -27,14 +26,14 @@ pub(crate) enum Message {
     Asked(Envelope<Request>),
     /// A new view was published.
     MembersChanged,
-    /// Sum up what was observed.
+    /// Aggregate the statistics.
     Tick,
 }
 
 receives!(Message: Asked(Request));
 
 parts! {
-    /// What the router uses of the node.
+    /// The parts of the node used by the router.
     pub(crate) struct Parts {
         takes: context, lookup, routing;
     }

@@ -422,9 +422,9 @@ pub struct Listed {
     pub bytes: Option<u64>,
 }
 
-impl From<crate::Listed> for Listed {
-    fn from(listed: crate::Listed) -> Self {
-        let crate::Listed { key, holders, reason, bytes } = listed;
+impl From<crate::KeyEntry> for Listed {
+    fn from(listed: crate::KeyEntry) -> Self {
+        let crate::KeyEntry { key, holders, reason, bytes } = listed;
         Self { key, holders: documents(holders), reason, bytes }
     }
 }

@@ -1,4 +1,4 @@
-//! Keys that are in a certain state somewhere, and why.
+//! Lists keys by state, with reasons and sizes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,43 +15,42 @@ use crate::{
     runtime::ports::registry::Which,
 };
 
-/// Keys about which this node asks the nodes concerned, and how many at once.
+/// How many keys get a reason from their nodes, and how many of those queries run concurrently.
 const EXPLAINED: usize = 16;
-const ASKED_AT_ONCE: usize = 8;
-/// How long this node collects sizes. Each may cost a run of git on the node that has the key.
+const QUERY_CONCURRENCY: usize = 8;
+/// The time limit for collecting sizes. Each one may run git on a holder.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is said of a key to list it.
+/// A filter for [`Client::keys_that_are`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Condition {
-    /// A live node is in this state with it.
+    /// The key has this state on a live node. `Failed` includes keys with an [origin problem](crate::OriginProblem).
     On(HoldingState),
-    /// More nodes than usual keep it, because it is requested often.
+    /// The key has extra replicas because of its request rate.
     Hot,
     /// Any known key, except the [children](Client::children) of a known key, which count towards its size.
     TopLevel,
 }
 
-/// A key that was listed for its state.
+/// An entry in a list of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Listed {
+pub struct KeyEntry {
     /// The key.
     pub key: Key,
     /// The live nodes that have a claim on it, by name.
     pub holders: Vec<Holding>,
-    /// What the nodes concerned say: since when it fails and why, and what they wait for. Absent for later ones of a
-    /// long list.
+    /// The errors and blockers that its nodes report. In a long list, only the first keys may have one.
     pub reason: Option<String>,
-    /// How many bytes it takes, if that was asked for and a node reported it in time.
+    /// The size of one copy, including its children, if sizes were requested and arrived in time.
     pub bytes: Option<u64>,
 }
 
 impl Client {
-    /// The first `limit` keys that begin with `prefix` and meet the condition, in order. Walks over all known keys, and
-    /// asks the nodes concerned about the first ones. Cancel safe.
-    pub async fn keys_that_are(&self, condition: Condition, prefix: &str, limit: usize, sizes: bool) -> Vec<Listed> {
+    /// Returns the first `limit` keys with `prefix` that meet `condition`, in order. It may scan all known keys, and
+    /// queries other nodes for reasons and sizes. Cancel safe.
+    pub async fn keys_that_are(&self, condition: Condition, prefix: &str, limit: usize, sizes: bool) -> Vec<KeyEntry> {
         let keys: Vec<Key> = match condition {
             Condition::TopLevel => self.top_level_keys(prefix, limit).await,
             Condition::Hot => {
@@ -66,25 +65,25 @@ impl Client {
             _ => BTreeMap::new(),
         };
         let keys: BTreeSet<Key> = keys.into_iter().chain(reasons.keys().cloned()).collect();
-        let entry = |key: Key| Listed {
+        let entry = |key: Key| KeyEntry {
             holders: self.holders(&key),
             reason: reasons.remove(&key).map(|all| all.join("; ")),
             bytes: None,
             key,
         };
-        let mut listed: Vec<Listed> = keys.into_iter().take(limit).map(entry).collect();
+        let mut listed: Vec<KeyEntry> = keys.into_iter().take(limit).map(entry).collect();
         let unexplained = listed.iter_mut().filter(|one| one.reason.is_none());
         let asked = unexplained.take(EXPLAINED).map(|one| async { one.reason = self.reason(&one.key).await });
-        futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked).await;
+        futures::stream::iter(asked).for_each_concurrent(QUERY_CONCURRENCY, |asked| asked).await;
         if sizes {
             let asked = listed.iter_mut().map(|one| async { one.bytes = self.total_size(&one.key).await });
-            let all = futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked);
+            let all = futures::stream::iter(asked).for_each_concurrent(QUERY_CONCURRENCY, |asked| asked);
             let _ = tokio::time::timeout(SIZES_TIMEOUT, all).await;
         }
         listed
     }
 
-    /// Walks over all keys only where any of them may be meant.
+    /// Returns the keys that have `state` on a live node.
     async fn keys_on(&self, state: HoldingState, prefix: &str, limit: usize) -> Vec<Key> {
         let which = if state == HoldingState::Ready { Which::All } else { Which::Unready };
         let is_in_it = |key: &Key| {
@@ -101,8 +100,8 @@ impl Client {
         key_sets::find(&self.shared.as_ref().into(), Which::All, prefix, limit, is_top_level).await.unwrap_or_default()
     }
 
-    /// Collects the keys with an origin problem, and each member's reason. It asks every member, because gossip lags behind a
-    /// failure that the operator has just seen.
+    /// Collects the keys with an origin problem, and each member's reason. It asks every member, because gossip lags
+    /// behind a failure that the operator has just seen.
     async fn failing_at_origin(&self, prefix: &str, limit: usize) -> BTreeMap<Key, Vec<String>> {
         let (parts, view) = (self.shared.as_ref().into(), self.view());
         let nodes: Vec<_> = view.alive().filter(|member| !member.observer).map(|member| &member.name).collect();

@@ -1,4 +1,4 @@
-//! What the metrics of a node are made of, and its settings for a recording.
+//! The data behind a node's metrics.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use crate::{
     },
 };
 
-/// The state of a node at one moment, and its counts since the start.
+/// A snapshot of a node's gauges and counters.
 #[derive(Debug)]
 pub(crate) struct Measured {
     pub(crate) status: Status,
     pub(crate) members: Vec<Member>,
-    /// How many events there were, by kind.
+    /// Event counts by kind.
     pub(crate) events: BTreeMap<&'static str, u64>,
-    /// How many changes of other ledgers are announced and not known here.
+    /// Ledger changes that peers have announced but that have not arrived yet.
     pub(crate) lag: u64,
-    /// The work that waits for an updater, and the work that has one.
+    /// Queued and running updates.
     pub(crate) updates: [Backlog; 2],
     pub(crate) fetches: BTreeMap<Source, Fetches>,
-    /// How often requests asked a node, and why.
+    /// Attempt counts by reason.
     pub(crate) attempts: [(Nature, u64); 4],
     /// Origin checks by result.
     pub(crate) validations: Vec<(&'static str, u64)>,
@@ -39,14 +39,14 @@ pub(crate) struct Measured {
 #[derive(Debug)]
 pub(crate) struct Actor {
     pub(crate) name: &'static str,
-    /// Requests that it has not taken yet.
+    /// The length of its mailbox.
     pub(crate) waiting: usize,
-    /// How often it failed and was started again.
+    /// Restarts after failures.
     pub(crate) restarts: u64,
 }
 
 impl Client {
-    /// The state of this node for its metrics.
+    /// Collects this node's metrics.
     pub(crate) async fn measured(&self) -> Measured {
         let (shared, ports) = (&self.shared, &self.shared.ports);
         let summary = ports.registry.summarize().await.unwrap_or_default();

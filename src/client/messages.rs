@@ -1,4 +1,4 @@
-//! Messages to keys, which code of the program answers at the nodes that hold them.
+//! Typed messages to keys. Application handlers process them on the nodes that hold the keys.
 
 use bytes::Bytes;
 use futures::{
@@ -16,32 +16,32 @@ use crate::{
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
 
-/// Longest message, in bytes: nodes keep it until it is answered.
+/// The size limit of a message. Nodes buffer it until the reply.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// How many keys a walk over many works on at once.
-const KEYS_AT_ONCE: usize = 32;
+/// The concurrency of [`Client::map`].
+const MAP_CONCURRENCY: usize = 32;
 
 /// Why a message has no reply.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// It cannot be sent: JSON has no form for it, or it is longer than 256 KiB.
+    /// The message cannot be serialized to JSON, or exceeds 256 KiB.
     #[error("the message cannot be sent: {0}")]
     NotSent(String),
-    /// No node could take it. The error names what each one said.
+    /// No node accepted the message. The error lists each attempt.
     #[error(transparent)]
     Route(#[from] RouteError),
     /// No holder has a handler for this message and version.
     #[error("{node} has no handler for {message}, only for {known}")]
     Unknown {
-        /// The node that was asked last.
+        /// The last node that was tried.
         node: NodeName,
         /// The name and the version of the message.
         message: String,
-        /// Those that it has handlers for.
+        /// The messages that the node has handlers for.
         known: String,
     },
-    /// The handler reported an error, panicked, took too long, or cannot read the message.
+    /// The handler returned an error, panicked, timed out, or could not parse the message.
     #[error("{node}: {reason}")]
     Handler {
         /// The node on which it ran.
@@ -49,7 +49,7 @@ pub enum MessageError {
         /// Its error.
         reason: String,
     },
-    /// The reply broke off, or is none to this message. The node may have acted on the message.
+    /// The reply was truncated or has the wrong type. The node may have processed the message.
     #[error("the reply of {node} cannot be read: {reason}")]
     Reply {
         /// The node that replied.
@@ -59,14 +59,14 @@ pub enum MessageError {
     },
 }
 
-/// What a node has replied to a message.
+/// One node's reply to a message.
 pub type Replied<M> = Result<<M as Message>::Reply, MessageError>;
 
 impl Client {
-    /// Has a node that holds `key` answer `message` by its [handler](crate::provider::Handlers): this node if it is one. As
-    /// with a request for data, a key that no node holds is fetched first, and
-    /// [`request_patience`](crate::config::NodeConfig::request_patience) is the limit. If the node fails, another holder gets
-    /// the message only if it is [repeatable](Message::REPEATABLE), or the node has not acted on it.
+    /// Sends `message` to the [handler](crate::provider::Handlers) on a holder of `key`, preferring this node. A key
+    /// that no node holds is fetched first, within the [request timeout](crate::config::NodeConfig::request_patience).
+    /// After a failure, the message is retried on another holder only if it is [repeatable](Message::REPEATABLE) or was
+    /// not processed.
     ///
     /// Dropping the future cancels the handler.
     ///
@@ -77,7 +77,8 @@ impl Client {
         only::<M>(node, replies).await
     }
 
-    /// The same for a handler with any number of replies. A node that fails after the first one ends them with an error.
+    /// Like [`Client::call`], for a handler that streams replies. If the node fails after the first reply, the stream
+    /// ends with an error.
     ///
     /// # Errors
     /// See [`MessageError`].
@@ -89,8 +90,8 @@ impl Client {
         Ok(self.send::<M>(key, text_of(&message)?).await?.1)
     }
 
-    /// Has every live node that holds `key` answer `message`. Returns what each said, by name; nothing if no node holds the
-    /// key.
+    /// Sends `message` to every live holder of `key`, and returns the results ordered by node. The result is empty if
+    /// no node holds the key.
     ///
     /// # Errors
     /// The message cannot be sent.
@@ -110,9 +111,8 @@ impl Client {
         Ok(futures::future::join_all(asked).await)
     }
 
-    /// Has `message` answered for each known key that begins with `prefix`, next to its data. The replies come in the order
-    /// of the keys, for 32 keys at once at most, and only as fast as they are read. To go on with a walk that was interrupted,
-    /// give the last key as `after`.
+    /// Sends `message` to each known key with `prefix`. Replies arrive in key order, with backpressure and at most 32
+    /// calls in flight. To resume, pass the last key as `after`.
     ///
     /// # Errors
     /// The message cannot be sent.
@@ -142,10 +142,10 @@ impl Client {
                 (key, reply)
             }
         };
-        Ok(pages.flatten().map(call).buffered(KEYS_AT_ONCE).boxed())
+        Ok(pages.flatten().map(call).buffered(MAP_CONCURRENCY).boxed())
     }
 
-    /// Has `node` answer the message with this text.
+    /// Sends a serialized message to `node`.
     pub(crate) async fn call_at<M: Message>(
         &self,
         node: &NodeName,
@@ -159,7 +159,7 @@ impl Client {
         })
     }
 
-    /// Sends the text of a message, and returns the node that answers.
+    /// Routes a serialized message, and returns the response with the node that sent it.
     async fn send<M: Message>(
         &self,
         key: &Key,
@@ -175,7 +175,7 @@ impl Client {
 pub(crate) fn text_of<M: Message>(message: &M) -> Result<Bytes, MessageError> {
     let text = serde_json::to_vec(message).map_err(|error| MessageError::NotSent(error.to_string()))?;
     if text.len() > MESSAGE_BYTES_MAX {
-        let reason = format!("it has {} bytes, and {MESSAGE_BYTES_MAX} are allowed", text.len());
+        let reason = format!("it has {} bytes, but the limit is {MESSAGE_BYTES_MAX}", text.len());
         return Err(MessageError::NotSent(reason));
     }
     Ok(text.into())
@@ -187,13 +187,13 @@ fn request<M: Message>(text: Bytes) -> Request<Body> {
     request
 }
 
-/// The error of a message that only `node` got.
+/// Builds the error for a message that was sent only to `node`.
 fn alone(key: &Key, node: &NodeName, error: AttemptError) -> MessageError {
     let attempts = vec![Attempt { node: node.clone(), error }];
     RouteError::Failed { key: key.clone(), retry_after: retry_after(&attempts), attempts }.into()
 }
 
-/// The replies in the response of `node`.
+/// Parses the replies in a response.
 async fn read<M: Message>(
     node: NodeName,
     response: Response<Body>,
@@ -222,7 +222,7 @@ async fn read<M: Message>(
     })
 }
 
-/// The reply of a handler that has one.
+/// Returns the single reply of a handler.
 async fn only<M: Message>(node: NodeName, mut replies: BoxStream<'static, Replied<M>>) -> Replied<M> {
     let missing = || MessageError::Reply { node, reason: "it is empty".to_owned() };
     replies.next().await.unwrap_or_else(|| Err(missing()))

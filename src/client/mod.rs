@@ -1,14 +1,13 @@
 //! Access to the cluster: its members, the holders of keys, and requests for data.
 //!
-//! A client answers all reads from this process's own memory, also when the process is cut off from
-//! all other nodes.
+//! Lookups are served from local memory, so they also work while this process is partitioned from the cluster.
 
+#[cfg(feature = "gateway")]
+mod anonymized;
 mod listed;
 #[cfg(feature = "metrics")]
 mod measured;
 mod messages;
-#[cfg(feature = "gateway")]
-mod nameless;
 mod ownership;
 mod reports;
 mod status;
@@ -19,7 +18,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
 
-pub use self::listed::{Condition, Listed};
+pub use self::listed::{Condition, KeyEntry};
 #[cfg(feature = "metrics")]
 pub(crate) use self::measured::Measured;
 pub(crate) use self::messages::text_of;
@@ -28,7 +27,7 @@ pub use self::{
     reports::{
         DrainError, ForecastError, Holding, Location, MemberStatus, RemovedMember, RunningUpdate, Shortage, Status,
     },
-    watching::Watched,
+    watching::WatchEvent,
 };
 use crate::{
     config::{Changeable, ConfigError, NodeConfig, REPLICAS_MAX},
@@ -45,14 +44,13 @@ use crate::{
         wire::calls,
     },
     operations::{
-        activity,
+        activity, broadcast_intent,
         drain::{Drained, drain},
-        events::{self, Heard, History, Start},
+        events::{self, EventItem, History, Start},
         explain::{Explanation, explain, size},
         forget, key_sets,
         pages::pages,
         sole_copies::keys_only_with,
-        spread,
         update::{UpdatedReplica, update, update_at_least},
     },
     provider::{Admission, AtLeast, UpdateError},
@@ -61,27 +59,26 @@ use crate::{
     transport::{KeyTransport, PathTransport},
 };
 
-/// Sizes of keys that a client requests at once, and how long it does so in all. Each size may cost
-/// a run of git on the node that has the key.
-const SIZES_AT_ONCE: usize = 8;
+/// The concurrency and total time limit of size queries. Each one may run git on a holder.
+const SIZES_CONCURRENCY: usize = 8;
 const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A few node names, inline.
+/// A short list of node names, stored inline.
 pub type Nodes = Names;
 
 /// A handle to the cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
-    /// The observer that this client is, if it joined on its own.
+    /// The observer node behind this client, if it joined on its own.
     observer: Option<Arc<Box<dyn Observer>>>,
 }
 
-/// The node that a client is, if it joined on its own.
+/// The node behind a client that joined on its own.
 #[async_trait]
 pub(crate) trait Observer: Send + Sync {
-    /// Ends the observer in good order.
+    /// Shuts the observer down gracefully.
     async fn leave(self: Box<Self>);
 }
 
@@ -94,7 +91,7 @@ impl Client {
         &self.shared
     }
 
-    /// A client of the observer that it joined as, which ends when `observer` is dropped.
+    /// Creates a client that owns `observer`.
     pub(crate) fn of_observer(shared: Arc<Shared>, observer: Box<dyn Observer>) -> Self {
         Self { shared, observer: Some(Arc::new(observer)) }
     }
@@ -106,7 +103,7 @@ impl Client {
         }
     }
 
-    /// The members and the ring, as of now.
+    /// Returns a snapshot of the members and the ring.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.shared.lookup.view.snapshot()
@@ -117,24 +114,24 @@ impl Client {
         self.shared.lookup.view.wait_for(condition).await
     }
 
-    /// All known members by name, including the dead. Members that are gone or leaving accept
-    /// nothing; the [view](Client::view) keeps their last report, which holds their place.
+    /// Returns all known members ordered by name, including dead ones. Departed and leaving members are reported as not
+    /// accepting keys; the [view](Client::view) keeps their last announced state.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let view = self.shared.lookup.view.load();
-        let takes_keys = |member: &Member| member.accepting && view.is_staying(&member.name);
-        view.members().map(|member| Member { accepting: takes_keys(member), ..member.clone() }).collect()
+        let accepts_keys = |member: &Member| member.accepting && view.is_staying(&member.name);
+        view.members().map(|member| Member { accepting: accepts_keys(member), ..member.clone() }).collect()
     }
 
-    /// Live members that hold `key` ready, in no particular order. Local, lock-free, and without
-    /// allocation for up to four of them.
+    /// Returns the live members with a ready copy of `key`, in no particular order. The lookup is local and lock-free,
+    /// and does not allocate for up to four nodes.
     #[must_use]
     pub fn nodes_for_key(&self, key: &Key) -> Nodes {
         self.shared.lookup.ready_holders(key)
     }
 
-    /// The keys that `node` holds ready, in order. Walks over all known keys. Keys are missing while `node` scans its
-    /// disk, and while the registry here restarts: see [`Status::converged`].
+    /// Returns the keys that `node` can serve, in order, by scanning all known keys. The list is incomplete while
+    /// `node` scans its disk or the local registry restarts; see [`Status::converged`].
     pub async fn keys_for_node(&self, node: &NodeName) -> Vec<Key> {
         let is_ready = |key: &Key| self.shared.lookup.index.state(key, node).is_some_and(HolderState::is_there);
         let mut found = Vec::new();
@@ -145,12 +142,12 @@ impl Client {
         found
     }
 
-    /// At most `limit` known keys that begin with `prefix`, in order, beginning after `after`.
+    /// Returns up to `limit` known keys with `prefix` that follow `after`, in order.
     pub async fn keys(&self, prefix: &str, after: Option<Key>, limit: usize) -> Vec<Key> {
         self.shared.ports.registry.keys(Which::All, after, prefix, limit).await.unwrap_or_default()
     }
 
-    /// The nodes that hold `key` and the nodes that should.
+    /// Returns the holders and owners of `key`.
     #[must_use]
     pub fn locate(&self, key: &Key) -> Location {
         let owners = self.shared.lookup.owners(&self.shared.lookup.view.load(), key).into_vec();
@@ -162,19 +159,18 @@ impl Client {
         }
     }
 
-    /// The nodes that hold `key` and the nodes that should, why, and what is about to happen to the
-    /// key. The client asks the nodes concerned, for a few seconds at most.
+    /// Explains the placement of `key` and what its nodes plan to do with it. Querying them takes a few seconds at
+    /// most.
     ///
     /// Cancel safe.
     pub async fn explain(&self, key: &Key) -> Explanation {
         explain(&self.shared, key).await
     }
 
-    /// Removes a member that is gone for good from the lists of all nodes, with what they know
-    /// about its keys. When this returns, the member is off this node's list; the other nodes learn
-    /// it within seconds. A member that is started again joins as any other.
+    /// Removes a permanently lost member and its claims. The removal applies here on return, and reaches the other
+    /// nodes within seconds. If the member starts again, it joins as a new one.
     ///
-    /// After cancellation the member may be on the list or off it.
+    /// If the call is cancelled, the member may or may not have been removed.
     ///
     /// # Errors
     /// See [`RemoveError`].
@@ -196,8 +192,8 @@ impl Client {
         Ok(RemovedMember { node: name.clone(), only_there: sole.get(name).copied().unwrap_or(0) })
     }
 
-    /// Brings every replica of `key` up to date: one holder asks the origin, the others copy from
-    /// it. If no node holds the key, the first owner fetches it. Returns what each node reported.
+    /// Updates every replica of `key`: one holder fetches from the origin, regardless of cached failures, and the
+    /// others copy from it. If no node holds the key, its first owner fetches it. Returns each node's result.
     ///
     /// Cancelling stops the waiting, not the updates.
     ///
@@ -205,24 +201,23 @@ impl Client {
     /// The key could not be fetched, or the node that fetches it from the origin failed.
     pub async fn update(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
         let updated = update(&self.shared, key).await;
-        // Who requests it from now on gets no response from before.
+        // Invalidate cached responses.
         self.shared.lookup.index.count_change(key);
         updated
     }
 
-    /// Brings every replica of `key` to `wanted` at least, such as a commit that was pushed a moment ago. The
-    /// origin is asked only if the copies lack it, and once for all who wait.
+    /// Updates every replica of `key` to at least `wanted`, such as a commit that was just pushed. The origin is
+    /// contacted only if the copies lack it, and concurrent callers share that request.
     ///
     /// # Errors
-    /// The origin lacks it, too, or cannot be asked.
+    /// The origin does not have it, or is unavailable.
     pub async fn update_at_least(&self, key: &Key, wanted: &AtLeast) -> Result<Vec<UpdatedReplica>, RouteError> {
         let updated = update_at_least(&self.shared, key, wanted).await;
         self.shared.lookup.index.count_change(key);
         updated
     }
 
-    /// The key of the repository that a forge names by these URLs or this path; see
-    /// [`Provider::key_of_repository`]. `None` for an observer.
+    /// Maps a repository's URLs or path to its key; see [`Provider::key_of_repository`]. Returns `None` on an observer.
     ///
     /// [`Provider::key_of_repository`]: crate::provider::Provider::key_of_repository
     #[must_use]
@@ -230,13 +225,13 @@ impl Client {
         self.shared.context.provider.as_ref()?.key_of_repository(urls, path)
     }
 
-    /// Keeps `key` on `replicas` nodes from now on (`None`: on as many as the settings require),
-    /// even if no client requests it. For example, `Some(3)` keeps it on three nodes. A key with a
-    /// `*` (any run of characters, slashes included) or a `?` (any single one) is a pattern: it
-    /// applies to the keys that match it and that a client has requested.
+    /// Pins `key` to `replicas` nodes, or to the configured number with `None`. The key is fetched without waiting for
+    /// a request, even if the origin recently lacked it. Its [children](Client::children) inherit the pin. A key with
+    /// `*` (any characters, including slashes) or `?` (one character) is a pattern, and pins matching keys once they
+    /// have been requested.
     ///
-    /// Returns when the intent is on the disk of this node and of all members that this node can
-    /// reach now. The result names them. After cancellation the intent may be in force or not.
+    /// Returns when the pin is durable on this node and on all reachable members, which the result lists. If the call
+    /// is cancelled, the pin may or may not apply.
     ///
     /// # Errors
     /// See [`IntentError`].
@@ -248,21 +243,20 @@ impl Client {
             let may = if catalog::is_pattern(key) { provider.may_fetch_some(key) } else { provider.may_fetch(key) };
             may.map_err(|reason| IntentError::Refused { key: key.clone(), reason })?;
         }
-        spread::write(&self.shared.as_ref().into(), key.clone(), Intent::Pin { replicas }).await
+        broadcast_intent::write(&self.shared.as_ref().into(), key.clone(), Intent::Pin { replicas }).await
     }
 
-    /// Keeps `key` like any unpinned key from now on. Patterns that match it still apply. See
-    /// [`Client::pin`].
+    /// Removes a [pin](Client::pin). Pinned patterns that match the key still apply.
     ///
     /// # Errors
     /// See [`IntentError`].
     pub async fn unpin(&self, key: &Key) -> Result<IntentAck, IntentError> {
-        spread::write(&self.shared.as_ref().into(), key.clone(), Intent::Unpin).await
+        broadcast_intent::write(&self.shared.as_ref().into(), key.clone(), Intent::Unpin).await
     }
 
-    /// Drops every copy of `key` and what nodes know about it, and unpins it. A member that is away
-    /// drops its copy when it returns. If a client requests the key afterwards, a node fetches it
-    /// again. See [`Client::pin`] for when this returns; copies are removed a moment later.
+    /// Unpins `key` and its [children](Client::children), and deletes all their copies. A member that is down deletes
+    /// its copies when it returns. A later request fetches the key again. Like [`Client::pin`], this returns when the
+    /// change is durable; the copies are deleted shortly after. For patterns, use [`Client::forget_matching`].
     ///
     /// # Errors
     /// See [`IntentError`].
@@ -273,8 +267,8 @@ impl Client {
         forget::key(&self.shared.as_ref().into(), key).await
     }
 
-    /// [Forgets](Client::forget) every known or pinned key that matches `pattern`; see [`Client::pin`] for the syntax. Pinned
-    /// patterns stay. [`IntentAck::keys`] is zero if nothing matches.
+    /// [Forgets](Client::forget) every known or pinned key that matches `pattern`; see [`Client::pin`] for the syntax.
+    /// Pinned patterns stay. [`IntentAck::keys`] is zero if nothing matches.
     ///
     /// # Errors
     /// See [`IntentError`]. Some keys may have been forgotten; repeating the call is safe.
@@ -282,22 +276,22 @@ impl Client {
         forget::matching(&self.shared.as_ref().into(), pattern).await
     }
 
-    /// Returns the known keys that match `pattern`, in order, without those that [belong](Client::children) to another key. See
-    /// [`Client::pin`] for the syntax.
+    /// Returns the known keys that match `pattern`, in order, without those that [belong](Client::children) to another
+    /// key. See [`Client::pin`] for the syntax.
     pub async fn keys_matching(&self, pattern: &Key) -> Vec<Key> {
         let (parts, pattern) = (self.shared.as_ref().into(), KeyPattern::new(pattern));
         let matches = |key: &Key| pattern.matches(key) && self.shared.lookup.policy.parent_of(key).is_none();
         key_sets::find(&parts, Which::All, pattern.prefix(), usize::MAX, matches).await.unwrap_or_default()
     }
 
-    /// Returns the known keys whose [parent](crate::provider::Provider::parent_of) is `key`, such as the LFS objects of a
-    /// repository. An observer has no provider and finds none.
+    /// Returns the known keys whose [parent](crate::provider::Provider::parent_of) is `key`, such as the LFS objects of
+    /// a repository. An observer has no provider and finds none.
     pub async fn children(&self, key: &Key) -> Vec<Key> {
         key_sets::children(&self.shared.as_ref().into(), key).await.unwrap_or_default()
     }
 
-    /// Returns whether a change of `key` at its origin calls for an [update](Client::update): the key is held, being fetched or
-    /// pinned, or an owner has recently failed to fetch it and may still have that result cached.
+    /// Returns whether a change of `key` at its origin calls for an [update](Client::update): the key is held, being
+    /// fetched or pinned, or an owner has recently failed to fetch it and may still have that result cached.
     pub async fn is_in_demand(&self, key: &Key) -> bool {
         let lookup = &self.shared.lookup;
         if !lookup.live_holders(key).is_empty() || self.has_pin(key) {
@@ -308,11 +302,11 @@ impl Client {
         replies.into_iter().flatten().any(|activity| activity.failed)
     }
 
-    /// Takes over the settings of `config` that can change while this node runs, until it stops: `refresh`,
-    /// `drop_deleted`, `upstreams` and `repair_bytes_per_second`. What waits for a limit follows the new one.
+    /// Applies the reloadable settings of `config`: `refresh`, `drop_deleted`, `upstreams` and
+    /// `repair_bytes_per_second`. New limits also apply to queued work.
     ///
     /// # Errors
-    /// A setting is out of its range; all stay as they are.
+    /// A setting is out of range. Nothing was changed.
     pub fn change_settings(&self, config: &NodeConfig) -> Result<(), ConfigError> {
         config.check()?;
         self.shared.context.present.send_replace(Changeable::of(config));
@@ -321,11 +315,11 @@ impl Client {
         Ok(())
     }
 
-    /// Proves the membership of this node with other credentials from now on. Connections that are up go on, so the
-    /// members may change theirs one after the other, as long as each accepts the certificates of all.
+    /// Replaces this node's cluster credentials. Open connections stay up, so members can rotate one at a time, as long
+    /// as each accepts the certificates of all others.
     ///
     /// # Errors
-    /// They cannot be read, or are not for this node; it keeps the ones that it has.
+    /// The credentials are unreadable or belong to another node. The old ones stay in use.
     pub fn change_credentials(&self, credentials: &Credentials) -> Result<(), IdentityError> {
         let context = &self.shared.context;
         let identity = Identity::new(&context.name, context.config.cluster.as_deref(), credentials)?;
@@ -333,11 +327,10 @@ impl Client {
         Ok(())
     }
 
-    /// Takes `node` out of service: the node takes no more keys, hands over the keys that only it
-    /// holds, for at most `patience` (`None`: as set for this node), and leaves. If it is the last
-    /// live holder of a key, it does not leave unless `force` is set, and the result names the
-    /// keys. The node continues to answer until it is stopped, and returns to service when it is
-    /// started again.
+    /// Takes `node` out of service. It stops accepting keys, hands over those that only it holds, and leaves.
+    /// `patience` is the timeout; `None` means this node's `drain_timeout`. Unless `force` is set, the last live holder
+    /// of a key does not leave, and the result lists such keys. The node serves requests until it is stopped, and
+    /// returns to service when it restarts.
     ///
     /// Cancelling leaves it draining.
     ///
@@ -363,9 +356,8 @@ impl Client {
         Ok(Drained { node: node.clone(), left, remaining, keys })
     }
 
-    /// What would move if the members changed in this way, according to the ring alone: the
-    /// forecast ignores full members and hot keys. Nothing is moved. Walks over all known keys, in
-    /// parts, and asks holders for the sizes of some that would move, to estimate the bytes.
+    /// Forecasts which keys a membership change would move, without moving any. It considers only the ring, not full
+    /// members or hot keys. It scans all known keys, and samples their sizes to estimate the bytes.
     ///
     /// # Errors
     /// The change removes a member that owns no keys, or the registry stops meanwhile.
@@ -387,66 +379,64 @@ impl Client {
         Ok(forecaster.finish(sizes))
     }
 
-    /// How many bytes some of these keys take, each where it is held. Covers as many keys as time
-    /// permits.
+    /// Returns the sizes of as many of `keys` as the time limit allows.
     async fn sizes(&self, keys: Vec<Key>) -> Vec<u64> {
         let sizes = futures::stream::iter(keys).map(|key| {
             let shared = self.shared.clone();
             async move { size(&shared, &key).await }
         });
-        let in_time = sizes.buffer_unordered(SIZES_AT_ONCE).take_until(Box::pin(tokio::time::sleep(SIZES_TIMEOUT)));
+        let in_time = sizes.buffer_unordered(SIZES_CONCURRENCY).take_until(Box::pin(tokio::time::sleep(SIZES_TIMEOUT)));
         in_time.filter_map(std::future::ready).collect().await
     }
 
-    /// Whether the catalog has a pin of exactly this key, which is not a pattern.
+    /// Returns whether `key` itself is pinned, ignoring patterns.
     pub(crate) fn has_pin(&self, key: &Key) -> bool {
         self.shared.lookup.policy.standing(key).pinned.is_some()
     }
 
-    /// What happens at all nodes from now on, and what happened within the time `since` before now, an hour at most for
-    /// other nodes: everything, or what is about keys that begin with `prefix`. Each event names the one that caused it.
-    /// Events of one node come in order. The stream never ends; a reader that is thousands of events behind misses some,
-    /// and is told so. `None` if this node has thousands of readers.
+    /// Streams the events of all nodes, starting `since` ago (at most an hour for other nodes). A non-empty `prefix`
+    /// selects events about matching keys. Each event names its cause, and the events of one node arrive in order. The
+    /// stream never ends, and reports a gap if the reader falls thousands of events behind. Returns `None` if this node
+    /// has too many readers.
     #[must_use]
-    pub fn events(&self, since: Duration, prefix: impl Into<String>) -> Option<BoxStream<'static, Heard>> {
+    pub fn events(&self, since: Duration, prefix: impl Into<String>) -> Option<BoxStream<'static, EventItem>> {
         events::listen(&self.shared, Start::Since(since), prefix.into())
     }
 
-    /// As [`events`](Self::events), from the event after `last` on. Events that other nodes had shortly before it may
-    /// come again.
-    pub(crate) fn events_after(&self, last: LastRead, prefix: String) -> Option<BoxStream<'static, Heard>> {
+    /// Like [`events`](Self::events), resuming after `last`. Recent events of other nodes may be repeated.
+    pub(crate) fn events_after(&self, last: LastRead, prefix: String) -> Option<BoxStream<'static, EventItem>> {
         events::listen(&self.shared, Start::After(last), prefix)
     }
 
-    /// What the live members remember of `key`: when it came to which node, went, or failed, and why. Cancel safe.
+    /// Collects the events about `key` from all live members. Cancel safe.
     pub async fn history(&self, key: &Key) -> History {
         events::history(&self.shared, key).await
     }
 
-    /// What happened to this node and its copies, oldest first, as far as it remembers.
+    /// Returns this node's retained events, oldest first.
     #[must_use]
     pub fn past_events(&self) -> Vec<Event> {
         self.shared.events.own(0, None, usize::MAX)
     }
 
-    /// Remembers that an operator changed something, or wanted to.
+    /// Records an operator's change, accepted or refused, as an event.
     pub(crate) fn note_change(&self, what: String, by: String, refused: Option<String>) {
         self.shared.events.note(&What::Asked { what, by, refused });
     }
 
-    /// The wall clock of this node, in milliseconds since 1970.
+    /// Returns this node's wall clock, in milliseconds since the Unix epoch.
     #[cfg(feature = "gateway")]
     pub(crate) fn unix_ms(&self) -> u64 {
         self.shared.context.world.unix_ms()
     }
 
-    /// Whether a live node has `key`, or fetches it already.
+    /// Returns whether a live node holds or is fetching `key`.
     #[cfg(feature = "gateway")]
-    pub(crate) fn is_there_or_comes(&self, key: &Key) -> bool {
+    pub(crate) fn is_held_or_fetching(&self, key: &Key) -> bool {
         self.shared.lookup.live_holders(key).into_iter().any(|(_, state)| state != HolderState::Failed)
     }
 
-    /// The key whose readers may read `key`; see [`Provider::read_as`].
+    /// Returns the key whose read permission covers `key`; see [`Provider::read_as`].
     ///
     /// [`Provider::read_as`]: crate::provider::Provider::read_as
     #[cfg(feature = "gateway")]
@@ -454,7 +444,7 @@ impl Client {
         self.shared.context.provider.as_ref().map_or_else(|| key.clone(), |provider| provider.acl_key(key))
     }
 
-    /// Whether the origin gives `key` to a client with this credential; see [`Provider::admits`].
+    /// Asks the origin whether this credential may read `key`; see [`Provider::admits`].
     ///
     /// [`Provider::admits`]: crate::provider::Provider::admits
     #[cfg(feature = "gateway")]
@@ -469,13 +459,12 @@ impl Client {
         }
     }
 
-    /// All pinned keys and patterns, in order.
+    /// Returns all pinned keys and patterns, in order.
     pub async fn pins(&self) -> Vec<Pin> {
         self.shared.ports.catalog.pins().await.unwrap_or_default()
     }
 
-    /// The key that the path of a request belongs to, according to the provider; without a
-    /// provider, the path itself. Programs should pass keys that people type through this: with
+    /// Maps a request path to its key. Without a provider, the path is the key. Use this to normalize user input: with
     /// git, `/org/repo.git/` is the key `org/repo`.
     ///
     /// # Errors
@@ -484,13 +473,13 @@ impl Client {
         self.transport().key_of(path)
     }
 
-    /// A transport for requests about `key`.
+    /// Returns a transport for requests about `key`.
     #[must_use]
     pub fn transport_for_key(&self, key: Key) -> KeyTransport {
         KeyTransport::new(self.shared.clone(), key)
     }
 
-    /// A transport that takes the key from each request's path.
+    /// Returns a transport that derives the key from each request's path.
     #[must_use]
     pub fn transport(&self) -> PathTransport {
         PathTransport::new(self.shared.clone())

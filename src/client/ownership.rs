@@ -1,6 +1,6 @@
-//! The keys that a node should keep, as they change.
+//! A stream of the keys that this node owns.
 //!
-//! What must hold: a reader that has read all knows exactly the keys that the node should keep, however slow it was.
+//! Invariant: a reader that has caught up knows exactly the owned keys, however slow it was.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -19,10 +19,10 @@ use crate::{
 };
 
 impl Client {
-    /// The known keys beginning with `prefix` that this node should keep, whether it has them yet or not: first each of
-    /// them, then those that it gains and loses. That happens as members come and go, and as keys appear, vanish, are
-    /// pinned or requested often. A slow reader misses what has been undone meanwhile. The stream ends with this node, and
-    /// keeps the names of its keys in memory. `None` if a thousand others watch keys.
+    /// Streams the known keys with `prefix` that this node owns, whether or not it holds them yet: first the current
+    /// set, then gains and losses. Ownership changes with membership, and when keys appear, disappear, are pinned or
+    /// become hot. A slow reader misses changes that cancel out. The stream keeps its keys in memory, and ends when the
+    /// node stops. Returns `None` if there are already a thousand watchers.
     #[must_use]
     pub fn ownership(&self, prefix: impl Into<String>) -> Option<BoxStream<'static, Ownership>> {
         let (prefix, lookup) = (prefix.into(), &self.shared.lookup);
@@ -49,11 +49,11 @@ struct Reader {
     members: watch::Receiver<()>,
     /// The members when the last walk began.
     view: Arc<View>,
-    /// The keys that the reader has been told.
+    /// The keys that were reported as owned.
     owned: BTreeSet<Key>,
-    /// Keys that may have another owner than before.
+    /// Keys whose owners may have changed.
     doubted: VecDeque<Key>,
-    /// A walk over all keys, and the last one that it has come to.
+    /// The cursor of the running scan, if any.
     walk: Option<Option<Key>>,
 }
 
@@ -62,7 +62,7 @@ impl Reader {
         let context = self.client.shared.context.clone();
         loop {
             if let Some(key) = self.doubted.pop_front() {
-                if let Some(change) = self.look_at(key) {
+                if let Some(change) = self.check_key(key) {
                     return Some(change);
                 }
             } else if let Some(after) = self.walk.take() {
@@ -92,13 +92,13 @@ impl Reader {
 
     fn begin_anew(&mut self) {
         self.view = self.client.view();
-        // Those that are gone are not on the way.
+        // The scan does not visit keys that have disappeared.
         self.doubted = self.owned.iter().cloned().collect();
         self.walk = Some(None);
     }
 
-    /// What has changed about `key` since the reader was told of it.
-    fn look_at(&mut self, key: Key) -> Option<Ownership> {
+    /// Returns the change in the ownership of `key` since it was last reported.
+    fn check_key(&mut self, key: Key) -> Option<Ownership> {
         let (lookup, me) = (&self.client.shared.lookup, &self.client.shared.context.name);
         let is_known = lookup.holders(&key).iter().any(|(_, state)| *state != HolderState::Failed);
         let is_owner = is_known && lookup.owners(&lookup.view.load(), &key).contains(me);

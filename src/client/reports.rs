@@ -1,4 +1,4 @@
-//! What a client reports to a program about the cluster, and why a call fails.
+//! The reports and errors that a client returns.
 
 use serde::Serialize;
 
@@ -13,21 +13,21 @@ use crate::{
     provider::Capacity,
 };
 
-/// The nodes that hold a key and the nodes that should.
+/// The holders and owners of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Location {
     /// The key.
     pub key: Key,
-    /// Members that should keep it, best first.
+    /// The owners, in order of preference.
     pub owners: Vec<NodeName>,
     /// Live members that have a claim on the key, or that are its owners, by name.
     pub holders: Vec<Holding>,
-    /// Whether a client pinned the key.
+    /// Whether the key is pinned: directly, by a pattern or through its parent.
     pub pinned: bool,
 }
 
-/// The relation of a node to a key.
+/// The state of a key on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Holding {
@@ -37,7 +37,7 @@ pub struct Holding {
     pub state: HoldingState,
 }
 
-/// The cluster in numbers, as one node sees it.
+/// The cluster's status, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Status {
@@ -45,107 +45,98 @@ pub struct Status {
     pub node: NodeName,
     /// Members that are alive.
     pub members: usize,
-    /// Observers that follow this node's view; each follows two members. Zero where etcd
-    /// coordinates: observers are members there.
+    /// Observers that follow this node; each follows two members. Always zero with etcd, where observers are members.
     pub observers: usize,
     /// Known keys.
     pub keys: usize,
-    /// Known keys with fewer live replicas than pins and settings require, also where there are too
-    /// few members for more.
+    /// Known keys with fewer live replicas than required, even if the cluster is too small to provide them.
     pub under_replicated: usize,
-    /// The first of them, and why.
+    /// The first under-replicated keys, with reasons.
     pub lacking: Vec<Shortage>,
-    /// Keys that have enough requests for more nodes than usual to keep them.
+    /// Hot keys, which have extra replicas.
     pub hot: usize,
     /// Fetches under way.
     pub fetching: usize,
     /// The updates that run on this node, the oldest first.
     pub updates: Vec<RunningUpdate>,
-    /// How far this node has come, if it drains.
+    /// The progress of the drain, if this node is draining.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub draining: Option<Draining>,
-    /// Replicas that this node has yet to restore or to move here.
+    /// Queued repairs and moves to this node.
     pub repairs_waiting: usize,
-    /// Of those, the replicas that this node is working on.
+    /// Running repairs and moves to this node.
     pub repairs_running: usize,
-    /// Why nodes hold repairs back for now, if they do.
+    /// The reason why repairs are paused, if they are.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repairs_paused: Option<String>,
-    /// Whether this node has joined, knows everything that the others have published, has read its
-    /// own disk, and has no work left that it could do. A lone node can be in this state while keys
-    /// lack replicas.
+    /// Whether this node has joined, caught up with its peers, scanned its disk and finished all work that it can do.
+    /// It is false while an origin rejects a member's credentials for a held or pinned key. A lone node can be
+    /// converged while keys are under-replicated.
     pub converged: bool,
-    /// While the node still reads its disk: how many keys it has found so far. Meanwhile the node
-    /// serves all keys, also those that it has not found yet.
+    /// The number of keys found so far, while the disk scan runs. The node serves all its keys during the scan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scanning: Option<usize>,
-    /// The configured seeds, and for each that does not answer, the reason.
+    /// The configured seeds and whether they are reachable.
     pub seeds: Vec<SeedStatus>,
     /// Members whose wall clock is more than a minute from this node's.
     pub clocks_apart: Vec<ClockDifference>,
-    /// Members with another value of a setting that all have to share. While they may disagree about the owners of
-    /// keys, no node drops surplus copies.
+    /// Cluster-wide settings that differ on other members. No node trims surplus copies while members may disagree
+    /// about owners.
     pub settings_differ: Vec<SettingDifference>,
     /// Problems that live members have with their origins, such as rejected credentials; up to four per member.
     pub origin_problems: Vec<OriginProblem>,
-    /// Peers that did not answer the last requests of this node; its requests try other holders
-    /// first.
+    /// Peers with an open circuit breaker. Requests try other holders first.
     pub avoided: Vec<AvoidedPeer>,
-    /// Milliseconds that a request waits for one holder before it asks a second one as well: about
-    /// as long as 95 of 100 requests take.
+    /// The delay before a request is hedged to a second holder, in milliseconds: about the 95th percentile of latency.
     pub hedge_after_ms: u64,
-    /// What this node lacks and only the operator can provide, in words: members that it should
-    /// have met, or members that could keep its keys that have too few replicas.
+    /// What this node needs from the operator, such as missing members or disk space.
     pub waiting_for: Vec<String>,
     /// Connections to other members.
     pub connections: usize,
-    /// Gossip messages that were sent since the start.
+    /// Gossip messages sent since startup.
     pub gossip_messages: u64,
-    /// Bytes of all these gossip messages.
+    /// Gossip bytes sent since startup.
     pub gossip_bytes: u64,
-    /// Bytes of the largest of these messages; the limit is 65,507.
+    /// The size of the largest gossip message, in bytes. The limit is 65,507.
     pub gossip_largest: u64,
-    /// Starts of nodes that gossip carries: those of the live members, and those that ended within
-    /// the last half minute.
+    /// Incarnations in gossip: those of live members, and those that ended within the last half minute.
     pub gossip_identities: usize,
-    /// Keys of which a live node has an older version than another one; it copies the newer one.
+    /// Keys with an outdated replica on a live node.
     pub stale: usize,
-    /// Copies of this node that are damaged, until they are made anew.
+    /// Damaged copies on this node that await repair.
     pub damaged: usize,
-    /// How many copies of this node were found damaged since its start.
+    /// Damaged copies found on this node since startup.
     pub damage_found: u64,
-    /// Bytes that this node has read since its start to find damage.
+    /// Bytes scrubbed since startup.
     pub checked_bytes: u64,
-    /// How many keys this node has checked in the present pass over all its data, which takes the scrub
-    /// interval.
+    /// Keys verified in the current scrub pass.
     pub checked_keys: u64,
-    /// How many copies of other nodes' ledgers differed from the ledger and were read anew since the
-    /// start. More than 0 is a defect of this program.
+    /// Ledger replicas that failed their digest check since startup and were pulled again. Any value above 0 indicates
+    /// a bug.
     pub ledger_mismatches: u64,
-    /// Whether this node takes no new keys, because its disk is full.
+    /// Whether this node's disk is too full to accept new keys.
     pub full: bool,
-    /// Space on its disk, as last seen, if its provider reports it.
+    /// The last measured disk usage, if the provider reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<Capacity>,
-    /// What keeps the node from taking part fully, if anything does. The node still serves the keys
-    /// that it knows of.
+    /// The reason why the node is degraded, if it is. It still serves the keys that it knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// A key that has fewer replicas than it should.
+/// An under-replicated key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Shortage {
     /// The key.
     pub key: Key,
-    /// How many nodes should keep it.
+    /// The required number of replicas.
     pub replicas: usize,
-    /// How many live nodes have it.
+    /// The number of live replicas.
     pub ready: usize,
     /// Seconds since this node learned that the key lacks replicas.
     pub seconds: u64,
-    /// The reason, as far as this node knows: the last failure, or what it waits for.
+    /// The last failure or current blocker, if known.
     pub reason: Option<String>,
 }
 
@@ -157,9 +148,9 @@ pub struct RunningUpdate {
     pub key: Key,
     /// Seconds since it began.
     pub seconds: u64,
-    /// What it has received, in bytes.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// What it will have received in the end, if that is known.
+    /// The expected total in bytes, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expected: Option<u64>,
 }
@@ -173,15 +164,14 @@ pub struct MemberStatus {
     pub member: Member,
     /// Its ready keys.
     pub keys: usize,
-    /// How busy it was when it last told.
+    /// Its last reported load.
     pub load: Option<Load>,
-    /// Why a member is still listed that has been dead for longer than `dead_kept`: the number of
-    /// keys that only dead members have.
+    /// The number of its keys that only dead members hold, if those keep it listed beyond `dead_kept`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only_there: Option<u64>,
 }
 
-/// What the cluster lost with a member that was removed.
+/// The result of removing a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RemovedMember {
@@ -192,15 +182,15 @@ pub struct RemovedMember {
     pub only_there: u64,
 }
 
-/// Why a node did not take the request to drain.
+/// Why a drain request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DrainError {
     /// No live member has this name. Nothing was changed.
     #[error("{0} is not a live member")]
     NotAlive(NodeName),
-    /// The member gave no answer. It may be draining; call again.
-    #[error("{node} does not answer: {reason}")]
+    /// The member did not respond. It may be draining; retrying is safe.
+    #[error("{node} did not respond: {reason}")]
     Unreachable {
         /// The member.
         node: NodeName,
@@ -209,14 +199,14 @@ pub enum DrainError {
     },
 }
 
-/// Why a node cannot forecast what would move.
+/// Why a forecast failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForecastError {
     /// The node owns no keys, or is not a member, so nothing would move without it.
-    #[error("{0} is no member that owns keys")]
+    #[error("{0} is not a member that owns keys")]
     NoOwner(NodeName),
     /// The registry stopped before it had listed all keys. The call may be repeated.
-    #[error("the node is restarting its registry, or stops; try again")]
+    #[error("the node is stopping or restarting its registry; try again")]
     Interrupted,
 }

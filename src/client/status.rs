@@ -1,4 +1,4 @@
-//! The state of the cluster in numbers, and what it lacks.
+//! Assembles the cluster's status.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -19,21 +19,21 @@ use crate::{
     runtime::{Received, ports::registry::Summary},
 };
 
-/// Keys with too few replicas that `status` names.
+/// Under-replicated keys that `status` lists.
 const SHORTAGES_SHOWN: usize = 5;
-/// Keys with too few replicas about which this node asks other nodes.
+/// Under-replicated keys whose reason is requested from other nodes.
 const SHORTAGES_EXPLAINED: usize = 16;
-/// Nodes that this node asks at once why a key has too few replicas.
-const ASKED_AT_ONCE: usize = 8;
+/// Concurrent requests for such reasons.
+const QUERY_CONCURRENCY: usize = 8;
 
 impl Client {
-    /// The cluster in numbers.
+    /// Returns the cluster's status, as this node sees it.
     pub async fn status(&self) -> Status {
         let summary = self.shared.ports.registry.summarize().await.unwrap_or_default();
         self.status_with(&summary).await
     }
 
-    /// The same, with these counts of the registry.
+    /// Builds the status from a registry summary.
     pub(super) async fn status_with(&self, summary: &Summary) -> Status {
         let balance = self.shared.ports.balancer.summarize().await.unwrap_or_default();
         let scanned = self.shared.disk.scanned.load(std::sync::atomic::Ordering::Acquire);
@@ -46,7 +46,7 @@ impl Client {
         let (damaged, damage_found) = integrity.counts();
         let known = summary.caught_up && summary.published && trouble.is_none();
         let updates = self.updates();
-        // A refresh may also bring a key whose fetch has failed, and claims no fetch.
+        // A refresh can fetch a failed key without a `Fetching` claim.
         let is_held = |key: &Key| self.shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
         let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
         let origin_problems = self.origin_problems();
@@ -70,7 +70,7 @@ impl Client {
             settings_differ: self.shared.gossip.settings.snapshot().to_vec(),
             avoided: peers.avoided(self.shared.context.uptime()),
             hedge_after_ms: u64::try_from(hedge_after.as_millis()).unwrap_or(u64::MAX),
-            waiting_for: self.waiting_for(balance.most_asked),
+            waiting_for: self.waiting_for(balance.max_replicas),
             converged: known && joined && scanned && balance.idle && !moves_keys && summary.stale == 0 && !is_denied,
             origin_problems,
             scanning: (!scanned).then(|| self.shared.disk.scan_found.load(std::sync::atomic::Ordering::Acquire)),
@@ -118,16 +118,17 @@ impl Client {
         let left = humantime::format_duration(Duration::from_secs(
             until.saturating_sub(self.shared.context.uptime()).as_secs(),
         ));
-        Some(format!("{lost} of {members} members were lost at once; waiting for some to return, for at most {left}"))
+        Some(format!("{lost} of {members} members were lost at once; waiting up to {left} for some to return"))
     }
 
-    /// `most_asked`: the largest number of nodes that should keep a key which lacks replicas.
-    fn waiting_for(&self, most_asked: usize) -> Vec<String> {
+    /// Lists what the node needs from the operator. `max_replicas` is the highest replica count of an under-replicated
+    /// key.
+    fn waiting_for(&self, max_replicas: usize) -> Vec<String> {
         let mut waiting_for = self.shared.lifecycle.lacking(&self.shared.lookup.view.load());
         let keeps = |member: &Member| member.is_eligible();
         if !self.shared.lookup.view.load().alive().any(keeps) {
             let what =
-                "a member that keeps keys: each live member is an observer or has weight 0, so nothing can be fetched";
+                "a member that stores keys: all live members are observers or have weight 0, so nothing can be fetched";
             waiting_for.push(what.to_owned());
         }
         let view = self.shared.lookup.view.load();
@@ -135,38 +136,35 @@ impl Client {
             view.alive().filter(|member| member.serves_other).map(|member| member.name.as_str()).collect();
         if !others.is_empty() {
             waiting_for
-                .push(format!("the departure of members that serve another kind of data: {}", others.join(", ")));
+                .push(format!("the removal of members that serve a different kind of data: {}", others.join(", ")));
         }
         let takers = view.accepting().count();
         let crowded_out = if takers == 0 { self.pins_without_room() } else { 0 };
         if crowded_out > 0 {
             waiting_for.push(format!(
-                "disk space: no node takes new keys, and {crowded_out} pinned key{} on fewer nodes than required",
+                "disk space: no node accepts new keys, and {crowded_out} pinned key{} under-replicated",
                 if crowded_out == 1 { " is" } else { "s are" }
             ));
         }
-        if most_asked > takers {
-            waiting_for.push(format!(
-                "members that take keys: there are keys that {most_asked} nodes should keep, but only {takers} take keys"
-            ));
+        if max_replicas > takers {
+            waiting_for.push(format!("more members: replicas is {max_replicas}, but {}", accepting_text(takers)));
         }
         waiting_for
     }
 
-    /// How many pinned keys are on fewer nodes than required.
+    /// Counts the under-replicated pinned keys.
     fn pins_without_room(&self) -> usize {
         let lacks = |key: &&Key| self.nodes_for_key(key).len() < self.shared.lookup.policy.replicas(key);
         self.shared.lookup.policy.pinned_keys().iter().filter(lacks).count()
     }
 
-    /// What this node waits for before it is part of its cluster, in words. Empty once it has been
-    /// part of it.
+    /// Describes what keeps this node from joining. Returns `None` once it has joined.
     pub(crate) fn waits_to_join(&self) -> Option<String> {
         (!*self.shared.lifecycle.joined().borrow())
             .then(|| self.shared.lifecycle.lacking(&self.shared.lookup.view.load()).join("; and for "))
     }
 
-    /// The state of this node. It goes as soon as it is told to, though its view shows that only when etcd has recorded it.
+    /// Returns this node's state. A drain or stop counts at once, even if etcd has not recorded it yet.
     pub(crate) fn own_state(&self) -> Option<MemberState> {
         let (view, lifecycle) = (self.shared.lookup.view.load(), &self.shared.lifecycle);
         match view.member(view.me()).map(|me| me.state) {
@@ -177,12 +175,12 @@ impl Client {
         }
     }
 
-    /// Whether this node knows all changes that the other nodes are known to have published.
+    /// Returns whether this node has applied all changes that its peers have announced.
     pub(crate) async fn is_caught_up(&self) -> bool {
         self.shared.ports.registry.summarize().await.is_ok_and(|summary| summary.caught_up)
     }
 
-    /// All known members and the number of keys that each has ready.
+    /// Returns all known members with their numbers of ready keys.
     pub async fn member_statuses(&self) -> Vec<MemberStatus> {
         let summary = self.shared.ports.registry.summarize().await.unwrap_or_default();
         let count = |name: &NodeName| summary.ready.get(name).copied().unwrap_or(0);
@@ -197,19 +195,17 @@ impl Client {
         self.members().into_iter().map(status).collect()
     }
 
-    /// The first keys that begin with `prefix` and have too few replicas, in order, at most
-    /// `limit`, and why. For some keys this node does not know the reason; it asks the nodes
-    /// concerned.
+    /// Returns the first `limit` under-replicated keys with `prefix`, in order. Reasons that this node does not know
+    /// are requested from other nodes.
     pub async fn shortages(&self, prefix: &str, limit: usize) -> Vec<Shortage> {
         let mut shortages = self.shortages_seen_here(prefix, limit).await;
         let unexplained = shortages.iter_mut().filter(|shortage| shortage.reason.is_none());
         let asked = unexplained.take(SHORTAGES_EXPLAINED).map(|shortage| async {
             let explained = self.explain(&shortage.key).await.nodes.into_iter();
-            shortage.reason = explained
-                .filter_map(|insight| Some(format!("{}: {}", insight.node, insight.intention.waits_for?)))
-                .next();
+            shortage.reason =
+                explained.filter_map(|report| Some(format!("{}: {}", report.node, report.intention.waits_for?))).next();
         });
-        futures::stream::iter(asked).for_each_concurrent(ASKED_AT_ONCE, |asked| asked).await;
+        futures::stream::iter(asked).for_each_concurrent(QUERY_CONCURRENCY, |asked| asked).await;
         shortages
     }
 
@@ -220,10 +216,18 @@ impl Client {
             let (replicas, ready) = (usize::from(short.asked), self.nodes_for_key(&key).len());
             let reason =
                 self.shared.routing.origins.backoff().last_failure(now, &key).and_then(|last| last.reply.error_text());
-            let few = || (takers < replicas).then(|| format!("only {takers} live members take keys"));
+            let few = || (takers < replicas).then(|| accepting_text(takers));
             let seconds = now.saturating_sub(short.since).as_secs();
             Shortage { key, replicas, ready, seconds, reason: reason.or_else(few) }
         };
         found.into_iter().map(shortage).collect()
+    }
+}
+
+fn accepting_text(nodes: usize) -> String {
+    match nodes {
+        0 => "no node accepts keys".to_owned(),
+        1 => "only 1 node accepts keys".to_owned(),
+        _ => format!("only {nodes} nodes accept keys"),
     }
 }

@@ -1,6 +1,6 @@
-//! Streams of what changes: the holders of keys, and the members.
+//! Streams of changes to holders and members.
 //!
-//! What must hold: the last item that a reader gets is the present state, however slow it was. It may miss states in between.
+//! Invariant: a reader's last item is the current state, however slow the reader is. It may miss intermediate states.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -20,10 +20,10 @@ use crate::{
     runtime::watches::{About, News, Watch},
 };
 
-/// What a reader of [`Client::watch_prefix`] gets.
+/// An item of [`Client::watch_prefix`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Watched {
+pub enum WatchEvent {
     /// The live nodes that have a claim on a key, by name; none if the key is gone.
     Holders {
         /// The key.
@@ -31,14 +31,16 @@ pub enum Watched {
         /// The nodes, and their states.
         holders: Vec<Holding>,
     },
-    /// The reader was tens of thousands of changes behind, or this node had to learn everything anew. All keys that there are
-    /// follow. Any other is gone.
+    /// A reset: the reader fell tens of thousands of changes behind, or this node rebuilt its index. Discard all state;
+    /// every existing key follows.
+    #[doc(alias = "Reset")]
     Anew,
 }
 
 impl Client {
-    /// The live nodes that have a claim on `key`, by name: now, and whenever they or their states change. A slow reader gets
-    /// the latest state and misses those in between. The stream ends with this node. `None` if a thousand others watch keys.
+    /// Streams the live nodes with a claim on `key`, ordered by name: first the current state, then each change. A slow
+    /// reader skips to the latest state. The stream ends when the node stops. Returns `None` if there are already a
+    /// thousand watchers.
     #[must_use]
     pub fn watch(&self, key: &Key) -> Option<BoxStream<'static, Vec<Holding>>> {
         let changes = self.shared.lookup.watches.join(About::Key(key.clone()))?;
@@ -61,9 +63,9 @@ impl Client {
         Some(states.boxed())
     }
 
-    /// The same for all known keys that begin with `prefix`: first each of them, then those that change.
+    /// Like [`Client::watch`], for all known keys with `prefix`.
     #[must_use]
-    pub fn watch_prefix(&self, prefix: impl Into<String>) -> Option<BoxStream<'static, Watched>> {
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> Option<BoxStream<'static, WatchEvent>> {
         let prefix = prefix.into();
         let changes = self.shared.lookup.watches.join(About::Prefix(prefix.clone()))?;
         let members = self.shared.lookup.view.subscribe();
@@ -81,7 +83,7 @@ impl Client {
         Some(stream::unfold(reader, |mut reader| async move { Some((reader.next().await?, reader)) }).boxed())
     }
 
-    /// All known members by name, as [`Client::members`]: now, and whenever one of them changes.
+    /// Streams [`Client::members`]: first the current list, then each change.
     #[must_use]
     pub fn watch_members(&self) -> BoxStream<'static, Vec<Member>> {
         let told = (self.clone(), self.shared.lookup.view.subscribe(), None);
@@ -106,7 +108,7 @@ impl Client {
     }
 }
 
-/// `holders` by name.
+/// Sorts `holders` by name.
 fn listed(holders: Vec<(NodeName, HolderState)>) -> Vec<Holding> {
     let mut holders: Vec<Holding> =
         holders.into_iter().map(|(node, state)| Holding { node, state: state.into() }).collect();
@@ -120,24 +122,24 @@ struct Reader {
     prefix: String,
     changes: Watch,
     members: watch::Receiver<()>,
-    /// The members when a key was last told.
+    /// The view when a key was last reported.
     view: Arc<View>,
-    /// The members that have died or returned since then, some perhaps both: their keys have to be told anew.
+    /// Members that have died or returned since then. Their keys must be reported again.
     turned: BTreeSet<NodeName>,
     walk: Option<Walk>,
-    /// Keys that the walk has come to.
+    /// Scanned keys that are not reported yet.
     page: VecDeque<Key>,
 }
 
 /// A walk over all keys.
 struct Walk {
     after: Option<Key>,
-    /// Only keys of these members are told: they have died or returned. `None`: all keys.
+    /// Limits the scan to the keys of these members. `None` means all keys.
     of: Option<BTreeSet<NodeName>>,
 }
 
 impl Reader {
-    async fn next(&mut self) -> Option<Watched> {
+    async fn next(&mut self) -> Option<WatchEvent> {
         let (context, lookup) = (self.client.shared.context.clone(), self.client.shared.lookup.clone());
         loop {
             if let Some(key) = self.page.pop_front() {
@@ -161,26 +163,27 @@ impl Reader {
                         News::Key(key) => return Some(self.state(key)),
                         News::Lost => {
                             self.walk = Some(Walk { after: None, of: None });
-                            return Some(Watched::Anew);
+                            return Some(WatchEvent::Anew);
                         }
                     },
-                    Ok(()) = self.members.changed() => self.look_at_members(),
+                    Ok(()) = self.members.changed() => self.check_members(),
                     () = context.stop.cancelled() => return None,
                 }
             }
         }
     }
 
-    /// The holders of `key` that are alive by the members of this moment, with which the next look compares.
-    fn state(&mut self, key: Key) -> Watched {
-        self.look_at_members();
+    /// Returns the live holders of `key`, and saves the current view for the next comparison.
+    fn state(&mut self, key: Key) -> WatchEvent {
+        self.check_members();
         let mut holders = self.client.shared.lookup.holders(&key);
         holders.retain(|(name, _)| self.view.is_alive(name));
-        Watched::Holders { holders: listed(holders), key }
+        WatchEvent::Holders { holders: listed(holders), key }
     }
 
-    /// Finds out who has died or returned. One that does both between two looks has changed nothing that was told.
-    fn look_at_members(&mut self) {
+    /// Detects members that have died or returned. One that does both between two checks changes nothing for the
+    /// reader.
+    fn check_members(&mut self) {
         let view = self.client.view();
         if Arc::ptr_eq(&view, &self.view) {
             return;

@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{NodeConfig, RefreshPolicy, UpstreamLimit, of_prefix};
+use super::{NodeConfig, OriginLimit, RefreshPolicy, of_prefix};
 use crate::key::Key;
 
-/// What of a [`NodeConfig`] a running node takes over when it changes.
+/// The reloadable part of a [`NodeConfig`].
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Changeable {
     pub(crate) refresh: BTreeMap<String, RefreshPolicy>,
     pub(crate) drop_deleted: Duration,
-    pub(crate) upstreams: BTreeMap<String, UpstreamLimit>,
+    pub(crate) upstreams: BTreeMap<String, OriginLimit>,
 }
 
 impl Changeable {
@@ -18,7 +18,7 @@ impl Changeable {
         Self { refresh: config.refresh.clone(), drop_deleted: config.drop_deleted, upstreams: config.upstreams.clone() }
     }
 
-    /// How nodes keep `key` fresh, if they do.
+    /// Returns the refresh policy of `key`, unless refreshes are off for it.
     pub(crate) fn refresh_policy(&self, key: &Key) -> Option<&RefreshPolicy> {
         of_prefix(&self.refresh, key).map(|(_, policy)| policy).filter(|policy| !policy.interval.is_zero())
     }

@@ -1,11 +1,10 @@
-//! How quickly nodes notice each other's death, for three kinds of networks.
+//! Failure detection timing for three kinds of network.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Pace of gossip and failure detection: a trade-off between quick detection and traffic and false
-/// alarms.
+/// The timing of gossip and failure detection. Faster detection costs more traffic and more false alarms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "ProfileName", into = "ProfileName")]
 #[non_exhaustive]
@@ -13,20 +12,18 @@ pub struct Profile {
     name: ProfileName,
     /// Time between two rounds of gossip, each with three other nodes.
     pub gossip_interval: Duration,
-    /// Silence, in multiples of the usual interval between signs of life, after which a node
-    /// considers a member dead (the phi of Hayashibara et al., "The phi accrual failure detector",
-    /// 2004, in chitchat's linear form).
+    /// The silence, in mean heartbeat intervals, after which a member counts as dead. This is chitchat's linear form of
+    /// phi (Hayashibara et al., "The phi accrual failure detector", 2004).
     pub phi_threshold: f64,
-    /// The interval between signs of life that a node assumes before it has measured one.
+    /// The assumed heartbeat interval before the first measurement.
     pub first_interval: Duration,
-    /// Silence after which a connection is dead.
+    /// The idle timeout of a connection.
     pub idle_timeout: Duration,
-    /// Time between signs of life on a connection without other traffic.
+    /// The keep-alive interval of an idle connection.
     pub keep_alive: Duration,
-    /// The round trip that a node assumes before it has measured one.
+    /// The assumed round-trip time before the first measurement.
     pub initial_rtt: Duration,
-    /// Time without an answer from one holder after which the request goes to another holder as
-    /// well.
+    /// The delay before a request is hedged to a second holder.
     pub hedge_after: Duration,
     /// Largest UDP payload that a connection probes for, in bytes.
     pub mtu_max: u16,
@@ -41,12 +38,12 @@ pub enum ProfileName {
     Local,
     /// One data centre: a killed node is noticed in about a second.
     Lan,
-    /// Several regions: some seconds.
+    /// Several regions: detection takes a few seconds.
     Wan,
 }
 
 impl Profile {
-    /// For nodes on one machine.
+    /// Returns the profile for nodes on one machine.
     #[must_use]
     pub fn local() -> Self {
         Self {
@@ -57,7 +54,7 @@ impl Profile {
         }
     }
 
-    /// For nodes in one data centre.
+    /// Returns the profile for nodes in one data centre.
     #[must_use]
     pub fn lan() -> Self {
         Self {
@@ -73,7 +70,7 @@ impl Profile {
         }
     }
 
-    /// For nodes in several regions.
+    /// Returns the profile for nodes in several regions.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -89,8 +86,7 @@ impl Profile {
         }
     }
 
-    /// How long the members have to stay the same before nodes move data because of a change, and
-    /// before a joining node assumes that it knows all members.
+    /// Returns how long membership must be stable before data moves, and before a joining node trusts its member list.
     #[must_use]
     pub fn settle(&self) -> Duration {
         self.gossip_interval * 5

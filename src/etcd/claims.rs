@@ -8,10 +8,10 @@
 //!     this node alone                                                                +--> index, assignments
 //! ```
 //!
-//! A node learns what etcd holds from the watch alone, never from the answer to a write: so one
-//! rule, "write where the recorded claim is not the wanted one", covers first registration, lost
-//! answers, other programs that delete or overwrite, and an etcd that lost all data. A key whose
-//! write is under way is left alone until the watch has passed that write.
+//! A node learns what etcd holds from the watch alone, never from the reply to a write: so one rule, "write where the
+//! recorded claim is not the wanted one", covers first registration, lost answers, other programs that delete or
+//! overwrite, and an etcd that lost all data. A key whose write is under way is left alone until the watch has passed
+//! that write.
 //!
 //! Invariants: the claims of a node are only those that it made itself, for this node and the
 //! others; both mappings of a key are written together; before the first scan of the disk has
@@ -143,12 +143,12 @@ impl Claims {
         }
     }
 
-    /// This node's claim on `key`.
+    /// Returns this node's claim on `key`.
     pub(super) fn claim(&self, key: &Key) -> Option<&ClaimState> {
         self.own.get(key)?.claim.as_ref()
     }
 
-    /// What `node` has of `key` by its claim.
+    /// Returns what `node` has of `key` by its claim.
     pub(super) fn copy(&self, node: &NodeName, key: &Key) -> Option<Copied> {
         let version = if *node == self.me {
             self.claim(key)?.version()?
@@ -171,35 +171,35 @@ impl Claims {
         changed
     }
 
-    /// Own keys in this state.
+    /// Returns this node's keys in this state.
     pub(super) fn own_in(&self, state: &ClaimState) -> Vec<Key> {
         let matching = self.own.iter().filter(|(_, own)| own.claim.as_ref() == Some(state));
         matching.map(|(key, _)| key.clone()).collect()
     }
 
-    /// The first scan of the disk has ended: a key that is not claimed is not here.
+    /// Records the end of the disk scan. From then on, an unclaimed key is not held.
     pub(super) fn mark_scanned(&mut self) {
         self.scanned = true;
         self.dirty.extend(self.own.keys().cloned());
     }
 
-    /// An assignment has been carried out, or cannot be.
+    /// Marks an assignment as finished or impossible.
     pub(super) fn done_with(&mut self, key: &Key) {
         self.assigned.remove(key);
         self.dirty.insert(key.clone());
     }
 
-    /// Whether etcd has this node's claim on `key`.
+    /// Returns whether etcd has this node's claim on `key`.
     pub(super) fn is_recorded(&self, key: &Key) -> bool {
         self.own.get(key).is_none_or(|own| self.missing(key, own).is_none())
     }
 
-    /// Whether nothing has to be written or is being written.
+    /// Returns whether nothing has to be written or is being written.
     pub(super) fn is_idle(&self) -> bool {
         self.dirty.is_empty() && self.unconfirmed.is_empty() && self.assigned.is_empty()
     }
 
-    /// A listing of everything begins.
+    /// Starts a full listing.
     pub(super) fn begin_listing(&mut self) {
         self.listed = Some(BTreeSet::new());
         self.unconfirmed.clear();
@@ -208,7 +208,7 @@ impl Claims {
         }
     }
 
-    /// The listing is complete: a claim that it did not show is gone.
+    /// Finishes a listing, and drops the claims that it did not show.
     pub(super) fn end_listing(&mut self, revision: i64) -> Vec<IndexChange> {
         self.reached = revision;
         let Some(listed) = self.listed.take() else { return Vec::new() };
@@ -228,8 +228,7 @@ impl Claims {
         gone
     }
 
-    /// The connection is gone, and with it the answers to the writes under way. The watch will show
-    /// whether they were carried out.
+    /// Forgets the writes in flight after a disconnect. The watch will show whether they were applied.
     pub(super) fn disconnected(&mut self) {
         self.unconfirmed.clear();
         for (key, own) in &mut self.own {
@@ -288,7 +287,7 @@ impl Claims {
         }
     }
 
-    /// The watch has reached this revision.
+    /// Records that the watch has reached this revision.
     pub(super) fn reached(&mut self, revision: i64) {
         self.reached = revision;
         let later = self.unconfirmed.split_off(&(revision + 1));
@@ -303,7 +302,7 @@ impl Claims {
         }
     }
 
-    /// These starts of other nodes are known. What earlier starts were about to do is void.
+    /// Sets the known incarnations of other nodes, which voids the pending work of earlier ones.
     pub(super) fn members(&mut self, incarnations: BTreeMap<NodeName, u64>) -> Vec<IndexChange> {
         let before = std::mem::replace(&mut self.incarnations, incarnations);
         let mut changes = Vec::new();
@@ -317,7 +316,7 @@ impl Claims {
         changes
     }
 
-    /// The next keys to write, and how. Call it until there are none.
+    /// Returns the next keys to write, and how. Call it until there are none.
     pub(super) fn next_batch(&mut self) -> Option<(Vec<Key>, Vec<Write>)> {
         let (mut keys, mut writes) = (Vec::new(), Vec::new());
         while keys.len() < BATCH_KEYS {
@@ -339,7 +338,7 @@ impl Claims {
         (!keys.is_empty()).then_some((keys, writes))
     }
 
-    /// What has to be written for etcd to have this node's claim on `key`; `None` if nothing.
+    /// Returns what has to be written for etcd to have this node's claim on `key`; `None` if nothing.
     fn missing(&self, key: &Key, own: &Own) -> Option<[Write; 2]> {
         let wanted = own.claim.clone().map(|state| Written::new(self.incarnation, state));
         if own.holder.is(wanted.as_ref()) && own.assignment.is(wanted.as_ref()) {
@@ -359,7 +358,7 @@ impl Claims {
         }
     }
 
-    /// A batch was written in `revision`, or changed nothing.
+    /// Records that a batch was written in `revision`, or changed nothing.
     pub(super) fn written(&mut self, keys: Vec<Key>, revision: Option<i64>) {
         let sent: Vec<Key> = keys
             .into_iter()
@@ -380,8 +379,8 @@ impl Claims {
         }
     }
 
-    /// How many keys each other node has ready, and how many are being fetched by nodes for which
-    /// `live` is true.
+    /// Returns how many keys each other node has ready, and how many are being fetched by nodes for which `live` is
+    /// true.
     pub(super) fn count(&self, live: impl Fn(&NodeName) -> bool) -> (BTreeMap<NodeName, usize>, usize) {
         let mut ready = BTreeMap::new();
         let own = self.own.values().filter_map(|own| own.claim.as_ref());
@@ -400,7 +399,7 @@ impl Claims {
     }
 }
 
-/// What another node's claim counts as, given which start of that node is known.
+/// Returns what another node's claim counts as, given which start of that node is known.
 fn standing(claim: Other, incarnation: Option<&u64>) -> Option<HolderState> {
     let void = claim.state != HolderState::Ready && incarnation.is_some_and(|known| *known > claim.incarnation);
     (!void).then_some(claim.state)

@@ -13,7 +13,7 @@ use super::connection::{Connection, Connector, Entry, EtcdError, EtcdTls, Events
 
 /// The longest wait for an answer. Longer than an election of etcd, and short enough for a waiting
 /// caller.
-const ANSWER: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Entries in one answer to a listing: about two megabytes at most, below the four that gRPC
 /// accepts.
 const PAGE_ENTRIES: i64 = 2_000;
@@ -130,7 +130,7 @@ impl Watch for Watching {
             let Some(response) = message else {
                 return Err(EtcdError::Unreachable {
                     endpoint: self.endpoint.clone(),
-                    why: "it ended the watch".into(),
+                    why: "etcd closed the watch".into(),
                 });
             };
             if response.canceled() {
@@ -157,8 +157,10 @@ async fn options(
     user: Option<&(String, String)>,
     files: &EtcdTls,
 ) -> Result<ConnectOptions, EtcdError> {
-    let mut options =
-        ConnectOptions::new().with_connect_timeout(ANSWER).with_require_leader(true).with_auto_token_refresh(true);
+    let mut options = ConnectOptions::new()
+        .with_connect_timeout(RESPONSE_TIMEOUT)
+        .with_require_leader(true)
+        .with_auto_token_refresh(true);
     if let Some((user, password)) = user {
         options = options.with_user(user, password);
     }
@@ -181,17 +183,18 @@ async fn read_file(path: &std::path::Path) -> Result<Vec<u8>, EtcdError> {
     read.map_err(|error| EtcdError::File { path: path.to_owned(), why: error.to_string() })
 }
 
-/// The answer of a member, if there is one in time.
+/// Returns the reply of a member, if there is one in time.
 async fn answer<T>(endpoint: &str, asked: impl Future<Output = Result<T, etcd_client::Error>>) -> Result<T, EtcdError> {
-    match timeout(ANSWER, asked).await {
+    match timeout(RESPONSE_TIMEOUT, asked).await {
         Ok(answer) => answer.map_err(|error| explain(endpoint, &error)),
-        Err(_) => {
-            Err(EtcdError::Unreachable { endpoint: endpoint.to_owned(), why: format!("no answer within {ANSWER:?}") })
-        }
+        Err(_) => Err(EtcdError::Unreachable {
+            endpoint: endpoint.to_owned(),
+            why: format!("timed out after {RESPONSE_TIMEOUT:?}"),
+        }),
     }
 }
 
-/// An error of etcd or of the connection to it, in words for the operator.
+/// An error of etcd or of the connection to it for the operator.
 fn explain(endpoint: &str, error: &etcd_client::Error) -> EtcdError {
     let endpoint = endpoint.to_owned();
     let status = match error {
@@ -223,7 +226,7 @@ fn explain(endpoint: &str, error: &etcd_client::Error) -> EtcdError {
     }
 }
 
-/// The cause at the end of the chain, which is the one that an operator can act on.
+/// Returns the cause at the end of the chain, which is the one that an operator can act on.
 fn innermost(error: &(dyn Error + 'static)) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
@@ -232,7 +235,7 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
     innermost.to_string()
 }
 
-/// The first name after all that begin with `prefix`.
+/// Returns the first name after all that begin with `prefix`.
 fn prefix_end(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     // A prefix here ends in a slash, so there is always a next byte.

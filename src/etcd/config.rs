@@ -12,14 +12,13 @@ const LEASE_TTL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct EtcdConfig {
-    /// URLs of the members of the etcd cluster: `http://host:2379`, or `https://` for TLS. One is
-    /// enough; with all of them, a node can do without any single one.
+    /// The URLs of the etcd members: `http://host:2379`, or `https://` for TLS. One is enough; list all for failover.
     pub endpoints: Vec<String>,
-    /// All names begin with this. Default `/datad/`. All nodes of a cluster must have the same
-    /// prefix, and clusters that share an etcd different ones.
+    /// The prefix of all etcd keys. Default `/datad/`. It must be the same on all nodes of a cluster, and differ
+    /// between clusters that share an etcd.
     pub prefix: String,
-    /// How long after its last sign of life the others consider a node dead. Default 10 s; 2 to 600
-    /// s. A node sends three signs of life within this time.
+    /// How long after its last heartbeat the others consider a node dead. Default 10 s; 2 to 600 s. A node sends three
+    /// heartbeats within this time.
     pub lease_ttl: Duration,
     /// User and password, if etcd requires them. The user needs read and write permission below the
     /// prefix.
@@ -43,14 +42,14 @@ impl fmt::Debug for EtcdConfig {
 }
 
 impl EtcdConfig {
-    /// The defaults, with these endpoints.
+    /// Returns the defaults, with these endpoints.
     #[cfg(feature = "etcd")]
     #[must_use]
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self::reached_by(Arc::new(super::client::Network), endpoints)
     }
 
-    /// The defaults, with an etcd that is reached in another way.
+    /// Returns the defaults, with a custom connector.
     #[doc(hidden)]
     #[must_use]
     pub fn reached_by(connector: Arc<dyn Connector>, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
@@ -78,7 +77,7 @@ impl EtcdConfig {
                 .is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.host_str().is_some());
             // The URL is named in logs and in `status`.
             if endpoint.contains('@') {
-                return wrong("etcd", "a URL with a user", "one without; set user and password separately");
+                return wrong("etcd", "a URL with a user", "a URL without one; set user and password separately");
             }
             if !is_url {
                 return wrong("etcd", endpoint, "a URL such as http://10.0.0.1:2379");

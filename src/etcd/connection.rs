@@ -1,5 +1,4 @@
-//! What a node uses of etcd: a connection to one member of an etcd cluster. `client` has the one over
-//! the network; the simulator brings its own.
+//! The interface to one etcd member. `client` implements it over the network, and the simulator has its own.
 //!
 //! A connection is given up at its first error; a caller that needs another opens one, to the next
 //! endpoint. This is the whole failover: no connection outlives the member it leads to, nor that
@@ -9,27 +8,26 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 
-/// Why etcd did not carry out a request. Nothing was changed, except that a write without an answer
-/// may have been carried out.
+/// Why an etcd request failed. Nothing was changed, except that a write without a response may have been applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EtcdError {
-    /// This endpoint does not answer. The node tries the next one.
-    #[error("cannot reach etcd at {endpoint}: {why}; is it running, and is its address right?")]
+    /// This endpoint does not respond. The node tries the next one.
+    #[error("cannot reach etcd at {endpoint}: {why}; check that it is running and that the address is correct")]
     Unreachable {
         /// Its URL.
         endpoint: String,
         /// What happened.
         why: String,
     },
-    /// Too few members of the etcd cluster are up and connected. Passes once there are enough.
-    #[error("etcd at {endpoint} has no leader: most of its members have to be up and connected")]
+    /// The etcd cluster has no quorum. A retry helps once it has.
+    #[error("etcd at {endpoint} has no leader: a majority of its members must be up and connected")]
     NoLeader {
         /// Its URL.
         endpoint: String,
     },
     /// Wrong name or password, or none where one is needed. A retry does not help.
-    #[error("etcd at {endpoint} does not let this node in: {why}; check the user and the password")]
+    #[error("authentication with etcd at {endpoint} failed: {why}; check the user and the password")]
     Credentials {
         /// Its URL.
         endpoint: String,
@@ -37,7 +35,7 @@ pub enum EtcdError {
         why: String,
     },
     /// The user may not do this. A retry does not help.
-    #[error("etcd at {endpoint} does not permit it; give the user read and write permission below the prefix")]
+    #[error("etcd at {endpoint} denied the request; give the user read and write permission below the prefix")]
     Permission {
         /// Its URL.
         endpoint: String,
@@ -48,14 +46,14 @@ pub enum EtcdError {
         /// Its URL.
         endpoint: String,
     },
-    /// The requested history is gone; the present entries have to be listed.
+    /// The requested history is gone; the current entries have to be listed.
     #[error("etcd at {endpoint} has compacted the history that this node needs")]
     Compacted {
         /// Its URL.
         endpoint: String,
     },
-    /// The lease lapsed while this node could not renew it.
-    #[error("the lease of this node in etcd has lapsed")]
+    /// The lease expired before this node could renew it.
+    #[error("this node's etcd lease has expired")]
     LeaseLost,
     /// A live node registered under this name first.
     #[error("another live node, at {at}, is registered in etcd under this node's name; stop one of them")]
@@ -72,7 +70,7 @@ pub enum EtcdError {
         why: String,
     },
     /// Anything else.
-    #[error("etcd at {endpoint} answered: {why}")]
+    #[error("etcd at {endpoint} returned an error: {why}")]
     Other {
         /// Its URL.
         endpoint: String,
@@ -81,11 +79,11 @@ pub enum EtcdError {
     },
 }
 
-/// PEM files for TLS with etcd. Without them, the system's authorities are trusted.
+/// PEM files for TLS with etcd. By default, the system's CAs are trusted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EtcdTls {
-    /// The authorities that etcd's certificate has to be signed by.
+    /// The CAs that may sign etcd's certificate.
     pub authority: Option<PathBuf>,
     /// The node's certificate for etcd, and its private key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -134,25 +132,24 @@ pub trait Connector: fmt::Debug + Send + Sync {
     ) -> Result<Arc<dyn Connection>, EtcdError>;
 }
 
-/// A connection to one member. Every wait is bounded, and every error is in words for the operator.
+/// A connection to one etcd member. Every call has a timeout, and errors are worded for operators.
 #[async_trait]
 pub trait Connection: Send + Sync {
-    /// The identity of the cluster and its revision, which a majority of its members has to agree on.
-    /// `prefix` is one that the user may read.
+    /// Returns the identity of the cluster and its revision, which a majority of its members has to agree on. `prefix`
+    /// is one that the user may read.
     async fn probe(&self, prefix: &str) -> Result<(u64, i64), EtcdError>;
 
-    /// The entries below `prefix`, from `from` on, as of `revision` (0: now).
+    /// Returns the entries below `prefix`, from `from` on, as of `revision` (0: now).
     async fn page(&self, prefix: &str, from: Vec<u8>, revision: i64) -> Result<Page, EtcdError>;
 
-    /// Carries out all writes or none. Returns the revision that has them, unless they changed
-    /// nothing.
+    /// Applies the writes atomically. Returns their revision, unless they changed nothing.
     async fn write(&self, writes: &[Write]) -> Result<Option<i64>, EtcdError>;
 
     /// Watches everything below `prefix` from `revision` on. If the history is compacted, the first
     /// events report that.
     async fn watch(&self, prefix: &str, revision: i64) -> Result<Box<dyn Watch>, EtcdError>;
 
-    /// A new lease.
+    /// Grants a new lease.
     async fn grant_lease(&self, ttl: Duration) -> Result<i64, EtcdError>;
 
     /// Renews a lease.
@@ -161,7 +158,7 @@ pub trait Connection: Send + Sync {
     /// Ends a lease, and removes its entries.
     async fn revoke_lease(&self, lease: i64) -> Result<(), EtcdError>;
 
-    /// The value of one entry.
+    /// Returns the value of one entry.
     async fn read(&self, name: &str) -> Result<Option<Vec<u8>>, EtcdError>;
 
     /// Writes an entry that is removed with the lease.
@@ -171,6 +168,6 @@ pub trait Connection: Send + Sync {
 /// The changes below one prefix from a revision on.
 #[async_trait]
 pub trait Watch: Send {
-    /// The next changes. Cancel safe. Never ends by itself: an end is an error.
+    /// Returns the next changes. Cancel safe. Never ends by itself: an end is an error.
     async fn next(&mut self) -> Result<Events, EtcdError>;
 }

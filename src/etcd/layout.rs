@@ -74,7 +74,7 @@ impl Layout {
         format!("{}registry/", self.prefix)
     }
 
-    /// The mapping from keys to nodes.
+    /// Returns the mapping from keys to nodes.
     pub(crate) fn data(&self) -> String {
         format!("{}registry/data/", self.prefix)
     }
@@ -83,7 +83,7 @@ impl Layout {
         format!("{}registry/data/{key}{NODES}{node}", self.prefix)
     }
 
-    /// The part of the mapping from nodes to keys that is about `node`.
+    /// Returns the part of the mapping from nodes to keys that is about `node`.
     pub(crate) fn assignments(&self, node: &NodeName) -> String {
         format!("{}registry/nodes/{node}{KEYS}", self.prefix)
     }
@@ -92,7 +92,7 @@ impl Layout {
         format!("{}registry/nodes/{node}{KEYS}{key}", self.prefix)
     }
 
-    /// All pins.
+    /// Returns all pins.
     pub(crate) fn pins(&self) -> String {
         format!("{}pins/", self.prefix)
     }
@@ -101,7 +101,7 @@ impl Layout {
         format!("{}pins/{key}", self.prefix)
     }
 
-    /// The meaning of `name`, if it is one of ours.
+    /// Returns the meaning of `name`, if it is one of ours.
     pub(crate) fn place(&self, name: &[u8]) -> Option<Place> {
         let rest = std::str::from_utf8(name).ok()?.strip_prefix(&self.prefix)?;
         if let Some(node) = rest.strip_prefix("nodes/") {
@@ -206,7 +206,7 @@ struct RawMember {
     /// The settings that it has to share with the others, as gossip carries them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     settings: String,
-    /// A reading of its wall clock, in milliseconds since 1970.
+    /// A reading of its wall clock, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     clock: Option<u64>,
     /// How busy it was at that time, as gossip carries it.

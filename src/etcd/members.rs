@@ -41,7 +41,7 @@ use crate::{
 
 /// How long a member whose record is gone is kept while it answers, in times to live of a lease.
 const LAPSE_TTLS: u32 = 3;
-/// How long the other members wait for a member that does not answer its first greeting.
+/// How long the other members wait for a member that does not respond its first greeting.
 const GREETING: Duration = Duration::from_secs(1);
 
 pub(crate) enum Message {
@@ -64,7 +64,7 @@ impl From<News> for Message {
 }
 
 parts! {
-    /// What membership uses of the node.
+    /// The parts of the node used by membership.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, traffic, lifecycle, events;
         asks: registry, catalog, balancer;
@@ -100,7 +100,7 @@ pub(crate) struct State {
     waiting: Vec<oneshot::Sender<()>>,
     clocks: Clocks,
     /// When this node last announced its clock.
-    clock_told: Duration,
+    clock_announced: Duration,
     /// The information to be announced.
     facts: watch::Sender<NodeInfo>,
     /// The information that is recorded.
@@ -149,7 +149,7 @@ impl Actor for Membership {
             greeting: BTreeSet::new(),
             waiting: Vec::new(),
             clocks: Clocks::default(),
-            clock_told: parts.context.uptime(),
+            clock_announced: parts.context.uptime(),
             facts: announcements,
             recorded: facts,
             leaving: None,
@@ -158,7 +158,7 @@ impl Actor for Membership {
             _session: AbortOnDropHandle::new(parts.context.tasks.spawn(session.run())),
             parts,
         };
-        state.look();
+        state.poll();
         Ok(state)
     }
 
@@ -173,9 +173,9 @@ impl Actor for Membership {
                 state.parts.lifecycle.check_incarnation(state.incarnation)?;
                 state.note_load();
                 state.tell_catalog();
-                state.tell_clock();
+                state.announce_clock();
                 state.greet(&myself);
-                state.look();
+                state.poll();
             }
             Message::Asked(asked) => state.asked(asked.open()),
             Message::Reported(news) => state.reported(news, &myself),
@@ -192,7 +192,7 @@ impl State {
             Request::Leave { goodbye, reply } => self.leave(goodbye, reply),
             Request::LoadChanged => self.note_load(),
             Request::Remove { name, reply } => drop(reply.send(Err(RemoveError::InEtcd(name)))),
-            // Nodes do not pass on a memory of gone members: each sees the members in etcd.
+            // Nodes do not pass on a memory of departed members: each sees the members in etcd.
             Request::TellGone(reply) => drop(reply.send(GoneMembers { gone: Vec::new(), removed: Vec::new() })),
         }
     }
@@ -218,7 +218,7 @@ impl State {
         });
     }
 
-    /// Announces whether this node takes new keys, and which keys are hot here, if that is news.
+    /// Announces whether this node accepts new keys, and which keys are hot here, if that is news.
     fn note_load(&self) {
         let (accepting, hot) = (self.parts.disk.accepts(), self.parts.traffic.extra_replicas());
         let settings = self.parts.context.shared_settings();
@@ -230,10 +230,10 @@ impl State {
     }
 
     /// Announces a reading of this node's clock, if the last one is old.
-    fn tell_clock(&mut self) {
+    fn announce_clock(&mut self) {
         let now = self.parts.context.uptime();
-        if now >= self.clock_told + clocks::RECORDED_EVERY {
-            self.clock_told = now;
+        if now >= self.clock_announced + clocks::ETCD_ANNOUNCE_INTERVAL {
+            self.clock_announced = now;
             let reading = self.parts.context.world.unix_ms();
             let load = load(&self.parts.disk, &self.parts.traffic);
             self.facts.send_modify(|facts| (facts.clock, facts.load) = (Some(reading), Some(load)));
@@ -248,12 +248,12 @@ impl State {
     fn recorded(&mut self, facts: NodeInfo) {
         self.parts.lifecycle.set_degraded(ActorKind::Membership, None);
         self.recorded = facts;
-        self.look();
+        self.poll();
     }
 
     fn broken(&self, error: &EtcdError) {
         if self.parts.lifecycle.set_degraded(ActorKind::Membership, Some(error.to_string())) {
-            warn!(%error, "not registered in etcd for now; the known members are kept");
+            warn!(%error, "cannot register in etcd; keeping the known members");
         }
     }
 
@@ -278,14 +278,14 @@ impl State {
             }
             self.compare_clocks(listing);
             // One by one, so that a goodbye is seen although the record is removed right after it.
-            self.look();
+            self.poll();
         }
         self.compare_settings();
         let own = (&self.parts.context.name, self.recorded.load);
         let others = self.others.iter().map(|(name, other)| (name, other.facts.load));
         publish_loads(&self.parts.gossip, others.chain([own]));
         publish_origin_problems(&self.parts.gossip, self.others.values());
-        self.look();
+        self.poll();
         self.greet(myself);
         if listing && !self.greeting.is_empty() {
             self.waiting.push(taken);
@@ -343,12 +343,12 @@ impl State {
         self.greeting.remove(&start);
         if answered {
             self.greeted.insert(start);
-            let stands = |(name, incarnation): &(NodeName, u64)| {
+            let may_still_drop = |(name, incarnation): &(NodeName, u64)| {
                 let known = [self.others.get(name), self.lapsed.get(name).map(|(_, other)| other)];
                 known.into_iter().flatten().any(|other| other.incarnation == *incarnation)
             };
-            self.greeted.retain(stands);
-            self.look();
+            self.greeted.retain(may_still_drop);
+            self.poll();
         }
         if self.greeting.is_empty() {
             for waiting in self.waiting.drain(..) {
@@ -358,7 +358,7 @@ impl State {
     }
 
     /// Builds a view of the known members, and passes it to the actors that need it.
-    fn look(&mut self) {
+    fn poll(&mut self) {
         let Parts { context, lookup, peers, lifecycle, events, registry, catalog, balancer, .. } = &self.parts;
         let (address, facts) = (peers.net.advertise(), self.recorded.clone());
         let own = MemberRecord { incarnation: self.incarnation, address, facts };

@@ -44,8 +44,7 @@ use crate::key::Key;
 /// Pause before the next attempt to connect.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Whether any of the endpoints can be used with these settings. Checked once at the start, when
-/// the operator can read the reason.
+/// Checks that at least one endpoint works with these settings, so that startup fails with a clear reason.
 pub(crate) async fn check(config: &EtcdConfig) -> Result<(), EtcdError> {
     open_any(config).await.map(drop)
 }
@@ -61,7 +60,7 @@ async fn open(config: &EtcdConfig, attempt: usize) -> Result<Opened, EtcdError> 
     Ok((connection, cluster, revision))
 }
 
-/// A connection to the first endpoint that can be used; if none can, why the first cannot.
+/// Connects to the first working endpoint, or returns the error of the first one.
 async fn open_any(config: &EtcdConfig) -> Result<Opened, EtcdError> {
     let first = match open(config, 0).await {
         Ok(opened) => return Ok(opened),
@@ -75,8 +74,7 @@ async fn open_any(config: &EtcdConfig) -> Result<Opened, EtcdError> {
     Err(first)
 }
 
-/// The keys that any node has registered, in order, including nodes of the ancestor. Reads page by
-/// page.
+/// Returns the keys that any node has registered, in order, including nodes of the ancestor. Reads page by page.
 ///
 /// # Errors
 /// See [`EtcdError`]; a retry starts from the beginning.
@@ -95,7 +93,7 @@ pub async fn registered_keys(config: &EtcdConfig) -> Result<Vec<Key>, EtcdError>
     Ok(keys.into_iter().collect())
 }
 
-/// All entries below `prefix`, page by page, as of one revision, which is returned.
+/// Lists all entries below `prefix` page by page, and returns the revision of the listing.
 async fn list<F: Future<Output = ()>>(
     connection: &dyn Connection,
     prefix: &str,

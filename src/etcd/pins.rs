@@ -34,9 +34,9 @@ use crate::{
 
 /// How often the mirror is compared with an unchanged catalog: other programs may write, and an
 /// etcd may lose data.
-const LOOK: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a failure.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// Pins in one transaction; etcd takes 128 operations.
 const BATCH: usize = 64;
 
@@ -56,10 +56,10 @@ pub(super) async fn keep(catalog: Mailbox<Request>, etcd: EtcdConfig, mut duty: 
         if let Err(error) = &outcome
             && !failing
         {
-            warn!(%error, "the pins in etcd are behind for now; the catalog is not affected");
+            warn!(%error, "cannot mirror the pins to etcd; the catalog is not affected");
         }
         failing = outcome.is_err();
-        let pause = if failing { PAUSE } else { LOOK };
+        let pause = if failing { RETRY_BACKOFF } else { CHECK_INTERVAL };
         if let Ok(Err(_)) = timeout(pause, duty.changed()).await {
             return;
         }
@@ -77,7 +77,7 @@ async fn equalize(catalog: &Mailbox<Request>, etcd: &EtcdConfig) -> Result<(), E
         connection.write(batch).await?;
     }
     if !writes.is_empty() {
-        debug!(changed = writes.len(), pins = pins.len(), "the pins in etcd are those of the catalog");
+        debug!(changed = writes.len(), pins = pins.len(), "mirrored the pins to etcd");
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ async fn standing(connection: &dyn Connection, layout: &Layout) -> Result<Vec<En
     Ok(standing)
 }
 
-/// The writes after which etcd has `pins` and nothing else.
+/// Returns the writes after which etcd has `pins` and nothing else.
 fn difference(layout: &Layout, standing: &[Entry], pins: &[Pin]) -> Vec<Write> {
     let wanted: BTreeMap<String, String> = pins.iter().map(|pin| (layout.pin(&pin.key), value(pin))).collect();
     let names = standing.iter().filter_map(|entry| Some((std::str::from_utf8(&entry.name).ok()?, entry)));
@@ -112,8 +112,7 @@ fn value(pin: &Pin) -> String {
     serde_json::to_string(&RawPin { replicas: pin.replicas }).expect("numbers are always JSON")
 }
 
-/// The pins in etcd, in order. Entries without a valid key or a possible number of nodes are left
-/// out.
+/// Returns the pins in etcd, in order. Entries without a valid key or a possible number of nodes are left out.
 ///
 /// # Errors
 /// See [`EtcdError`]; a retry starts from the beginning.

@@ -111,7 +111,7 @@ impl<M: Message + From<News>> Session<M> {
         }
     }
 
-    /// The lease of an earlier connection, if it still stands.
+    /// Returns the lease of an earlier connection, if it still stands.
     async fn take_lease(&mut self, connection: &dyn Connection) -> Result<i64, EtcdError> {
         if let Some(lease) = self.lease {
             connection.renew_lease(lease).await?;
@@ -134,8 +134,8 @@ impl<M: Message + From<News>> Session<M> {
         Ok(revision)
     }
 
-    /// Whether this node's record may be put. Another node's record goes with its lease if that
-    /// node is gone. One of the same address is a former self's, whose socket this node has now.
+    /// Returns whether this node's record may be put. Another node's record goes with its lease if that node is gone.
+    /// One of the same address is a former self's, whose socket this node has now.
     async fn check_name(&mut self, connection: &dyn Connection) -> Result<(), EtcdError> {
         let name = self.layout.member(&self.me);
         let standing = connection.read(&name).await?.and_then(|value| MemberRecord::parse(&value));
@@ -151,7 +151,7 @@ impl<M: Message + From<News>> Session<M> {
         other.then_some(record.address)
     }
 
-    /// Whether another program deleted this node's record; an error if it was replaced.
+    /// Returns whether another program deleted this node's record; an error if it was replaced.
     fn is_record_lost(&self, entries: &[Entry]) -> Result<bool, EtcdError> {
         let name = self.layout.member(&self.me);
         let Some(own) = entries.iter().rfind(|entry| entry.name == name.as_bytes()) else { return Ok(false) };

@@ -26,7 +26,7 @@ use super::{
     claims::{Claims, Effects, IndexChange},
     connection::{Connection, Entry},
     intents::{Intent, Reply, refuse},
-    session::{News, Session, Told},
+    session::{FeedState, News, Session},
 };
 use crate::{
     core::{
@@ -55,7 +55,7 @@ const WRITES_MAX: usize = 4;
 /// Assigned keys that the updater has at once; the others wait in etcd.
 const ASSIGNED_MAX: usize = 256;
 /// Pause before work that the updater had no place for is offered again.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// How long an intent waits for etcd to come back: longer than an election takes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,7 +63,7 @@ pub(crate) enum Message {
     /// A request from another actor.
     Asked(Envelope<Request>),
     /// From the session.
-    Told(Told),
+    FeedState(FeedState),
     /// A transaction over the `connections`-th connection ended.
     Written { connections: u64, keys: Vec<Key>, outcome: Result<Option<i64>, EtcdError> },
     /// The result of an assignment.
@@ -78,14 +78,14 @@ pub(crate) enum Message {
 
 receives!(Message: Asked(Request));
 
-impl From<Told> for Message {
-    fn from(told: Told) -> Self {
-        Self::Told(told)
+impl From<FeedState> for Message {
+    fn from(told: FeedState) -> Self {
+        Self::FeedState(told)
     }
 }
 
 parts! {
-    /// What the registry uses of the node.
+    /// The parts of the node used by the registry.
     pub(crate) struct Parts {
         takes: context, lookup, disk, lifecycle, events;
         asks: membership, updater, balancer;
@@ -166,7 +166,7 @@ impl Actor for Registry {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Asked(asked) => state.asked(asked.open()),
-            Message::Told(Told { news, taken }) => {
+            Message::FeedState(FeedState { news, taken }) => {
                 state.learn(news);
                 let _ = taken.send(());
             }
@@ -385,7 +385,7 @@ impl State {
 
     fn broken(&mut self, error: &EtcdError) {
         if self.parts.lifecycle.set_degraded(ActorKind::Registry, Some(error.to_string())) {
-            warn!(%error, "nothing can be registered in etcd; serving from what is known");
+            warn!(%error, "cannot write claims to etcd; serving from the last known state");
         }
         self.connection = None;
         self.writes = 0;
@@ -462,7 +462,7 @@ impl State {
         let unresolved =
             matches!(ensured, None | Some(Ensured::Failed { .. } | Ensured::Later { .. } | Ensured::Pending));
         if unresolved && self.claims.claim(&key).is_none() {
-            debug!(%key, ?ensured, "assigned, but not updated; trying again");
+            debug!(%key, ?ensured, "cannot update an assigned key; retrying");
             self.offer_later(key);
         } else {
             self.claims.done_with(&key);
@@ -470,7 +470,7 @@ impl State {
     }
 
     fn offer_later(&self, key: Key) {
-        self.myself.send_after(PAUSE, || Message::Offer(key));
+        self.myself.send_after(RETRY_BACKOFF, || Message::Offer(key));
     }
 
     /// A joining node serves once it knows what the others hold.

@@ -23,10 +23,10 @@ use crate::key::NodeName;
 /// Time between two checks that a quiet connection still leads to a majority of etcd.
 const PROBE: Duration = Duration::from_secs(3);
 /// Pause before the next connection after a write was refused.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A report, and the sender that waits until it was taken in.
-pub(crate) struct Told {
+pub(crate) struct FeedState {
     pub(super) news: News,
     pub(super) taken: oneshot::Sender<()>,
 }
@@ -54,7 +54,7 @@ pub(super) struct Session<M> {
     position: Option<(u64, i64)>,
 }
 
-impl<M: Message + From<Told>> Session<M> {
+impl<M: Message + From<FeedState>> Session<M> {
     /// Watches what `me` has to know, and reports it to `registry`. `renew` requests another
     /// connection.
     pub(super) fn new(
@@ -104,7 +104,7 @@ impl<M: Message + From<Told>> Session<M> {
                 _ = probes.tick() => drop(connection.probe(&members).await?),
                 () = self.renew.notified() => {
                     // The error itself shows whether the connection is the cause.
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                     connection.probe(&members).await?;
                     let _ = self.tell(News::Watching(connection.clone())).await;
                 }
@@ -112,7 +112,7 @@ impl<M: Message + From<Told>> Session<M> {
         }
     }
 
-    /// The claims of all nodes, and the assignments of this one, as of one revision.
+    /// Returns the claims of all nodes, and the assignments of this one, as of one revision.
     async fn list(&self, connection: &dyn Connection) -> Result<i64, EtcdError> {
         let _ = self.tell(News::ListingBegins).await;
         let take = |entries| async {
@@ -127,7 +127,7 @@ impl<M: Message + From<Told>> Session<M> {
     /// Waits until the actor has taken it in; an error if there is none any more.
     async fn tell(&self, news: News) -> Result<(), oneshot::error::RecvError> {
         let (taken, done) = oneshot::channel();
-        let _ = self.registry.send_message(Told { news, taken }.into());
+        let _ = self.registry.send_message(FeedState { news, taken }.into());
         done.await
     }
 }

@@ -90,7 +90,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     joined(state).await?;
     if state.client_limits.limits_new_keys() {
         let quota = fetch_quota(state, &principal.caller);
-        if !state.client.is_there_or_comes(&key) {
+        if !state.client.is_held_or_fetching(&key) {
             (quota.0)()
                 .map_err(|wait| Problem::too_many("this client has exceeded its rate limit for uncached keys", wait))?;
         }

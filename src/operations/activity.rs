@@ -40,8 +40,8 @@ pub(crate) fn local(parts: &Parts, key: &Key) -> Activity {
     }
 }
 
-/// Returns the first `limit` or more keys with `prefix` that have an origin problem at `node`, with the reasons. The list is
-/// incomplete if the node stops replying.
+/// Returns the first `limit` or more keys with `prefix` that have an origin problem at `node`, with the reasons. The
+/// list is incomplete if the node stops replying.
 pub(crate) async fn failing_keys(parts: &Parts, node: &NodeName, prefix: &str, limit: usize) -> Vec<(Key, String)> {
     let mut found: Vec<(Key, String)> = Vec::new();
     loop {

@@ -1,7 +1,7 @@
-//! Taking a node out of service so that no client notices.
+//! Takes a node out of service without affecting clients.
 //!
-//! **For good** (`drain`): the node announces that it drains, which takes it off the ring. The new
-//! owners of its keys copy them from it. Once no key is on it alone, it leaves.
+//! **Permanently** (`drain`): the node announces the drain, which takes it off the ring. The new owners copy its keys,
+//! and it leaves once every key has another replica.
 //!
 //! ```text
 //!   announce Draining -> members settle -> what does only this node hold? --nothing--> announce Left
@@ -9,15 +9,12 @@
 //!                                            +-- a moment-+--> out of time, or no node to take it: refuse, or leave if forced
 //! ```
 //!
-//! **For a while** (`retire`, when it has to stop): the node announces it and keeps its place on
-//! the ring for `repair_delay`, so its absence causes no copies, except of keys that no other live
-//! node has.
+//! **Temporarily** (`retire`, at shutdown): the node keeps its place on the ring for `repair_delay`. Only keys without
+//! another live replica are copied.
 //!
-//! Invariants: a draining node takes no new keys and drops none; it does not leave as the last live
-//! holder of a key unless it is forced to. Before it leaves, another owner vouches for each key, which
-//! a node that drains never does: two that drain at once do not rely on each other, even if neither
-//! has heard of the other's drain. A node that refused to leave goes on draining and
-//! serving; only a restart makes it take keys again.
+//! Invariants: a draining node neither accepts nor drops keys, and never leaves as a key's last live holder unless
+//! forced. Another owner must vouch for each key first. Draining nodes never vouch, so two concurrent drains cannot
+//! rely on each other. A node that refuses to leave keeps draining and serving until it restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,12 +36,12 @@ use crate::{
     runtime::{Handover, Shared},
 };
 
-/// Pause between two checks of which keys are still on this node alone.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// The most keys that the report of an unfinished drain names.
+/// The interval between checks for keys that only this node holds.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Keys that the report of an unfinished drain lists.
 const NAMED_MAX: usize = 100;
 /// How long the node waits for others to learn that it left.
-const GOODBYE: Duration = Duration::from_secs(2);
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a drain ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -52,29 +49,29 @@ const GOODBYE: Duration = Duration::from_secs(2);
 pub struct Drained {
     /// The node.
     pub node: NodeName,
-    /// Whether it has left. If not, it goes on draining, and the call may be repeated.
+    /// Whether the node has left. If not, it keeps draining, and the call may be repeated.
     pub left: bool,
-    /// Keys that no other live node has. A node that still scans its disk does not know them, and stays even if this is 0.
+    /// Keys without a replica on another live node. A node that is still scanning its disk stays even if this is 0.
     pub remaining: u64,
     /// Some of them, in order.
     pub keys: Vec<Key>,
 }
 
-/// How far a node that drains has come.
+/// The progress of a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Draining {
     /// Seconds since it began.
     pub seconds: u64,
-    /// Keys that no other live node had when it began.
+    /// Keys that only this node held at the start.
     pub keys: u64,
-    /// Those that still no other live node has.
+    /// Keys that only this node still holds.
     pub remaining: u64,
-    /// What other nodes have copied from it since then, in bytes.
+    /// Bytes that other nodes have copied since the start.
     pub bytes: u64,
 }
 
-/// How far this node has come, if it drains.
+/// Returns the progress, if this node is draining.
 pub(crate) fn progress(shared: &Shared) -> Option<Draining> {
     let handover = (*shared.lifecycle.handover.snapshot())?;
     Some(Draining {
@@ -85,8 +82,8 @@ pub(crate) fn progress(shared: &Shared) -> Option<Draining> {
     })
 }
 
-/// Drains this node for at most `patience`, then leaves if no key is on it alone or if `force` is
-/// set. Cancelling leaves it draining.
+/// Drains this node for up to `patience`, then leaves if every key has another replica or `force` is set. If the call
+/// is cancelled, the node keeps draining.
 pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration) -> Drained {
     let deadline = Instant::now() + patience;
     if !shared.lifecycle.draining.swap(true, Ordering::AcqRel) {
@@ -109,7 +106,7 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration)
         if is_over {
             break;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         sole.retain(|key| is_only_here(shared, key));
         if sole.is_empty() {
             // Keys that were being fetched meanwhile are not among them.
@@ -122,32 +119,29 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration)
         leave(shared).await;
     }
     if !sole.is_empty() {
-        warn!(keys = sole.len(), first = %sole[0], left, "no other live node has these");
+        warn!(keys = sole.len(), first = %sole[0], left, "these keys have no replica on another live node");
     }
     let remaining = sole.len() as u64;
     sole.truncate(NAMED_MAX);
     Drained { node: shared.context.name.clone(), left, remaining, keys: sole }
 }
 
-/// Announces that this node leaves for good, and returns when others had time to learn it.
+/// Announces a permanent departure, and waits for that to spread.
 async fn leave(shared: &Arc<Shared>) {
     say(shared, AdvertisedState::Left).await;
 }
 
-/// Announces that the node is away for a while, unless it has drained; an observer, which holds no
-/// place, leaves for good. Returns when others had time to learn it.
+/// Announces a temporary departure, and waits for that to spread. Drained nodes and observers leave permanently.
 pub(crate) async fn say_goodbye(shared: &Arc<Shared>) {
     let for_good = shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire);
     say(shared, if for_good { AdvertisedState::Left } else { AdvertisedState::Away }).await;
 }
 
 async fn say(shared: &Arc<Shared>, goodbye: AdvertisedState) {
-    let _ = tokio::time::timeout(GOODBYE, shared.ports.membership.leave(goodbye)).await;
+    let _ = tokio::time::timeout(GOODBYE_TIMEOUT, shared.ports.membership.leave(goodbye)).await;
 }
 
-/// Announces that this node is about to be away for a while, and has others copy the keys that only
-/// it has, for at most `patience`. It keeps its place on the ring, so that its absence causes no
-/// other copies.
+/// Announces a temporary shutdown, and spends up to `patience` handing over the keys that only this node holds.
 pub(crate) async fn retire(shared: &Arc<Shared>, patience: Duration) {
     let deadline = Instant::now() + patience;
     if shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire) {
@@ -159,7 +153,7 @@ pub(crate) async fn retire(shared: &Arc<Shared>, patience: Duration) {
         return;
     }
     if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
-        warn!(node = %shared.context.name, "some keys that only this node has were not handed over in time");
+        warn!(node = %shared.context.name, "timed out handing over keys that only this node holds");
     }
 }
 
@@ -173,11 +167,11 @@ async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
         if knows_all {
             break;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Has the next node on the key's walk around the ring copy it.
+/// Asks the next node on the ring to copy the key.
 async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) {
     let view = shared.lookup.view.snapshot();
     let takes = |name: &&NodeName| **name != shared.context.name && view.is_staying(name) && !view.is_full(name);
@@ -196,8 +190,7 @@ async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) {
     }
 }
 
-/// Waits until this node is seen to drain and the members have settled: by then it knows of other
-/// nodes that drain as well.
+/// Waits until the drain is visible and membership has settled, so that concurrent drains are known.
 async fn settled(shared: &Arc<Shared>, deadline: Instant) {
     let is_draining = shared.lookup.view.wait_for(|view| view.is_draining());
     let settled = async {
@@ -214,10 +207,9 @@ fn a_node_may_take_them(shared: &Shared) -> bool {
     view.accepting().any(|name| *name != shared.context.name)
 }
 
-/// The keys that this node has, or is about to, and that no other owner vouches for. After the deadline, no owner is asked.
+/// Returns the keys, held or being fetched, that no other owner vouches for. No owner is asked after the deadline.
 ///
-/// Also returns whether these are all of them. The registry lacks keys until it has scanned the disk, which it does anew
-/// after each failure.
+/// Also returns whether the list is complete, which requires a finished disk scan.
 async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> (Vec<Key>, bool) {
     let is_scanned = || shared.disk.scanned.load(Ordering::Acquire);
     let mut at_risk = Vec::new();
@@ -248,7 +240,7 @@ async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> (Vec<Key>, boo
     (at_risk, false)
 }
 
-/// The keys that no node has that stays, and whether these are all of them.
+/// Returns the keys that no remaining node holds, and whether the list is complete.
 async fn keys_only_here(shared: &Arc<Shared>) -> (Vec<Key>, bool) {
     let (mut sole, mut knows_all) = (Vec::new(), shared.disk.scanned.load(Ordering::Acquire));
     let mut pages = pin!(pages(&shared.ports.registry, None, shared.context.limits.page_keys));
@@ -259,7 +251,7 @@ async fn keys_only_here(shared: &Arc<Shared>) -> (Vec<Key>, bool) {
     (sole, knows_all)
 }
 
-/// Whether this node has `key`, or is about to, and no node that stays has it.
+/// Returns whether `key` is here and on no remaining node.
 fn is_only_here(shared: &Shared, key: &Key) -> bool {
     let view = shared.lookup.view.load();
     let others = |(name, state): &(NodeName, HolderState)| {
@@ -268,12 +260,12 @@ fn is_only_here(shared: &Shared, key: &Key) -> bool {
     is_here(shared, key) && !shared.lookup.holders(key).iter().any(others)
 }
 
-/// Whether this node has `key`, or is about to.
+/// Returns whether this node holds or is fetching `key`.
 fn is_here(shared: &Shared, key: &Key) -> bool {
     shared.lookup.own_claim(key).is_some_and(|state| state.is_there() || state == HolderState::Fetching)
 }
 
-/// The first other owner that stays and claims to have `key`.
+/// Returns the first other remaining owner that holds `key`.
 fn other_owner_with(shared: &Shared, key: &Key) -> Option<NodeName> {
     let owners = shared.lookup.live_owners(&shared.lookup.view.load(), key);
     let has_it = |name: &&NodeName| shared.lookup.index.state(key, name) == Some(HolderState::Ready);

@@ -1,8 +1,7 @@
-//! The events of all nodes in one stream, for those who watch at this node, and the history of a key.
+//! Merges the events of all nodes into one stream, and collects the history of a key.
 //!
-//! A node sends its events to no other by itself. While there are readers here, this node asks every live member for
-//! its new events, one question after the other, each of which waits at the member until there are some. Events about
-//! members come from this node alone: it has seen them itself, and the others would repeat them.
+//! Events are never pushed. While this node has readers, it long-polls every live member. Membership events come from
+//! this node only, because every member would report the same ones.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,53 +20,53 @@ use crate::{
     runtime::Shared,
 };
 
-/// Events in one answer: the longest ones fit into a frame several times.
-const ANSWER_EVENTS_MAX: usize = 256;
+/// Events per reply. Even the longest ones fit into a frame.
+const REPLY_EVENTS_MAX: usize = 256;
 /// Events that a reader gets at once.
 const READ_EVENTS_MAX: usize = 64;
 /// How far back the events of other nodes go when the first reader comes.
 const RECENT_MS: u64 = 3_600_000;
-/// A reader that goes on elsewhere gets the events again that may have arrived late there.
+/// The overlap for a reader that resumes at another node, which covers events that arrived late.
 const LATE_MS: u64 = 10_000;
-/// How long it takes until the other nodes have told their past.
-const SETTLING: Duration = Duration::from_secs(10);
-/// How long a member that has no news waits before it says so.
-const NEWS_TIMEOUT: Duration = Duration::from_secs(20);
-/// How much longer this node waits for that.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a member did not answer.
+/// The time for past events of other nodes to arrive.
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a long poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The extra time that the caller allows for the reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The backoff after a failed poll.
 const RETRY: Duration = Duration::from_secs(2);
-/// How often this node looks which members and readers there are.
-const LOOK: Duration = Duration::from_secs(1);
-/// How many times in a row there are no readers before this node stops asking.
-const UNREAD_LOOKS: u32 = 60;
+/// The interval between checks for new members and readers.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive checks without readers after which polling stops.
+const IDLE_CHECKS: u32 = 60;
 
 /// What a reader gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Heard {
+pub enum EventItem {
     /// An event.
     Event(Arc<Event>),
-    /// The reader was so slow that events before the next one are gone.
+    /// The reader fell behind and missed events.
     Missed,
 }
 
-/// What the live members remember of a key.
+/// The events about a key that live members have retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
     /// The events about the key, oldest first as far as the members' clocks agree.
     pub events: Vec<Event>,
-    /// Members that did not answer.
+    /// Members that did not respond.
     pub unanswered: Vec<NodeName>,
 }
 
 /// Where a reader begins.
 #[derive(Debug, Clone)]
 pub(crate) enum Start {
-    /// With the events of this time before now.
+    /// This long ago.
     Since(Duration),
-    /// After the event that it has read last.
+    /// After the last event that the reader received.
     After(LastRead),
 }
 
@@ -76,17 +75,16 @@ struct Reader {
     shared: Arc<Shared>,
     position: u64,
     start: Start,
-    /// Events from before this moment, in milliseconds since 1970, are not for it.
+    /// Events before this time, in milliseconds since the Unix epoch, are skipped.
     since_ms: u64,
-    /// Until when old events may arrive. Later ones are news, whatever the clock of their node says.
+    /// Events that arrive after this time count as new, regardless of their timestamp.
     settles: Instant,
     prefix: String,
     _place: OwnedSemaphorePermit,
 }
 
-/// The events of all nodes from `start` on, as they arrive here, for ever: all of them, or those about keys that begin
-/// with `prefix`. `None` if there are too many readers.
-pub(crate) fn listen(shared: &Arc<Shared>, start: Start, prefix: String) -> Option<BoxStream<'static, Heard>> {
+/// Streams the events of all nodes from `start`, filtered by key prefix. Returns `None` if there are too many readers.
+pub(crate) fn listen(shared: &Arc<Shared>, start: Start, prefix: String) -> Option<BoxStream<'static, EventItem>> {
     let (place, position, is_first) = shared.events.join()?;
     if is_first {
         shared.context.spawn(ask_others(shared.clone()));
@@ -94,10 +92,10 @@ pub(crate) fn listen(shared: &Arc<Shared>, start: Start, prefix: String) -> Opti
     let now = shared.context.world.unix_ms();
     let since_ms = match &start {
         Start::Since(time) => now.saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-        // What others told shortly before may not have arrived there.
+        // Slightly older events may not have reached the previous node in time.
         Start::After(last) => (last.id / 1_000).min(now).saturating_sub(LATE_MS),
     };
-    let (shared, settles) = (shared.clone(), Instant::now() + SETTLING);
+    let (shared, settles) = (shared.clone(), Instant::now() + BACKFILL_TIMEOUT);
     let reader = Reader { shared, position, start, since_ms, settles, prefix, _place: place };
     let parts = stream::unfold(reader, |mut reader| async move {
         let part = reader.next().await;
@@ -107,12 +105,12 @@ pub(crate) fn listen(shared: &Arc<Shared>, start: Start, prefix: String) -> Opti
 }
 
 impl Reader {
-    async fn next(&mut self) -> Vec<Heard> {
+    async fn next(&mut self) -> Vec<EventItem> {
         loop {
             let Part { events, next, missed } = self.shared.events.read(self.position, READ_EVENTS_MAX).await;
             self.position = next;
-            let events = events.into_iter().filter(|event| self.wants(event)).map(Heard::Event);
-            let told: Vec<Heard> = missed.then_some(Heard::Missed).into_iter().chain(events).collect();
+            let events = events.into_iter().filter(|event| self.wants(event)).map(EventItem::Event);
+            let told: Vec<EventItem> = missed.then_some(EventItem::Missed).into_iter().chain(events).collect();
             if !told.is_empty() {
                 return told;
             }
@@ -127,7 +125,7 @@ impl Reader {
     }
 }
 
-/// Asks the live members for their events until there have been no readers for a while.
+/// Polls the live members until there have been no readers for a while.
 async fn ask_others(shared: Arc<Shared>) {
     let mut asked: BTreeMap<NodeName, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut unread = 0;
@@ -140,30 +138,30 @@ async fn ask_others(shared: Arc<Shared>) {
                 AbortOnDropHandle::new(shared.context.tasks.spawn(ask_one(shared.clone(), name.clone())))
             });
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         unread = if shared.events.is_read() { 0 } else { unread + 1 };
-        if unread >= UNREAD_LOOKS && shared.events.close_unread() {
+        if unread >= IDLE_CHECKS && shared.events.close_unread() {
             return;
         }
     }
 }
 
-/// Takes in the events of one member until it is aborted.
+/// Polls one member until the task is aborted.
 async fn ask_one(shared: Arc<Shared>, name: NodeName) {
     let mut after = shared.context.world.unix_ms().saturating_sub(RECENT_MS) * 1_000;
     loop {
         let asked = Instant::now();
-        match of_member(&shared, &name, after, None, NEWS_TIMEOUT).await {
-            // It has answered at once, with events that this version cannot read.
-            Ok(events) if events.is_empty() && asked.elapsed() < RETRY => tokio::time::sleep(NEWS_TIMEOUT).await,
+        match of_member(&shared, &name, after, None, POLL_TIMEOUT).await {
+            // The member replied immediately, with events that this release cannot parse.
+            Ok(events) if events.is_empty() && asked.elapsed() < RETRY => tokio::time::sleep(POLL_TIMEOUT).await,
             Ok(events) => {
                 after = events.last().map_or(after, |event| event.id);
                 events.into_iter().for_each(|event| shared.events.hear(event));
             }
             // It may be upgraded.
-            Err(CallError::Unknown) => tokio::time::sleep(NEWS_TIMEOUT).await,
+            Err(CallError::Unknown) => tokio::time::sleep(POLL_TIMEOUT).await,
             Err(error) => {
-                debug!(member = %name, %error, "it does not tell its events");
+                debug!(member = %name, %error, "cannot poll the member's events");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -179,25 +177,25 @@ async fn of_member(
 ) -> Result<Vec<Event>, CallError> {
     let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
     let question = calls::Events { after, key, patience_ms };
-    let lines = shared.peers.peer(name).await?.call(question, patience + ANSWER_TIMEOUT).await?;
+    let lines = shared.peers.peer(name).await?.call(question, patience + REPLY_TIMEOUT).await?;
     // A later version may send a line that this one cannot read.
     Ok(lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
-/// This node's answer to a peer: its own events after number `after`, about `key` or all, as soon as there are some.
+/// Serves a long poll: returns this node's events after number `after`, optionally only those about `key`.
 pub(crate) async fn tell(shared: &Shared, after: u64, key: Option<&Key>, patience: Duration) -> Vec<String> {
     let told = async {
         let mut after = after;
         loop {
             let newest = shared.events.newest();
-            let events = shared.events.own(after, key, ANSWER_EVENTS_MAX);
+            let events = shared.events.own(after, key, REPLY_EVENTS_MAX);
             let lines: Vec<String> = events.iter().filter(|event| event.member.is_none()).map(Event::to_json).collect();
             if !lines.is_empty() {
                 return lines;
             }
             match events.last() {
                 Some(last) => after = last.id,
-                // What there was is about other keys.
+                // The events so far were about other keys.
                 None => {
                     after = after.max(newest);
                     shared.events.later_than(after).await;
@@ -208,7 +206,7 @@ pub(crate) async fn tell(shared: &Shared, after: u64, key: Option<&Key>, patienc
     tokio::time::timeout(patience, told).await.unwrap_or_default()
 }
 
-/// What the live members remember of `key`. Cancel safe.
+/// Collects the events about `key` from all live members. Cancel safe.
 pub(crate) async fn history(shared: &Arc<Shared>, key: &Key) -> History {
     let view = shared.lookup.view.snapshot();
     let others = view.alive().map(|member| &member.name).filter(|name| **name != shared.context.name);
@@ -233,7 +231,7 @@ pub(crate) async fn history(shared: &Arc<Shared>, key: &Key) -> History {
             }
         }
     }
-    // What another member has written down, it tells itself.
+    // Each member reports its own intents.
     events.retain(|event| event.member.is_none());
     events.sort_by(|a, b| (a.id, &a.node).cmp(&(b.id, &b.node)));
     History { events, unanswered }

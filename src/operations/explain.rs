@@ -1,5 +1,4 @@
-//! Why a key is where it is: the owners and the reasons for them, and the report of each node that
-//! is involved with the key.
+//! Explains the placement of a key, with a report from each node that is involved.
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -20,29 +19,29 @@ use crate::{
     runtime::{Received, Shared},
 };
 
-/// How long other nodes have to answer.
+/// The timeout for another node's report.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a provider has to describe a key: the rest of the answer should still be in time.
+/// Shorter than [`TIMEOUT`], so that a report without a description still arrives in time.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a key is, where it should be, why, and what is about to happen to it.
+/// The placement of a key, its reasons, and the planned actions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Explanation {
     /// The key.
     pub key: Key,
-    /// How many nodes should keep it.
+    /// The required number of replicas.
     pub replicas: usize,
     /// The rule that sets it: `pinned`, `prefix` or `default`.
     pub replicas_from: &'static str,
-    /// How many of them exist only because the key is hot, that is, requested very often.
+    /// How many of them are extra replicas of a hot key.
     pub extra: usize,
     /// The walk around the ring, as this node sees it, until there are enough owners.
     pub places: Vec<RingStep>,
     /// Reports of the owners, of other nodes that are involved with the key, and of the node that
     /// was asked, by name.
     pub nodes: Vec<NodeReport>,
-    /// Live nodes that could not be asked.
+    /// Live nodes that did not respond.
     pub silent: Vec<Unanswered>,
 }
 
@@ -52,7 +51,7 @@ pub struct Explanation {
 pub struct RingStep {
     /// The node.
     pub node: NodeName,
-    /// Whether it is an owner. If not, it is passed over.
+    /// Whether the node is an owner rather than skipped.
     pub owner: bool,
     /// The reason.
     pub why: String,
@@ -66,13 +65,13 @@ pub struct NodeReport {
     pub node: NodeName,
     /// What it claims.
     pub state: Option<HoldingState>,
-    /// What is on its disk, if it has the key and its provider can describe it.
+    /// The provider's description of the local copy, if any.
     pub data: Option<Description>,
-    /// Milliseconds until it checks the origin for a new version, if a policy demands that.
+    /// Milliseconds until the next background refresh is due, if there is a policy. An idle key may skip it.
     pub refresh_in_ms: Option<u64>,
     /// What it is about to do.
     pub intention: PlannedAction,
-    /// The ring that this follows from; nodes with different rings know different members.
+    /// The fingerprint of the node's ring. It differs between nodes that know different members.
     pub ring: u64,
 }
 
@@ -98,7 +97,7 @@ impl From<NodeReport> for KeyReport {
     }
 }
 
-/// A node that did not answer.
+/// A node that did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Unanswered {
@@ -120,14 +119,14 @@ pub(crate) async fn explain(shared: &Arc<Shared>, key: &Key) -> Explanation {
     concerned.sort();
     concerned.dedup();
     let asked = concerned.into_iter().map(|node| async {
-        let answer =
-            if node == shared.context.name { insight(shared, key).await } else { ask(shared, &node, key).await };
-        answer.map_err(|reason| Unanswered { node, reason })
+        let reply =
+            if node == shared.context.name { local_report(shared, key).await } else { ask(shared, &node, key).await };
+        reply.map_err(|reason| Unanswered { node, reason })
     });
     let (mut nodes, mut silent) = (Vec::new(), Vec::new());
-    for answer in futures::future::join_all(asked).await {
-        match answer {
-            Ok(insight) => nodes.push(insight),
+    for reply in futures::future::join_all(asked).await {
+        match reply {
+            Ok(report) => nodes.push(report),
             Err(unknown) => silent.push(unknown),
         }
     }
@@ -153,10 +152,10 @@ fn places(shared: &Shared, key: &Key) -> Vec<RingStep> {
         let owner = owners.contains(name);
         met += usize::from(owner);
         let why = match view.member(name).map(|member| member.state) {
-            _ if !owner => "full: it takes no new keys, and does not have this one",
-            Some(MemberState::Dead) if view.brake().is_some() => "dead, with too many others: it keeps its place",
-            Some(MemberState::Dead) => "dead, but not for long: it keeps its place until the repair delay is over",
-            _ if view.is_full(name) => "next on the ring; full, but it has the key",
+            _ if !owner => "full: accepts no new keys and does not hold this one",
+            Some(MemberState::Dead) if view.brake().is_some() => "dead in a mass failure: keeps its place",
+            Some(MemberState::Dead) => "recently dead: keeps its place until the repair delay ends",
+            _ if view.is_full(name) => "next on the ring; full, but holds the key",
             _ => "next on the ring",
         };
         places.push(RingStep { node: name.clone(), owner, why: why.to_owned() });
@@ -169,7 +168,7 @@ async fn ask(shared: &Arc<Shared>, node: &NodeName, key: &Key) -> Result<NodeRep
     asked.await.map(|report| NodeReport::from(*report)).map_err(|error: CallError| error.to_string())
 }
 
-/// How many bytes `key` takes, if a node that has it reports that.
+/// Returns the size of `key`, if a holder reports it.
 pub(crate) async fn size(shared: &Arc<Shared>, key: &Key) -> Option<u64> {
     let holders = shared.lookup.ready_holders(key);
     if holders.contains(&shared.context.name) {
@@ -178,11 +177,11 @@ pub(crate) async fn size(shared: &Arc<Shared>, key: &Key) -> Option<u64> {
     ask(shared, holders.first()?, key).await.ok()?.data?.bytes
 }
 
-/// What this node reports of `key`.
+/// Builds this node's report about `key`.
 ///
 /// # Errors
-/// It is stopping.
-pub(crate) async fn insight(shared: &Arc<Shared>, key: &Key) -> Result<NodeReport, String> {
+/// The node is stopping.
+pub(crate) async fn local_report(shared: &Arc<Shared>, key: &Key) -> Result<NodeReport, String> {
     let intention = shared.ports.balancer.explain(key.clone()).await.map_err(|gone| gone.to_string())?;
     let state = shared.lookup.own_claim(key).map(HoldingState::from);
     let intention = with_failure(shared, key, state, intention);
@@ -200,7 +199,7 @@ pub(crate) async fn insight(shared: &Arc<Shared>, key: &Key) -> Result<NodeRepor
     })
 }
 
-/// `intention`, and how far the update of `key` has come, if one runs.
+/// Adds the progress of a running update to `intention`.
 fn with_progress(shared: &Shared, key: &Key, mut intention: PlannedAction) -> PlannedAction {
     if let Some(received) = shared.routing.running_updates.received(key) {
         intention.waits_for = Some(progress_text(shared.context.uptime(), received));
@@ -215,10 +214,10 @@ fn progress_text(now: Duration, Received { began, bytes, expected }: Received) -
         Some(all) => format!("{:.1} of {:.1} MiB ({} %)", mib(bytes), mib(all), 100 * bytes / all),
         None => format!("{:.1} MiB so far", mib(bytes)),
     };
-    format!("it is under way for {seconds} s: {so_far}, {:.1} MiB/s", mib(bytes) / seconds.max(1) as f64)
+    format!("in progress for {seconds} s: {so_far}, {:.1} MiB/s", mib(bytes) / seconds.max(1) as f64)
 }
 
-/// `intention`, and why the last attempt to have `key` here failed, if it did.
+/// Adds the last failure or the origin problem of `key` to `intention`.
 fn with_failure(
     shared: &Shared,
     key: &Key,
@@ -245,7 +244,7 @@ fn with_failure(
     intention
 }
 
-/// What this machine has of `key`, if it has anything and the provider describes it in time.
+/// Describes the local copy of `key`, if there is one and the provider responds in time.
 pub(crate) async fn describe(shared: &Shared, key: &Key) -> Option<Description> {
     let provider = shared.context.provider.as_ref()?;
     let asked = async {
@@ -265,11 +264,11 @@ pub(crate) async fn describe(shared: &Shared, key: &Key) -> Option<Description> 
             }
         },
         Ok(Err(_)) => {
-            tracing::error!(%key, "the provider panicked when it was asked to describe the key");
+            tracing::error!(%key, "the provider panicked while describing the key");
             None
         }
         Err(_) => {
-            tracing::warn!(%key, "the provider takes long to describe the key, or has many to describe");
+            tracing::warn!(%key, "the provider timed out describing the key");
             None
         }
     }

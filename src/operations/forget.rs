@@ -1,11 +1,12 @@
 //! Forgets a key with its children, or all keys that match a pattern.
 //!
-//! The node that gets the request expands it into one ordinary forget per key. Members of every release understand those, and a
-//! member that is away catches up on them. The price is a catalog record per key, until tombstones are collected.
+//! The node that gets the request expands it into one ordinary forget per key. Members of every release understand
+//! those, and a member that is away catches up on them. The price is a catalog record per key, until tombstones are
+//! collected.
 
 use std::collections::BTreeSet;
 
-use super::{key_sets, spread};
+use super::{broadcast_intent, key_sets};
 use crate::{
     core::catalog::{Intent, IntentAck, IntentError, KeyPattern},
     key::Key,
@@ -16,7 +17,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Parts {
     keys: key_sets::Parts,
-    intents: spread::Parts,
+    intents: broadcast_intent::Parts,
 }
 
 impl From<&Shared> for Parts {
@@ -28,7 +29,7 @@ impl From<&Shared> for Parts {
 /// Forgets `key` and the keys that belong to it.
 pub(crate) async fn key(parts: &Parts, key: &Key) -> Result<IntentAck, IntentError> {
     let children = key_sets::children(&parts.keys, key).await.map_err(|_| IntentError::Stopping)?;
-    let ack = spread::write(&parts.intents, key.clone(), Intent::Forget).await?;
+    let ack = broadcast_intent::write(&parts.intents, key.clone(), Intent::Forget).await?;
     parts.keys.lookup.index.count_change(key);
     forget_all(parts, ack, &children).await
 }
@@ -45,7 +46,7 @@ pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, 
 /// Forgets `keys` in batches, as far as the catalog has space, and adds the results to `ack`.
 async fn forget_all(parts: &Parts, mut ack: IntentAck, keys: &[Key]) -> Result<IntentAck, IntentError> {
     for batch in keys.chunks(parts.keys.context.limits.page_records) {
-        match spread::write_all(&parts.intents, batch, Intent::Forget).await {
+        match broadcast_intent::write_all(&parts.intents, batch, Intent::Forget).await {
             Ok(written) => ack.merge(written),
             Err(IntentError::Full { .. }) => ack.skipped += batch.len(),
             Err(error) => return Err(error),

@@ -1,4 +1,5 @@
-//! Finds sets of known keys: those that match a pattern, and the [children](crate::provider::Provider::parent_of) of a key.
+//! Finds sets of known keys: those that match a pattern, and the [children](crate::provider::Provider::parent_of) of a
+//! key.
 //!
 //! The registry also knows the keys of dead members, so the sets include those.
 

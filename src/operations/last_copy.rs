@@ -1,4 +1,4 @@
-//! Whether the only copy of a key may go: its origin has to confirm that it has the key.
+//! Probes origins. The last copy of a key may be evicted only if its origin still has the key.
 
 use std::{panic::AssertUnwindSafe, time::Duration};
 
@@ -43,9 +43,15 @@ pub(crate) async fn confirm_at_origin(
     result
 }
 
-/// Whether the only copy of `key` may be removed now. A removal may wait long for an updater: meanwhile the other copies
-/// may be lost, the key may be pinned, and the origin's confirmation may expire. The origin is then asked again.
-pub(crate) async fn may_go(context: &Context, lookup: &Lookup, disk: &DiskState, origins: &Origins, key: &Key) -> bool {
+/// Returns whether the last copy of `key` may be removed now. While the removal was queued, other copies may have been
+/// lost or the key pinned. If the origin's confirmation has expired, it is probed again.
+pub(crate) async fn may_evict(
+    context: &Context,
+    lookup: &Lookup,
+    disk: &DiskState,
+    origins: &Origins,
+    key: &Key,
+) -> bool {
     let is_expendable = || context.config.last_copies == LastCopies::Evict && lookup.policy.pinned(key).is_none();
     let Some(until) = disk.confirmed().get(key).filter(|_| is_expendable()) else { return false };
     if context.uptime() < until {

@@ -1,4 +1,4 @@
-//! All known keys, page by page, so that a walk over them keeps neither the registry nor its caller for long.
+//! Pages through all known keys, so that a scan never blocks the registry for long.
 
 use futures::{Stream, stream::try_unfold};
 
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Some of all known keys, in order.
+/// One page of keys, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) keys: Vec<Key>,
@@ -18,14 +18,14 @@ pub(crate) struct Page {
     pub(crate) next: Option<Key>,
 }
 
-/// The page of at most `size` keys that begins after the key `after`.
+/// Returns up to `size` keys after `after`.
 pub(crate) async fn page(registry: &Mailbox<Request>, after: Option<Key>, size: usize) -> Result<Page, Gone> {
     let keys = registry.keys(Which::All, after, "", size).await?;
     let next = keys.last().filter(|_| keys.len() == size).cloned();
     Ok(Page { keys, next })
 }
 
-/// All pages of at most `size` keys that begin after the key `after`. An error ends the walk.
+/// Streams the pages after `after`, until the first error.
 pub(crate) fn pages(
     registry: &Mailbox<Request>,
     after: Option<Key>,

@@ -20,13 +20,14 @@ use crate::{
     util::body::ThrottledBody,
 };
 
-/// The peers that have answered that they do not hold the key. The error of a provider does not tell that. Clones share them.
+/// The peers that replied that they do not hold the key, which a provider's error does not reveal. Clones share the
+/// set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NotHeld(Arc<Mutex<BTreeSet<NodeName>>>);
 
 impl NotHeld {
-    /// Whether there are `peers`, and each of them has answered so.
-    pub(crate) fn is_said_by_all(&self, peers: &[NodeName]) -> bool {
+    /// Returns whether `peers` is not empty and all of them replied so.
+    pub(crate) fn includes_all(&self, peers: &[NodeName]) -> bool {
         let said = self.0.lock().expect("no panic under this lock");
         !peers.is_empty() && peers.iter().all(|peer| said.contains(peer))
     }
@@ -61,9 +62,9 @@ impl PeerClient {
 impl PeerFetch for PeerClient {
     async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let connected = self.peers.peer(peer).await?;
-        let patience = self.context.config.request_patience;
-        let answer = tokio::time::timeout(patience, connected.exchange(key, Purpose::Export, request)).await;
-        let answer = answer.map_err(|_| Rejection::Failed(format!("no answer within {patience:?}")))?;
+        let timeout = self.context.config.request_patience;
+        let answer = tokio::time::timeout(timeout, connected.exchange(key, Purpose::Export, request)).await;
+        let answer = answer.map_err(|_| Rejection::Failed(format!("timed out after {timeout:?}")))?;
         if matches!(answer, Err(ExchangeError::Refused(Rejection::NotHeld))) {
             self.not_held.note(peer);
         }

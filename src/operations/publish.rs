@@ -1,4 +1,4 @@
-//! A new view of the members becomes the current one of this node.
+//! Publishes what membership has observed to the rest of the node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,24 +49,24 @@ pub(crate) fn publish(
     }
 }
 
-/// Publishes which members' clocks are `far` from this node's, and warns about those that were not.
+/// Publishes the members with clock skew, and warns about new ones.
 pub(crate) fn publish_clocks(gossip: &GossipState, far: Vec<ClockDifference>) {
     let before = gossip.clocks.snapshot();
     if far == *before {
         return;
     }
     for other in far.iter().filter(|other| before.iter().all(|known| known.node != other.node)) {
-        warn!(member = %other.node, ahead_seconds = other.ahead_seconds, "its clock is far from this node's");
+        warn!(member = %other.node, ahead_seconds = other.ahead_seconds, "clock skew detected");
     }
     gossip.clocks.publish(Arc::new(far));
 }
 
-/// How busy this node is.
+/// Measures this node's load.
 pub(crate) fn load(disk: &DiskState, traffic: &Traffic) -> Load {
     Load { disk: disk.watermarks().capacity(), requests_per_minute: traffic.measure() }
 }
 
-/// Publishes how busy the members say they are.
+/// Publishes the load that each member has announced.
 pub(crate) fn publish_loads<'a>(gossip: &GossipState, told: impl Iterator<Item = (&'a NodeName, Option<Load>)>) {
     let loads: BTreeMap<NodeName, Load> = told.filter_map(|(name, load)| Some((name.clone(), load?))).collect();
     if loads != *gossip.loads.snapshot() {
@@ -83,7 +83,7 @@ pub(crate) fn publish_origin_problems<'a>(gossip: &GossipState, others: impl Ite
     }
 }
 
-/// Publishes which members have other settings than this node, and warns about news.
+/// Publishes the settings that differ on other members, and emits an event for each change.
 pub(crate) fn publish_settings(
     lookup: &Lookup,
     gossip: &GossipState,
@@ -108,17 +108,17 @@ pub(crate) fn publish_settings(
     let was_disputed = gossip.are_owners_disputed();
     gossip.settings.publish(Arc::new(differing));
     if was_disputed && !gossip.are_owners_disputed() {
-        // Copies that were kept for the others may go now.
+        // Surplus copies may be trimmed again.
         balancer.sweep();
     }
 }
 
-/// The keys that have become hot, or have stopped being hot, in order.
+/// Returns the keys whose number of extra replicas has changed, in order.
 fn changed_heat(old: &View, new: &View) -> Vec<Key> {
     let differs = |key: &&Key| old.extra(key) != new.extra(key);
     let keys: BTreeSet<&Key> = old.extra_replicas().keys().chain(new.extra_replicas().keys()).filter(differs).collect();
     for key in &keys {
-        info!(%key, extra = new.extra(key), "the number of extra replicas of a hot key changes");
+        info!(%key, extra = new.extra(key), "extra replicas of a hot key changed");
     }
     keys.into_iter().cloned().collect()
 }
@@ -127,16 +127,16 @@ fn note_changes(events: &Events, old: &View, new: &View) {
     for member in new.members() {
         let before = old.member(&member.name);
         if member.serves_other && !before.is_some_and(|before| before.serves_other) {
-            warn!(member = %member.name, "it serves another kind of data; neither node keeps keys of the other");
+            warn!(member = %member.name, "member serves a different kind of data; no keys are shared with it");
         }
         if let Some(what) = of_member(before, member).filter(|_| member.name != *new.me()) {
             events.note(&what);
         } else if before.is_some_and(|before| before.accepting != member.accepting) {
-            info!(member = %member.name, accepting = member.accepting, "member changed whether it takes new keys");
+            info!(member = %member.name, accepting = member.accepting, "member started or stopped accepting new keys");
         }
     }
     if old.brake().is_some() != new.brake().is_some() {
-        let lost = new.brake().map(|brake| format!("{} of {} members are gone at once", brake.lost, brake.members));
+        let lost = new.brake().map(|brake| format!("{} of {} members were lost at once", brake.lost, brake.members));
         let expected = new.members().all(|member| member.state != MemberState::Dead);
         events.note(&What::Held { back: lost, expected });
     }

@@ -27,20 +27,20 @@ use crate::{
 };
 
 const PULL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member has to send all that it has published, when all are asked.
+/// The timeout per member in [`sync`].
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long changes of this node's ledger are gathered before they are sent to followers.
+/// How long changes are batched before they are sent to followers.
 const FEED_DELAY: Duration = Duration::from_millis(5);
-/// Pause before a broken feed is opened again.
-const FOLLOW_RETRY: Duration = Duration::from_millis(200);
+/// The backoff before a failed feed is reopened.
+const FOLLOW_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Follows one member's ledger until it is aborted.
 pub(crate) async fn follow(peers: Arc<Peers>, name: NodeName, ledgers: Mailbox<Request>) {
     loop {
         if let Err(error) = follow_once(&peers, &name, &ledgers).await {
-            debug!(member = %name, %error, "its feed broke");
+            debug!(member = %name, %error, "the member's ledger feed failed");
         }
-        tokio::time::sleep(FOLLOW_RETRY).await;
+        tokio::time::sleep(FOLLOW_BACKOFF).await;
     }
 }
 
@@ -50,14 +50,13 @@ async fn follow_once(peers: &Peers, name: &NodeName, ledgers: &Mailbox<Request>)
     let mut deltas = std::pin::pin!(peer.follow(position).await?);
     while let Some(delta) = deltas.next().await {
         if !ledgers.received(name.clone(), Box::new(delta?), Sender::Writer).await.map_err(gone)? {
-            return Err(CallError::Broken("it does not continue what is known".into()));
+            return Err(CallError::Broken("the delta does not continue the known ledger".into()));
         }
     }
     Ok(())
 }
 
-/// Applies all that `relay` knows of `name`'s ledger beyond what is known here. If the pull ends
-/// early, the claims that arrived stay.
+/// Pulls the ledger of `name` from `relay`. If the pull fails midway, the received claims stay.
 pub(crate) async fn pull_through(
     peers: &Peers,
     ledgers: &Mailbox<Request>,
@@ -70,9 +69,9 @@ pub(crate) async fn pull_through(
         let position = ledgers.position_of(name.clone(), sender).await.map_err(gone)?;
         let request = Pull { node: name.clone(), position };
         let Some(delta) = peer.call(request, PULL_TIMEOUT).await? else { break };
-        debug!(member = %name, %relay, changes = delta.changes.len(), "a part of its ledger was pulled");
+        debug!(member = %name, %relay, changes = delta.changes.len(), "pulled a ledger delta");
         if !ledgers.received(name.clone(), delta, sender).await.map_err(gone)? {
-            return Err(CallError::Broken("it does not continue what is known".into()));
+            return Err(CallError::Broken("the delta does not continue the known ledger".into()));
         }
     }
     if sender == Sender::Relay && peer.revision >= REVISION_PRESUMED {
@@ -81,7 +80,7 @@ pub(crate) async fn pull_through(
     Ok(())
 }
 
-/// Presumes all that `relay` presumes of `name`, if that is more than this node does.
+/// Pulls the presumed keys of `name` from `relay`, if it knows more of them.
 async fn pull_presumed(relay: &Peer, ledgers: &Mailbox<Request>, name: &NodeName) -> Result<(), CallError> {
     let Some(known) = ledgers.presumption_of(name.clone()).await.map_err(gone)? else { return Ok(()) };
     let mut after = None;
@@ -97,13 +96,13 @@ fn gone(_: Gone) -> CallError {
     CallError::Broken("the registry has stopped".into())
 }
 
-/// Applies all that any live member knows of the ledger of `name`, which is gone. Returns `false` if one of them does
-/// not answer, or there is none.
+/// Pulls the ledger of the departed member `name` from all live members. Returns `false` if any pull fails or there are
+/// none.
 pub(crate) async fn pull_from_all(peers: &Peers, ledgers: &Mailbox<Request>, view: &View, name: &NodeName) -> bool {
     let others: Vec<_> = view.alive().filter(|member| member.name != *view.me() && !member.observer).collect();
     for relay in &others {
         if let Err(error) = pull_through(peers, ledgers, name, &relay.name).await {
-            debug!(member = %name, relay = %relay.name, %error, "cannot learn what this member knows of a gone one");
+            debug!(member = %name, relay = %relay.name, %error, "cannot pull a departed member's ledger from this member");
             return false;
         }
     }
@@ -121,8 +120,7 @@ pub(crate) async fn sync(shared: &Arc<Shared>) {
     futures::future::join_all(syncs).await;
 }
 
-/// This node's ledger from `position` on, for a follower: first the present claims, then every
-/// change.
+/// Streams this node's ledger from `position`: first the current claims, then each change.
 pub(crate) fn feed(shared: Arc<Shared>, position: Position) -> BoxStream<'static, Delta> {
     let versions = shared.gossip.ledger_version.subscribe();
     let steps =
@@ -140,7 +138,7 @@ pub(crate) fn feed(shared: Arc<Shared>, position: Position) -> BoxStream<'static
     steps.boxed()
 }
 
-/// The position of a follower at `position` after it has applied `delta`.
+/// Returns a follower's position after `delta`.
 fn after(position: Position, delta: &Delta) -> Position {
     let anew = delta.incarnation != position.incarnation || delta.from == Version(0);
     Position { incarnation: delta.incarnation, version: delta.to, base: if anew { delta.reach } else { position.base } }

@@ -1,4 +1,4 @@
-//! Reads the local data once after a start, and registers it.
+//! Scans the local data at startup and claims its keys.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -16,17 +16,16 @@ use crate::{
     runtime::{Context, disk::DiskState, mailbox::Mailbox, ports::registry::Request},
 };
 
-/// How long keys of the first scan wait for more, so that they are claimed together.
+/// How long scanned keys are batched before they are claimed.
 const SCAN_BATCH_WAIT: Duration = Duration::from_millis(20);
-/// Keys of which the versions are read at the same time.
-const VERSIONS_AT_ONCE: usize = 16;
-/// A scan that failed starts again after this time.
-const SCAN_RETRY: Duration = Duration::from_secs(5);
+/// Concurrent version reads.
+const VERSIONS_CONCURRENCY: usize = 16;
+/// The backoff after a failed scan.
+const SCAN_BACKOFF: Duration = Duration::from_secs(5);
 /// How often a long scan logs its progress.
-const SCAN_NEWS: Duration = Duration::from_secs(5);
+const SCAN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Walks over the local data once and registers it, in a task that ends when the returned handle is dropped. An
-/// observer has no data, so it is done at once.
+/// Starts the scan. Dropping the handle aborts it. On an observer it finishes immediately.
 pub(crate) fn scan(
     context: &Arc<Context>,
     disk: &Arc<DiskState>,
@@ -38,8 +37,8 @@ pub(crate) fn scan(
     Some(AbortOnDropHandle::new(context.tasks.spawn(walks)))
 }
 
-/// A key with what this node claims of it: a version, of unknown age if that cannot be read; or that it is
-/// damaged, if it was when the node ran last.
+/// Determines the claim for a scanned key: failed if it was known to be damaged, and otherwise ready with its version,
+/// if that is readable.
 async fn with_state(
     disk: &DiskState,
     provider: &dyn Provider,
@@ -50,13 +49,13 @@ async fn with_state(
         return Ok((key, ClaimState::failed("the copy was found damaged", 0)));
     }
     let version = provider.version(&key).await.unwrap_or_else(|error| {
-        warn!(%key, %error, "the version of its data cannot be read");
+        warn!(%key, %error, "cannot read the key's version");
         None
     });
     Ok((key, ClaimState::Ready(version.unwrap_or_default())))
 }
 
-/// Walks until one walk gets to its end.
+/// Repeats the scan until it completes.
 async fn walks(context: Arc<Context>, disk: Arc<DiskState>, provider: Arc<dyn Provider>, registry: Mailbox<Request>) {
     loop {
         disk.scan_found.store(0, Ordering::Release);
@@ -65,24 +64,26 @@ async fn walks(context: Arc<Context>, disk: Arc<DiskState>, provider: Arc<dyn Pr
         match walk.await {
             Ok(true) => break,
             Ok(false) => return,
-            Err(_) => error!("the provider panicked while listing its keys; trying again in {SCAN_RETRY:?}"),
+            Err(_) => error!("the provider panicked while listing its keys; retrying in {SCAN_BACKOFF:?}"),
         }
-        tokio::time::sleep(SCAN_RETRY).await;
+        tokio::time::sleep(SCAN_BACKOFF).await;
     }
     disk.removed_in_scan().clear();
     registry.scan_ended();
 }
 
-/// Whether the walk got to its end; `false` if the registry has stopped.
+/// Scans once. Returns `false` if the registry has stopped.
 async fn walk(context: &Context, disk: &DiskState, provider: &dyn Provider, registry: &Mailbox<Request>) -> bool {
-    let keys = provider.keys().map(|key| with_state(disk, provider, key)).buffered(VERSIONS_AT_ONCE);
+    let keys = provider.keys().map(|key| with_state(disk, provider, key)).buffered(VERSIONS_CONCURRENCY);
     let batches = tokio_stream::StreamExt::chunks_timeout(keys, context.limits.scan_batch_keys, SCAN_BATCH_WAIT);
     let mut batches = std::pin::pin!(batches);
     let (began, mut logged) = (context.uptime(), context.uptime());
     while let Some(batch) = batches.next().await {
         let keys: Vec<(Key, ClaimState)> = batch
             .into_iter()
-            .filter_map(|item| item.inspect_err(|error| warn!(%error, "an entry of the local data is unusable")).ok())
+            .filter_map(|item| {
+                item.inspect_err(|error| warn!(%error, "skipping an unusable entry in the local data")).ok()
+            })
             // An update that brings such a key back claims it by itself.
             .filter(|(key, _)| !disk.removed_in_scan().contains(key))
             .collect();
@@ -91,11 +92,11 @@ async fn walk(context: &Context, disk: &DiskState, provider: &dyn Provider, regi
             return false;
         }
         let now = context.uptime();
-        if now >= logged + SCAN_NEWS {
+        if now >= logged + SCAN_LOG_INTERVAL {
             logged = now;
-            info!(found, took = ?(now - began), "reading the local data goes on");
+            info!(found, took = ?(now - began), "disk scan in progress");
         }
     }
-    info!(found = disk.scan_found.load(Ordering::Acquire), took = ?(context.uptime() - began), "the local data was read");
+    info!(found = disk.scan_found.load(Ordering::Acquire), took = ?(context.uptime() - began), "disk scan finished");
     true
 }

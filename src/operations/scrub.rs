@@ -1,7 +1,7 @@
-//! Reads all local data within the scrub interval, and some of it earlier, to find damage before clients do.
+//! Verifies all local data once per scrub interval, and suspect keys sooner, to find corruption before clients do.
 //!
-//! A damaged copy is claimed as failed, so that other holders answer, and is made anew: from them, or from
-//! the origin if it was the last one.
+//! A damaged copy is claimed as failed, so that other holders serve the key. It is replaced from them or, if it was the
+//! last copy, from the origin.
 
 use std::{
     collections::VecDeque,
@@ -33,14 +33,14 @@ use crate::{
 
 /// The record with the state of the pass.
 const RECORD: &str = "scrub";
-/// How often that is written at most. After a crash, the keys since then are read again.
+/// The minimum interval between checkpoints. After a crash, the keys since the last one are verified again.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the node tries again to heal what it could not heal, for instance because the origin was down.
+/// The retry interval for failed repairs.
 const HEAL_INTERVAL: Duration = Duration::from_secs(15);
-/// How often the node looks how many keys it has.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between counts of the held keys.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Checks data until the node ends.
+/// Scrubs until the node stops.
 pub(crate) async fn scrub(shared: Arc<Shared>) {
     let Some(provider) = shared.context.provider.clone() else { return };
     let mut scrubber = Scrubber::new(shared.clone()).await;
@@ -54,8 +54,8 @@ pub(crate) async fn scrub(shared: Arc<Shared>) {
         tokio::select! {
             biased;
             (key, why) = shared.disk.integrity.next_suspect() => check(&shared, &*provider, &key, why, &reading).await,
-            () = tokio::time::sleep(pause.unwrap_or(LOOK_INTERVAL).min(LOOK_INTERVAL)) => {
-                if pause.is_none_or(|pause| pause > LOOK_INTERVAL) {
+            () = tokio::time::sleep(pause.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)) => {
+                if pause.is_none_or(|pause| pause > CHECK_INTERVAL) {
                     continue;
                 }
                 match scrubber.next().await {
@@ -63,14 +63,14 @@ pub(crate) async fn scrub(shared: Arc<Shared>) {
                         check(&shared, &*provider, &key, Why::Read, &reading).await;
                         scrubber.checked(key).await;
                     }
-                    None => tokio::time::sleep(LOOK_INTERVAL).await,
+                    None => tokio::time::sleep(CHECK_INTERVAL).await,
                 }
             }
         }
     }
 }
 
-/// The rate at which all checks read together.
+/// Creates the throttle that all verifications share.
 fn reading(shared: &Arc<Shared>) -> ScrubThrottle {
     let limiter = CopyRateLimiter::new(shared.context.config.scrub_bytes_per_second);
     let (context, disk) = (shared.context.clone(), shared.disk.clone());
@@ -80,8 +80,7 @@ fn reading(shared: &Arc<Shared>) -> ScrubThrottle {
     })
 }
 
-/// Has the copy of `key` made anew from its origin if it is damaged and no other node has one. Otherwise this
-/// node copies it, as any key that it lacks.
+/// Fetches a damaged last copy from its origin again. If other copies exist, the balancer repairs it instead.
 async fn heal(shared: &Arc<Shared>, key: &Key) {
     let me = &shared.context.name;
     let has_other = shared.lookup.live_holders(key).iter().any(|(node, state)| node != me && state.has_it());
@@ -92,7 +91,7 @@ async fn heal(shared: &Arc<Shared>, key: &Key) {
     let wanted = Wanted { apart_from: std::slice::from_ref(me), ..Wanted::for_request(key, patience_ms) };
     match ensure(shared, &wanted).await {
         Ok(Ensured::Ready(_)) => {}
-        outcome => debug!(%key, ?outcome, "the only copy stays damaged for now"),
+        outcome => debug!(%key, ?outcome, "cannot repair the only copy yet"),
     }
 }
 
@@ -102,22 +101,22 @@ async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Wh
         return;
     }
     shared.disk.integrity.note_check(shared.context.uptime(), key, why);
-    // Before the version on disk: an update writes there first, and claims afterwards.
+    // Read the claim first: an update writes to disk before it claims.
     let claimed = shared.ports.registry.versions(key.clone(), vec![shared.context.name.clone()]).await;
     let claimed = claimed.map(|versions| versions.copied).unwrap_or_default();
     let before = provider.version(key).await.ok().flatten();
     let why = match AssertUnwindSafe(provider.verify(key, reading)).catch_unwind().await {
         // The disk has lost a write.
         Ok(Ok(())) if before.is_some_and(|here| here.is_older_than(claimed)) => {
-            format!("it has version {}, and {claimed} was written", before.unwrap_or_default()).into()
+            format!("found version {} on disk, expected {claimed}", before.unwrap_or_default()).into()
         }
         Ok(Ok(())) => return,
         Ok(Err(ServeError::NotHeld)) => return correct_claim(shared, key, &Rejection::NotHeld).await,
         Ok(Err(ServeError::Overloaded { reason, .. } | ServeError::Suspect(reason))) => {
-            return debug!(%key, %reason, "not checked");
+            return debug!(%key, %reason, "cannot verify the key");
         }
         Ok(Err(ServeError::Failed(why))) => why,
-        Err(_) => return error!(%key, "the provider panicked while it checked a key"),
+        Err(_) => return error!(%key, "the provider panicked while verifying a key"),
     };
     // An update may have replaced what was read.
     let has_changed = provider.version(key).await.ok().flatten() != before;
@@ -131,7 +130,7 @@ async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Wh
 struct Scrubber {
     shared: Arc<Shared>,
     pass: Pass,
-    /// How many keys this node has, and when it looked.
+    /// The number of held keys, and when it was counted.
     held: usize,
     looked: Option<Duration>,
     /// The next keys.
@@ -151,13 +150,13 @@ impl Scrubber {
         Self { shared, pass, held: 0, looked: None, ahead: VecDeque::new(), written }
     }
 
-    /// How long until the next key is due; `None` if keys are only checked when there is a reason.
+    /// Returns the time until the next key is due, or `None` if periodic scrubbing is off.
     async fn pause(&mut self) -> Option<Duration> {
         let (now, interval) = (self.shared.context.uptime(), self.shared.context.config.scrub_interval);
         if interval.is_zero() {
             return None;
         }
-        if self.looked.is_none_or(|looked| now >= looked + LOOK_INTERVAL) {
+        if self.looked.is_none_or(|looked| now >= looked + CHECK_INTERVAL) {
             let counts = self.shared.ports.registry.summarize().await.unwrap_or_default();
             self.held = counts.ready.get(&self.shared.context.name).copied().unwrap_or(0);
             self.looked = Some(now);
@@ -168,7 +167,7 @@ impl Scrubber {
         Some(self.pass.due_in(now_ms, self.held, interval))
     }
 
-    /// The next key of this node. After the last one, a new pass begins.
+    /// Returns the next held key. After the last one, a new pass begins.
     async fn next(&mut self) -> Option<Key> {
         while self.ahead.is_empty() {
             let after = self.pass.after.clone();
@@ -177,7 +176,7 @@ impl Scrubber {
             self.ahead.extend(page.keys.into_iter().filter(is_here));
             if self.ahead.is_empty() {
                 let Some(next) = page.next else {
-                    info!(keys = self.pass.checked, "all local data was checked");
+                    info!(keys = self.pass.checked, "scrub pass finished");
                     self.pass = Pass::new(self.shared.context.world.unix_ms());
                     self.write().await;
                     return None;
@@ -195,12 +194,12 @@ impl Scrubber {
         }
     }
 
-    /// Writes down how far the pass is, so that it goes on there after a restart.
+    /// Saves a checkpoint, so that the pass resumes after a restart.
     async fn write(&mut self) {
         self.written = self.shared.context.uptime();
         let (Some(disk), Ok(bytes)) = (self.shared.context.world.disk(), codec::encode(&self.pass)) else { return };
         if let Err(error) = disk.replace(RECORD, bytes.into()).await {
-            debug!(%error, "how far the check of the data is cannot be written down");
+            debug!(%error, "cannot save the scrub position");
         }
     }
 }

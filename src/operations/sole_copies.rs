@@ -1,4 +1,4 @@
-//! The keys that only gone members have.
+//! Finds the keys that only departed members hold.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +14,8 @@ use crate::{
     runtime::{lookup::Lookup, mailbox::Mailbox, ports::registry::Request},
 };
 
-/// How many keys exist only on the members in `dead`, by member; members without such keys are left
-/// out. Walks over all known keys, in pages of `page_keys`. `None` if the registry has stopped.
+/// Counts, for each member in `dead`, its keys without a live holder. Members without any are omitted. Scans all known
+/// keys, and returns `None` if the registry has stopped.
 pub(crate) async fn keys_only_with(
     registry: &Mailbox<Request>,
     lookup: &Lookup,
@@ -35,7 +35,7 @@ pub(crate) async fn keys_only_with(
     Some(counts)
 }
 
-/// The members that have this key, if no live member has it.
+/// Returns the holders of the key, if none of them is alive.
 fn only_with<'a>(view: &View, claims: &'a [(NodeName, HolderState)]) -> impl Iterator<Item = &'a NodeName> + use<'a> {
     let alive = claims.iter().any(|(name, state)| state.is_there() && view.is_alive(name));
     claims.iter().filter(move |(_, state)| !alive && state.has_it()).map(|(name, _)| name)

@@ -1,4 +1,4 @@
-//! Bringing the replicas of a key up to date: one holder asks the origin, the others copy from it.
+//! Updates all replicas of a key: one holder fetches from the origin, and the others copy from it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,28 +24,28 @@ use crate::{
     runtime::{Shared, lookup::Lookup, mailbox::Mailbox, ports::updater::Request, shared::parts},
 };
 
-/// How the update of one replica went.
+/// The result of updating one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct UpdatedReplica {
     /// The node.
     pub node: NodeName,
-    /// Why it is not up to date, if it is not.
+    /// The error, if the update failed.
     pub error: Option<String>,
 }
 
 parts! {
-    /// What the update of a held key uses of the node.
+    /// The parts of the node that updating a held key uses.
     pub(crate) struct Parts {
         takes: context, lookup, peers;
         asks: updater;
     }
 }
 
-/// Brings every replica of `key` up to date, or has it fetched if no node holds it.
+/// Updates every replica of `key`, or fetches it if no node holds it.
 ///
 /// # Errors
-/// The key could not be fetched, or not by the node that asks the origin.
+/// The fetch from the origin failed.
 pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
     let holders = shared.lookup.holders_by_preference(key);
     match update_held(&shared.as_ref().into(), key, holders, FETCH_MAX).await {
@@ -57,7 +57,7 @@ pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
 /// Brings every replica of `key` to `wanted` at least. The origin is asked only if no holder has that.
 ///
 /// # Errors
-/// The origin has no such thing, or cannot be asked.
+/// The origin does not have it, or is unavailable.
 pub(crate) async fn update_at_least(
     shared: &Arc<Shared>,
     key: &Key,
@@ -67,8 +67,8 @@ pub(crate) async fn update_at_least(
     let deadline = Instant::now() + FETCH_MAX;
     let mut has_updated = false;
     let first = loop {
-        let patience = deadline.saturating_duration_since(Instant::now());
-        match renew(shared, key, wanted, holders.clone(), patience).await? {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        match renew(shared, key, wanted, holders.clone(), timeout).await? {
             Renewed::At(first) => break first,
             // The holder may have replied from its negative cache, and an explicit update must reach the origin.
             Renewed::Lacking if !has_updated => {
@@ -83,9 +83,9 @@ pub(crate) async fn update_at_least(
     Ok(copied(&shared.as_ref().into(), key, first, holders.into_iter(), FETCH_MAX).await)
 }
 
-/// Has the first of `holders` that can be reached ask the origin, and the others copy from it. All nodes that
-/// update the same key pick the same first one, which joins their updates. Each holder has `patience`; an
-/// update that stands still ends by itself.
+/// Refreshes the first reachable holder from the origin, and the others from that one. Every node picks the same first
+/// holder, which coalesces concurrent updates. `timeout` is the timeout per holder. Returns `None` if none holds the
+/// key.
 ///
 /// # Errors
 /// The first holder failed, and the others were not asked; or none can be reached.
@@ -93,18 +93,18 @@ pub(crate) async fn update_held(
     parts: &Parts,
     key: &Key,
     holders: Vec<NodeName>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<Result<Vec<UpdatedReplica>, RouteError>> {
     let (mut holders, mut attempts) = (holders.into_iter(), Vec::new());
     while let Some(first) = holders.next() {
-        let error = match refresh_at(parts, key, &first, Vec::new(), patience).await {
+        let error = match refresh_at(parts, key, &first, Vec::new(), timeout).await {
             None => {
-                let mut updated = copied(parts, key, first, holders, patience).await;
+                let mut updated = copied(parts, key, first, holders, timeout).await;
                 let missed = |Attempt { node, error }| UpdatedReplica { node, error: Some(error.to_string()) };
                 updated.extend(attempts.into_iter().map(missed));
                 return Some(Ok(updated));
             }
-            // It has removed the key meanwhile: the next one becomes the first.
+            // The node has dropped the key in the meantime.
             Some(AttemptError::NotHeld) => continue,
             Some(AttemptError::Deleted) => return Some(Err(RouteError::Deleted { key: key.clone() })),
             Some(error) => error,
@@ -120,18 +120,18 @@ pub(crate) async fn update_held(
     (!attempts.is_empty()).then(|| Err(RouteError::Failed { key: key.clone(), attempts, retry_after }))
 }
 
-/// Has each of `holders` copy the key from `first`, which is up to date.
+/// Refreshes each of `holders` from `first`.
 async fn copied(
     parts: &Parts,
     key: &Key,
     first: NodeName,
     holders: impl Iterator<Item = NodeName>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<UpdatedReplica> {
     let copies = holders.map(|node| {
         let source = vec![first.clone()];
         async move {
-            let error = refresh_at(parts, key, &node, source, patience).await.map(|error| match error {
+            let error = refresh_at(parts, key, &node, source, timeout).await.map(|error| match error {
                 AttemptError::FetchFailed(reason) => reason,
                 other => other.to_string(),
             });
@@ -143,19 +143,19 @@ async fn copied(
     updated
 }
 
-/// Has the leader ask the origin for a key that no node seems to hold, whatever it remembers of it.
-/// If nodes hold it after all, which only the leader may know, they are brought up to date.
+/// Fetches an apparently unheld key at its leader, bypassing cached failures. If the leader knows of holders, they are
+/// updated instead.
 ///
 /// # Errors
-/// The hops are used up, so no further node may be asked.
+/// The hop limit is reached.
 pub(crate) async fn create_at_leader(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Ensured, Rejection> {
     loop {
         if let Found::Fetched(ensured) = find_or_fetch(shared, wanted).await? {
             return Ok(ensured);
         }
-        let patience = wanted.deadline.saturating_duration_since(Instant::now());
+        let timeout = wanted.deadline.saturating_duration_since(Instant::now());
         let holders = shared.lookup.holders_by_preference(wanted.key);
-        match update_held(&shared.as_ref().into(), wanted.key, holders, patience).await {
+        match update_held(&shared.as_ref().into(), wanted.key, holders, timeout).await {
             Some(Ok(updated)) => {
                 let good = updated.into_iter().filter(|replica| replica.error.is_none());
                 return Ok(Ensured::Ready(good.map(|replica| replica.node).collect()));
@@ -166,17 +166,17 @@ pub(crate) async fn create_at_leader(shared: &Arc<Shared>, wanted: &Wanted<'_>) 
                 let (node, reason) = (shared.context.name.clone(), error.to_string());
                 return Ok(Ensured::Failed { node, reason, retry_after_ms });
             }
-            // They have given it up meanwhile.
-            None if patience <= RETRY => return Ok(Ensured::Pending),
+            // The holders have dropped the key in the meantime.
+            None if timeout <= RETRY => return Ok(Ensured::Pending),
             None => tokio::time::sleep(RETRY).await,
         }
     }
 }
 
-/// Has a key fetched that no node seems to hold.
+/// Fetches a key that no node seems to hold.
 async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
     let started = Instant::now();
-    // A fetch ends by itself if it stands still.
+    // A stalled fetch has its own timeout.
     let deadline = started + FETCH_MAX;
     let failed = |attempts, retry_after| RouteError::Failed { key: key.clone(), attempts, retry_after };
     let wanted = Wanted { deadline, origin: OriginAccess::Bypass, ..Wanted::for_request(key, 0) };
@@ -203,14 +203,14 @@ async fn refresh_at(
     key: &Key,
     node: &NodeName,
     from: Vec<NodeName>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<AttemptError> {
     let outcome = if *node == parts.context.name {
-        refresh(&parts.lookup, &parts.updater, key.clone(), from, patience).await
+        refresh(&parts.lookup, &parts.updater, key.clone(), from, timeout).await
     } else {
-        let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+        let patience_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let request = calls::Refresh { key: key.clone(), from, patience_ms };
-        let asked = async { parts.peers.peer(node).await?.call(request, patience).await };
+        let asked = async { parts.peers.peer(node).await?.call(request, timeout).await };
         match asked.await {
             Ok(ensured) => Ok(ensured),
             Err(CallError::Refused(refusal)) => Err(refusal),
@@ -231,12 +231,12 @@ pub(crate) async fn refresh(
     updater: &Mailbox<Request>,
     key: Key,
     from: Vec<NodeName>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Ensured, Rejection> {
     if !matches!(lookup.own_claim(&key), Some(HolderState::Ready | HolderState::Stale | HolderState::Failed)) {
         return Err(Rejection::NotHeld);
     }
-    match tokio::time::timeout(patience, updater.refresh(key, from)).await {
+    match tokio::time::timeout(timeout, updater.refresh(key, from)).await {
         Ok(Ok(ensured)) => Ok(ensured),
         Ok(Err(_)) => Err(Rejection::Stopping),
         Err(_) => Ok(Ensured::Pending),

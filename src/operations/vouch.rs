@@ -1,4 +1,4 @@
-//! Asking another node whether it will keep keys, before this one gives up its copies.
+//! Confirms that another node will keep keys before this one drops its copies.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::{
 
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks `owner` which of these keys it has, owns and will keep for a while, as a node does that
-/// neither drains nor stops. Without an answer, none of them.
+/// Returns the keys that `owner` holds, owns and promises to keep for a while. A draining, stopping or unreachable node
+/// vouches for none.
 pub(crate) async fn ask_to_vouch(peers: &Peers, lookup: &Lookup, owner: &NodeName, keys: Vec<Key>) -> Vec<bool> {
     let count = keys.len();
     let ring = lookup.view.load().ring().fingerprint();

@@ -1,8 +1,7 @@
-//! HEAD for a key that no node holds: answered from what the origin reports, without a fetch.
+//! HEAD pass-through: responds for a key that no node holds from the origin's metadata, without a fetch.
 //!
-//! The node that gets the request asks the origin itself, for a few keys at a time. If the origin
-//! denies or refuses a key, or asks to wait, the node does not ask about it again for a while: the
-//! request goes on to the leader, which remembers the reason.
+//! The receiving node contacts the origin itself. If that fails, or a backoff applies, the request takes the ordinary
+//! path to the key's leader.
 
 use std::{panic::AssertUnwindSafe, time::Duration};
 
@@ -13,10 +12,9 @@ use tracing::debug;
 
 use crate::{key::Key, provider::Body, runtime::Shared};
 
-/// How long the origin has to answer; the key is fetched if it takes longer.
+/// After this timeout, the key is fetched instead.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The answer to a HEAD for a key that no node has, if the origin reports enough and few such
-/// requests run. This node asks the origin itself, because a HEAD is not a fetch.
+/// Returns the response to a HEAD request, or `None` if the key has to be fetched first.
 pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline: Instant) -> Option<Response<Body>> {
     let provider = shared.context.provider.as_ref().filter(|_| parts.method == Method::HEAD)?;
     if !shared.routing.origins.may_head(key) {

@@ -23,7 +23,7 @@ use crate::{
         activity,
         drain::{Drained, drain},
         events,
-        explain::insight,
+        explain::local_report,
         pull::feed,
         update::{create_at_leader, refresh},
         watch::watch,
@@ -81,8 +81,8 @@ impl PeerService for PeerServer {
                 calls::Create::respond(ensured(shared, from, &wanted, ring).await)
             }
             Call::Explain(calls::Explain { key }) => {
-                let insight = insight(shared, &key).await.map_err(|_| Rejection::Stopping);
-                calls::Explain::respond(insight.map(|insight| Box::new(insight.into())))
+                let report = local_report(shared, &key).await.map_err(|_| Rejection::Stopping);
+                calls::Explain::respond(report.map(|report| Box::new(report.into())))
             }
             Call::Refresh(calls::Refresh { key, from: sources, patience_ms }) => {
                 let patience = Duration::from_millis(patience_ms.into());

@@ -145,8 +145,8 @@ fn the_printed_settings_are_a_file_with_the_same_settings_without_passwords() {
 #[test]
 fn invalid_settings_are_named_before_anything_is_started() {
     for (setting, complaint) in [
-        ("mass_failure_share = 1.5", "`mass_failure_share` is 1.5, but has to be 0.0 to 1.0"),
-        ("repairs = 0", "`repairs` is 0, but has to be 1 to 1,024"),
+        ("mass_failure_share = 1.5", "`mass_failure_share` is 1.5, but must be 0.0 to 1.0"),
+        ("repairs = 0", "`repairs` is 0, but must be 1 to 1,024"),
         ("requests_max = 0", "`requests_max` is 0, but must be 1 to 1000000"),
         ("client_new_keys = 0", "`client_new_keys` is 0"),
         ("client_bytes_per_second = 0", "`client_bytes_per_second` is 0"),

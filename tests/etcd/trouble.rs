@@ -38,7 +38,7 @@ async fn without_etcd_nodes_serve_known_keys_and_report_what_they_cannot_do() {
         assert_eq!(fetch(&client, "known").await.unwrap(), (StatusCode::OK, "v".into()));
     }
     let refused = fetch(&cluster.any(), "cold").await.unwrap_err().to_string();
-    assert!(refused.contains("cannot reach etcd") && refused.contains("is it running"), "{refused}");
+    assert!(refused.contains("cannot reach etcd") && refused.contains("that it is running"), "{refused}");
     assert_eq!(cluster.upstream.asks(), 1, "a key that cannot be registered is not fetched");
     // A refresh changes no registration.
     cluster.upstream.put("known", "w");
@@ -329,7 +329,7 @@ async fn an_etcd_with_tls_and_users_works_and_errors_have_advice() {
     config.tls.identity = Some((file("etcd.pem"), file("etcd.key")));
     config.user = Some(("datad".into(), "wrong".into()));
     let error = refusal(config.clone()).await;
-    assert!(error.contains("does not let this node in") && error.contains("password"), "{error}");
+    assert!(error.contains("authentication with etcd") && error.contains("password"), "{error}");
 
     config.user = Some(("datad".into(), "secret".into()));
     config.prefix = "/elsewhere/".into();

@@ -76,9 +76,9 @@ fn outcome(output: &Output) -> (i32, String) {
     (output.status.code().unwrap(), text)
 }
 
-/// Checks that exactly one thing is wrong, and that the text has all of `words`.
+/// Checks that exactly 1 problem found, and that the text has all of `words`.
 pub(crate) fn is_named((status, text): (i32, String), words: &[&str]) {
-    assert!(status == 1 && text.contains("one thing is wrong"), "{words:?}: {text}");
+    assert!(status == 1 && text.contains("1 problem found"), "{words:?}: {text}");
     assert!(words.iter().all(|word| text.contains(word)), "{text} lacks one of {words:?}");
 }
 
@@ -109,8 +109,8 @@ async fn a_node_that_could_not_join_or_run_learns_why_and_what_to_do() {
         (new("n2").with("--cluster-key-file", other_key.display()), ["another cluster key", "the same key"]),
         (new("n1").with("--data", twin.display()), ["already called n1", "--name"]),
         (new("n3").with("--seed", "nowhere.invalid:1"), ["nowhere.invalid", "DNS"]),
-        (new("n4").with("--seed", silent.local_addr().unwrap()), ["no answer", "let UDP through"]),
-        (new("n5").with("--replicas", 0), ["`replicas` is 0", "correct the settings"]),
+        (new("n4").with("--seed", silent.local_addr().unwrap()), ["no answer", "allow UDP"]),
+        (new("n5").with("--replicas", 0), ["`replicas` is 0", "fix the settings"]),
         (new("n6").with("--data", "/proc/datad"), ["nothing can be written to /proc", "--data"]),
         (new("n7").with("--disk-low", 0.0001).with("--disk-high", 0.0002), ["full", "--disk-high"]),
         (new("n8").with("--http", taken.local_addr().unwrap()), ["/tcp", "--http"]),

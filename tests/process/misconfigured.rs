@@ -127,7 +127,7 @@ async fn a_node_waits_for_the_expected_number_of_members() {
         .await;
     let ready = get(first.http, "/-/readyz").await.unwrap();
     assert_eq!(ready.status, 503);
-    assert!(ready.text().contains("1 of the 2 that are expected"), "{}", ready.text());
+    assert!(ready.text().contains("1 of 2 expected members"), "{}", ready.text());
     assert!(first.status().await.unwrap()["waiting_for"][0].as_str().unwrap().contains("1 of the 2"));
     assert!(!first.output().contains("ready"));
 
@@ -212,7 +212,7 @@ async fn a_lone_node_reports_that_its_keys_lack_replicas_and_what_it_waits_for()
     })
     .await;
     let status = lone.status().await.unwrap();
-    assert!(status["waiting_for"].to_string().contains("2 nodes should keep"), "{status}");
+    assert!(status["waiting_for"].to_string().contains("replicas is 2, but only 1 node accepts keys"), "{status}");
     let members: Value = serde_json::from_slice(&get(lone.http, "/-/members").await.unwrap().body).unwrap();
     let shown: Vec<_> =
         members.as_array().unwrap().iter().map(|member| (&member["state"], &member["accepting"])).collect();

@@ -43,12 +43,12 @@ async fn packets_that_get_lost_between_two_machines_are_named() {
     // One way to the seed, one way to a node that the seed knows, and a tunnel that is too narrow for QUIC.
     for (from, to) in [(3, 1), (1, 3)] {
         network.lose(from, to);
-        is_named(doctor().await, &["10.77.0.1:8300: no answer", "let UDP through"]);
+        is_named(doctor().await, &["10.77.0.1:8300: no answer", "allow UDP"]);
         network.find(from, to);
     }
     for (from, to) in [(3, 2), (2, 3)] {
         network.lose(from, to);
-        is_named(doctor().await, &["n2 is alive, but no packets get through", "in both directions"]);
+        is_named(doctor().await, &["n2 is alive, but", "unreachable from here", "in both directions"]);
         network.find(from, to);
     }
     network.lose_larger_than(3, 1_000);
@@ -59,5 +59,5 @@ async fn packets_that_get_lost_between_two_machines_are_named() {
     let _third = tokio::time::timeout(DEADLINE, start(&network, &cluster, 3)).await.expect("it starts");
     eventually("nothing is wrong", async || doctor().await.0 == 0).await;
     network.lose(2, 3);
-    eventually("the running node names it", async || doctor().await.1.contains("n2 is alive, but no packets")).await;
+    eventually("the running node names it", async || doctor().await.1.contains("n2 is alive, but")).await;
 }

@@ -301,7 +301,7 @@ async fn a_terminal_shows_how_far_an_update_has_come() {
     let output = terminal.env("DATAD_ADMIN_TOKEN_FILE", node.data.join("admin.token")).output().await.unwrap();
     let shown = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
-        output.status.success() && shown.contains("n1: it is under way for") && shown.contains("up to date"),
+        output.status.success() && shown.contains("n1: in progress for") && shown.contains("up to date"),
         "{shown}"
     );
 }

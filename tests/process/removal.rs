@@ -22,7 +22,7 @@ async fn a_killed_node_is_removed_by_command_and_joins_like_any_other_when_it_st
     let alive = cluster.nodes[0].ask(&["members", "--remove", "n3"]).await.unwrap_err();
     assert!(alive.contains("drain n3"), "{alive}");
     let stranger = cluster.nodes[0].ask(&["members", "--remove", "n9"]).await.unwrap_err();
-    assert!(stranger.contains("no member is called n9"), "{stranger}");
+    assert!(stranger.contains("no member named n9"), "{stranger}");
 
     cluster.by_name_mut("n3").kill9();
     for node in cluster.running() {

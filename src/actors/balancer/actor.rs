@@ -1,9 +1,8 @@
 //! The balancer actor: chooses the keys to check, and carries out the plan for each.
 //!
-//! Supervised by the node and restarted alone; it can find out again everything that it keeps,
-//! except the keys that it vouched for in the last half minute. *In*: changed keys, finished
-//! updates, sweeps (after membership changed, and at intervals), the free space on the disk. *Out*:
-//! work for the updater pool; before a copy is dropped, a question to every other owner.
+//! Supervised by the node and restarted alone. It can rebuild all its state, except the keys that it vouched for in the
+//! last half minute. *In*: changed keys, finished updates, sweeps (periodic and after membership changes), disk usage.
+//! *Out*: work for the updater pool; vouch requests to the other owners before a copy is dropped.
 //!
 //! ```text
 //!  keys changed --> dirty --+                        /--> queue --plan again--> Ensure --> updater
@@ -27,16 +26,16 @@ use tracing::debug;
 use super::{
     Parts,
     candidates::{Found, is_still},
+    disk_pressure::DiskMonitor,
     message::Message,
     observation::{KeyObservation, awaits_holder},
-    relief::Relief,
     vouching::{ask_owners, drop_replica, vouch},
 };
 use crate::{
     core::{
         balancer::{
-            Action, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, PutOff, Queue, Relays, Shortages,
-            Urgency, giver, planned_action,
+            Action, Backoff, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, Queue, Relays,
+            Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -52,8 +51,8 @@ use crate::{
 
 /// How often the actor checks its timers.
 const TICK: Duration = Duration::from_millis(250);
-/// Pause before a newer version of a key is copied again.
-const RENEW_PAUSE: Duration = Duration::from_secs(2);
+/// The backoff before a copy that is still stale is refreshed again.
+const REFRESH_BACKOFF: Duration = Duration::from_secs(2);
 
 pub(crate) struct Balancer;
 
@@ -71,14 +70,14 @@ pub(crate) struct State {
     paused_until: ExpiryMap,
     /// When to check keys again whose fetch has to wait.
     fetch_at: ExpiryMap,
-    /// When surplus keys may go.
+    /// When surplus copies may be trimmed.
     trim_at: ExpiryMap,
     relays: Relays,
     /// Keys of which a newer version is being copied.
     renewed: BTreeSet<Key>,
     /// Until when other nodes rely on these keys.
     vouched_until: ExpiryMap,
-    relief: Relief,
+    disk_pressure: DiskMonitor,
 }
 
 impl Actor for Balancer {
@@ -88,7 +87,7 @@ impl Actor for Balancer {
 
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
         myself.send_interval(TICK, || Message::Tick);
-        // Requests keep one updater to themselves.
+        // One updater is reserved for requests.
         let (config, limits) = (&parts.context.config, &parts.context.limits);
         let queue = Queue::new(config.repairs.min(config.updaters.saturating_sub(1)).max(1), limits.queue_keys);
         let readiness = Readiness::new(&parts.context.config, &parts.lookup.view.load());
@@ -110,7 +109,7 @@ impl Actor for Balancer {
             relays: Relays::default(),
             renewed: BTreeSet::new(),
             vouched_until: ExpiryMap::default(),
-            relief: Relief::default(),
+            disk_pressure: DiskMonitor::default(),
         })
     }
 
@@ -132,9 +131,9 @@ impl Actor for Balancer {
             }
             Message::Tick => state.tick(),
             Message::Vouched { keys, until } => state.trim(keys, until),
-            Message::Looked { held } => state.looked(held),
+            Message::Measured { held } => state.measured(held),
             Message::Found(found) => state.found(found),
-            Message::OriginsAsked => state.relief.origins_asked(),
+            Message::OriginsAsked => state.disk_pressure.origins_asked(),
         }
         Ok(())
     }
@@ -168,7 +167,7 @@ impl State {
         self.wake();
     }
 
-    /// Makes sure that `Proceed` arrives, once.
+    /// Schedules one `Proceed` message.
     fn wake(&mut self) {
         if !self.proceeding && !self.dirty.is_empty() && self.is_settled() {
             self.proceeding = true;
@@ -199,7 +198,7 @@ impl State {
         }
     }
 
-    /// The registry does not know pinned keys that no node has.
+    /// Marks pinned keys without a holder as dirty, because the registry does not list them.
     fn add_pinned(&mut self) {
         let pinned = self.parts.lookup.policy.pinned_keys();
         self.dirty.extend(pinned.into_iter().filter(|key| !self.parts.lookup.index.contains(key)));
@@ -222,7 +221,7 @@ impl State {
             self.start_sweep();
             return;
         }
-        // The registry does not know keys that no node has any more, and that were lacking before.
+        // The registry no longer lists under-replicated keys that have lost their last holder.
         let lacking = self.shortages.between(after, page.next.as_ref());
         let unknown: Vec<Key> = lacking.filter(|key| !self.parts.lookup.index.contains(key)).cloned().collect();
         self.check(page.keys.into_iter().chain(unknown).collect());
@@ -240,7 +239,7 @@ impl State {
     fn tick(&mut self) {
         let (now, slice) = (self.parts.context.uptime(), self.parts.context.limits.slice_keys);
         let over = [self.paused_until.take_due(now, slice), self.fetch_at.take_due(now, slice)].concat();
-        // These stay until they are checked, unless no node has them any more: a check of all keys would miss those.
+        // Due keys stay until they are checked. Keys without holders are dropped here, because no sweep visits them.
         let due: Vec<Key> = self.trim_at.due(now).take(slice).cloned().collect();
         let (ripe, gone): (Vec<_>, Vec<_>) = due.into_iter().partition(|key| self.parts.lookup.index.contains(key));
         gone.iter().for_each(|key| _ = self.trim_at.remove(key));
@@ -252,7 +251,7 @@ impl State {
             self.parts.updater.remove(key);
         }
         self.mark_dirty(over.into_iter().chain(ripe).chain(relayed));
-        if self.relief.take_aftermath_end(now) {
+        if self.disk_pressure.take_reservation_end(now) {
             // Checks again keys that were not copied because the space was left for new keys.
             self.sweep.schedule(now);
         }
@@ -263,25 +262,25 @@ impl State {
         if self.parts.traffic.judge_heat() {
             self.parts.membership.load_changed();
         }
-        self.relief.look(&self.parts, &self.myself);
+        self.disk_pressure.measure(&self.parts, &self.myself);
     }
 
-    fn looked(&mut self, held: usize) {
-        if self.relief.looked(&self.parts) {
+    fn measured(&mut self, held: usize) {
+        if self.disk_pressure.measured(&self.parts) {
             // Checks again keys that were not copied because the disk was full.
             self.start_sweep();
         }
         if self.is_settled() && self.may_drop() {
-            self.relief.search(&self.parts, &self.myself, held, &self.vouched_until);
+            self.disk_pressure.search(&self.parts, &self.myself, held, &self.vouched_until);
         }
     }
 
     fn found(&mut self, Found { copies, only_copies, next }: Found) {
         self.ask_owners(copies);
-        self.relief.ask_origins(&self.parts, &self.myself, only_copies, next);
+        self.disk_pressure.ask_origins(&self.parts, &self.myself, only_copies, next);
     }
 
-    /// A node that drains or stops drops nothing: it may return with the keys that it has.
+    /// Returns false while the node drains or stops, because it may return with its keys.
     fn may_drop(&self) -> bool {
         !self.parts.lifecycle.is_on_its_way_out()
     }
@@ -289,8 +288,8 @@ impl State {
     fn update_finished(&mut self, key: Key) {
         self.queue.finished(&key);
         if self.renewed.remove(&key) && self.parts.lookup.own_claim(&key) == Some(HolderState::Stale) {
-            // There is a still newer one, or the provider takes equal data for different.
-            self.pause(&key, RENEW_PAUSE);
+            // There is an even newer version, or the provider versions equal data differently.
+            self.pause(&key, REFRESH_BACKOFF);
         }
         self.parts.disk.leftovers().remove(&key);
         self.parts.disk.confirmed().remove(&key);
@@ -298,15 +297,13 @@ impl State {
         self.launch();
     }
 
-    /// Not all nodes should begin to repair at once, so each waits a random moment when the ring
-    /// has lost a node.
+    /// Returns whether repairs may start. After a member loss, each node waits for a random delay.
     fn may_begin(&mut self) -> bool {
         let (view, now) = (self.parts.lookup.view.snapshot(), self.parts.context.uptime());
         self.readiness.may_begin(&view, now, || self.rng.random())
     }
 
-    /// Hands waiting keys to the updater, as far as it has places and their time has come. The plan
-    /// for each key is made only now.
+    /// Hands queued keys to the updater, up to the concurrency limit. Each key is planned again first.
     fn launch(&mut self) {
         if !self.may_begin() {
             return;
@@ -329,23 +326,23 @@ impl State {
     }
 
     /// Returns which updates of `key` have to wait, and schedules a check for when the wait ends.
-    fn check_backoff(&mut self, key: &Key) -> PutOff {
+    fn check_backoff(&mut self, key: &Key) -> Backoff {
         if self.paused_until.get(key).is_some() {
-            return PutOff::All;
+            return Backoff::All;
         }
         let until = self.parts.routing.origins.backoff().blocked_until(self.parts.context.uptime(), key, Query::Repair);
         let Some(until) = until else {
             self.fetch_at.remove(key);
-            return PutOff::Nothing;
+            return Backoff::Nothing;
         };
         self.fetch_at.set(key, until);
-        PutOff::Fetches
+        Backoff::Fetches
     }
 
-    /// Decides about a slice of keys, and begins the work.
+    /// Plans a slice of keys and starts the work.
     fn check(&mut self, keys: Vec<Key>) {
         let mut surplus = Vec::new();
-        keys.into_iter().for_each(|key| self.look_at(key, &mut surplus));
+        keys.into_iter().for_each(|key| self.check_key(key, &mut surplus));
         self.ask_owners(surplus);
         self.launch();
     }
@@ -353,14 +350,14 @@ impl State {
     fn ask_owners(&mut self, keys: Vec<(Key, EvictionReason)>) {
         // The owners are asked again only if this attempt fails.
         let again = self.parts.context.uptime() + self.parts.context.config.trim_delay;
-        for (key, _) in keys.iter().filter(|(_, grounds)| *grounds == EvictionReason::Surplus) {
+        for (key, _) in keys.iter().filter(|(_, eviction_reason)| *eviction_reason == EvictionReason::Surplus) {
             self.trim_at.set(key, again);
         }
         ask_owners(&self.parts, &self.myself, keys);
     }
 
-    /// Decides about one key and starts what can be done at once.
-    fn look_at(&mut self, key: Key, surplus: &mut Vec<(Key, EvictionReason)>) {
+    /// Plans one key, and queues or starts its action.
+    fn check_key(&mut self, key: Key, surplus: &mut Vec<(Key, EvictionReason)>) {
         let (action, can_be_repaired, asked) = self.plan(&key);
         self.shortages.note(self.parts.context.uptime(), &key, asked);
         if action != Action::Trim {
@@ -371,7 +368,7 @@ impl State {
         }
         match action {
             Action::Nothing => self.queue.forget(&key),
-            // Whatever repairs wait for: until then, requests get old data.
+            // This bypasses the repair queue, because requests get stale data in the meantime.
             Action::Renew => {
                 self.queue.forget(&key);
                 self.renew(key);
@@ -395,7 +392,7 @@ impl State {
         }
     }
 
-    /// Whether this node waits for `key` because another owner gets it first, and gives it to this one.
+    /// Returns whether this node waits for `key` because another owner gets it first, and gives it to this one.
     fn is_relayed(&mut self, key: &Key) -> bool {
         let (parts, now) = (&self.parts, self.parts.context.uptime());
         let (view, holders) = (parts.lookup.view.snapshot(), parts.lookup.live_holders(key));
@@ -404,37 +401,37 @@ impl State {
         self.relays.waits(key, now, giver(&owners, &holders, &parts.context.name).map(claim))
     }
 
-    /// What to do about `key`, whether that would restore a replica, and the configured number of
-    /// replicas if it has fewer.
+    /// Returns the action for `key`, whether it restores a replica, and the required replica count if the key is
+    /// under-replicated.
     fn plan(&mut self, key: &Key) -> (Action, bool, Option<usize>) {
-        let sight = KeyObservation::of(&self.parts, key);
-        let put_off = self.check_backoff(key);
-        let situation = sight.situation(&self.parts, put_off);
+        let observation = KeyObservation::of(&self.parts, key);
+        let backoff = self.check_backoff(key);
+        let situation = observation.situation(&self.parts, backoff);
         // A node that drains or stops takes no keys either.
         let action = match situation.action() {
             _ if !self.may_drop() => Action::Nothing,
             // A member with other settings may count on this copy.
             Action::Trim if self.parts.gossip.are_owners_disputed() => Action::Nothing,
             Action::Copy
-                if self.relief.is_short_for_new_keys(&self.parts)
+                if self.disk_pressure.is_short_for_new_keys(&self.parts)
                     && self.parts.lookup.policy.pinned(key).is_none()
-                    && sight.stays_ready(|name| self.parts.lookup.view.load().is_staying(name)) =>
+                    && observation.stays_ready(|name| self.parts.lookup.view.load().is_staying(name)) =>
             {
                 Action::Nothing
             }
             action => action,
         };
-        if put_off == PutOff::Nothing {
-            self.withdraw_failure(key, &sight);
+        if backoff == Backoff::Nothing {
+            self.withdraw_failure(key, &observation);
         }
-        (action, situation.is_under_replicated(), sight.shortage())
+        (action, situation.is_under_replicated(), observation.shortage())
     }
 
     fn explain(&self, key: &Key) -> PlannedAction {
         let (now, parts) = (self.parts.context.uptime(), &self.parts);
-        let sight = KeyObservation::of(parts, key);
+        let observation = KeyObservation::of(parts, key);
         let unhindered =
-            PlanInput { scanned: true, room: DiskPressure::Low, ..sight.situation(parts, PutOff::Nothing) };
+            PlanInput { scanned: true, room: DiskPressure::Low, ..observation.situation(parts, Backoff::Nothing) };
         let wish = unhindered.action();
         let left = |until: Duration| (until > now).then(|| until - now);
         let obstacles = Blockers {
@@ -456,7 +453,7 @@ impl State {
         planned_action::intention(wish, unhindered.is_under_replicated(), parts.disk.watermarks().pressure(), obstacles)
     }
 
-    /// Takes back a failed claim on a key that no node has ever had, once its back-off is over.
+    /// Withdraws a failed claim on a key that no node has ever held.
     fn withdraw_failure(&self, key: &Key, KeyObservation { known, live, .. }: &KeyObservation) {
         let mine_failed = live.contains(&(self.parts.context.name.clone(), HolderState::Failed));
         let fetching = live.iter().any(|(_, state)| *state == HolderState::Fetching);
@@ -481,24 +478,26 @@ impl State {
 
     fn trim(&mut self, keys: Vec<(Key, EvictionReason)>, until: Duration) {
         let now = self.parts.context.uptime();
-        for (key, grounds) in keys {
+        for (key, eviction_reason) in keys {
             let held_for_others = self.vouched_until.get(&key).is_some_and(|until| now < until);
-            if now < until && !held_for_others && self.stands(&key, grounds) {
-                if grounds == EvictionReason::LastCopy {
-                    self.relief.evicts(now);
+            if now < until && !held_for_others && self.may_still_drop(&key, eviction_reason) {
+                if eviction_reason == EvictionReason::LastCopy {
+                    self.disk_pressure.evicts(now);
                     self.parts.disk.confirmed().set(&key, until);
                 }
                 self.trim_at.remove(&key);
-                drop_replica(&self.parts, key, grounds);
+                drop_replica(&self.parts, key, eviction_reason);
             }
         }
     }
 
-    /// Whether it is still right to drop the copy.
-    fn stands(&mut self, key: &Key, grounds: EvictionReason) -> bool {
-        match grounds {
+    /// Returns whether it is still right to drop the copy.
+    fn may_still_drop(&mut self, key: &Key, eviction_reason: EvictionReason) -> bool {
+        match eviction_reason {
             EvictionReason::Surplus => self.plan(key).0 == Action::Trim,
-            EvictionReason::NoRoom | EvictionReason::LastCopy => self.may_drop() && is_still(&self.parts, key, grounds),
+            EvictionReason::NoRoom | EvictionReason::LastCopy => {
+                self.may_drop() && is_still(&self.parts, key, eviction_reason)
+            }
         }
     }
 
@@ -511,7 +510,7 @@ impl State {
             && self.sweep.is_idle();
         Summary {
             under_replicated: self.shortages.len(),
-            most_asked: self.shortages.most_asked(),
+            max_replicas: self.shortages.max_replicas(),
             idle,
             waiting: self.queue.waiting(),
             running: self.queue.running(),

@@ -1,5 +1,4 @@
-//! Looks for keys to give up: the part of the balancer that walks over the known keys, in separate
-//! tasks.
+//! Scans the known keys for eviction candidates, outside the actor.
 
 use std::{collections::BTreeSet, pin::pin};
 
@@ -8,28 +7,26 @@ use futures::StreamExt;
 use super::{Parts, eviction, observation::KeyObservation};
 use crate::{
     core::{
-        balancer::{Candidate, Choice, DiskPressure, EvictionReason, PutOff},
+        balancer::{Backoff, Candidate, Choice, DiskPressure, EvictionReason},
         registry::HolderState,
     },
     key::Key,
     operations::pages::pages,
 };
 
-/// Keys among which one round chooses. In larger stores each round continues where the last one
-/// ended and takes the coldest keys of a part, much like the sampling of Redis (its "approximated
-/// LRU").
+/// Keys scanned per round. In larger stores, each round continues where the last one ended, much like the approximated
+/// LRU of Redis.
 const WALK_KEYS_MAX: usize = 65_536;
 
-/// The keys to give up, best first, and where the next search begins.
+/// Eviction candidates, best first, and the cursor for the next search.
 pub(crate) struct Found {
-    /// Those that another node has, too.
+    /// Keys that another node also holds.
     pub(super) copies: Vec<(Key, EvictionReason)>,
     pub(super) only_copies: Vec<Key>,
     pub(super) next: Option<Key>,
 }
 
-/// Looks for the best `count` keys to give up, from `after` on. Those in `vouched` stay for now, and must not
-/// take the places of others. Cancel safe.
+/// Finds the best `count` candidates after `after`, skipping those in `vouched`. Cancel safe.
 pub(super) async fn find(parts: &Parts, after: Option<Key>, count: usize, vouched: &BTreeSet<Key>) -> Found {
     let (mut choice, mut next) = (Choice::new(count), None);
     let slice = parts.context.limits.slice_keys;
@@ -37,40 +34,44 @@ pub(super) async fn find(parts: &Parts, after: Option<Key>, count: usize, vouche
     while let Some(Ok(page)) = pages.next().await {
         for key in page.keys.iter().filter(|key| !vouched.contains(*key)) {
             if let Some(candidate) = candidate(parts, key)
-                && (candidate.grounds != EvictionReason::LastCopy || parts.routing.origins.may_probe(key))
+                && (candidate.eviction_reason != EvictionReason::LastCopy || parts.routing.origins.may_probe(key))
             {
                 choice.offer(candidate);
             }
         }
         next = page.next;
     }
-    let best = choice.into_best().into_iter().map(|Candidate { key, grounds, .. }| (key, grounds));
-    let (only, copies): (Vec<_>, _) = best.partition(|(_, grounds)| *grounds == EvictionReason::LastCopy);
+    let best = choice.into_best().into_iter().map(|Candidate { key, eviction_reason, .. }| (key, eviction_reason));
+    let (only, copies): (Vec<_>, _) =
+        best.partition(|(_, eviction_reason)| *eviction_reason == EvictionReason::LastCopy);
     Found { copies, only_copies: only.into_iter().map(|(key, _)| key).collect(), next }
 }
 
-/// Whether the disk is still full, and `key` may still be given up on these grounds.
-pub(super) fn is_still(parts: &Parts, key: &Key, grounds: EvictionReason) -> bool {
+/// Returns whether the disk is still full and `key` may still be evicted for this reason.
+pub(super) fn is_still(parts: &Parts, key: &Key, eviction_reason: EvictionReason) -> bool {
     let is_full = parts.disk.watermarks().pressure() == DiskPressure::Full;
-    is_full && candidate(parts, key).is_some_and(|candidate| candidate.grounds == grounds)
+    is_full && candidate(parts, key).is_some_and(|candidate| candidate.eviction_reason == eviction_reason)
 }
 
-/// Returns `key` as a candidate, if there is a reason to give it up.
+/// Returns `key` as a candidate, if it may be evicted.
 fn candidate(parts: &Parts, key: &Key) -> Option<Candidate> {
     if !matches!(parts.lookup.own_claim(key)?, HolderState::Ready | HolderState::Stale | HolderState::Failed) {
         return None;
     }
-    let sight = KeyObservation::of(parts, key);
+    let observation = KeyObservation::of(parts, key);
     let view = parts.lookup.view.load();
     let pinned = parts.lookup.policy.pinned(key).is_some();
     // Copies on dead members count, too: while the cluster knows them, it would fetch the key
     // again.
-    let expendable = eviction::is_due(parts) && !sight.dead_have_it && !eviction::is_in_use(parts, key);
-    let grounds = sight.situation(parts, PutOff::Nothing).grounds(pinned, expendable, |name| view.is_full(name))?;
-    Some(Candidate { key: key.clone(), grounds, last_use: parts.traffic.last_access.last(key) })
+    let expendable = eviction::is_due(parts) && !observation.dead_have_it && !eviction::is_in_use(parts, key);
+    let eviction_reason =
+        observation
+            .situation(parts, Backoff::Nothing)
+            .eviction_reason(pinned, expendable, |name| view.is_full(name))?;
+    Some(Candidate { key: key.clone(), eviction_reason, last_use: parts.traffic.last_access.last(key) })
 }
 
-/// How many keys this node holds.
+/// Returns how many keys this node holds.
 pub(super) async fn held(parts: &Parts) -> usize {
     let summary = parts.registry.summarize().await.unwrap_or_default();
     summary.ready.get(&parts.context.name).copied().unwrap_or(0)

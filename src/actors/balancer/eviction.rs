@@ -1,20 +1,16 @@
-//! Gives up the only copy of a key, because no node of the cluster has space and the origin still
-//! has the key.
+//! Evicts the last copy of a key when all nodes are full and the origin still has the key.
 //!
-//! A cluster of caches has less space than its origins. When all nodes are full, they can take new
-//! keys only if they give up cold ones. The only copy of a key may go if
+//! A cache is smaller than its origins, so a full cluster must evict cold keys to accept new ones. A last copy may be
+//! evicted if
 //!
 //! 1. the operator allows it (`last_copies`), the key is not pinned, and no member, dead or alive,
 //!    has another copy;
-//! 2. no node on the ring has announced that it takes new keys, and no better reason to evict frees
-//!    enough;
-//! 3. no request has used it for as long as a request may wait for a key, so that no client is
-//!    waiting for it;
+//! 2. no node on the ring accepts new keys, and evicting other copies does not free enough space;
+//! 3. the key has been unused for the request timeout, so no client is waiting for it;
 //! 4. the origin confirms now that it has the key ([`crate::provider::Provider::is_at_origin`]).
 //!
-//! The balancer asks each origin one question at a time. It leaves an origin that cannot answer
-//! alone for a while, and keeps its keys. If the origin does not confirm a key, other keys are
-//! tried instead of it for an hour (see [`OriginBackoff`](crate::core::updater::OriginBackoff)).
+//! Each origin gets one probe at a time. Failing origins and unconfirmed keys are skipped for a while; see
+//! [`OriginBackoff`](crate::core::updater::OriginBackoff).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,30 +20,27 @@ use tracing::{debug, info};
 use super::Parts;
 use crate::{config::LastCopies, core::balancer::DiskPressure, key::Key, operations::last_copy::confirm_at_origin};
 
-/// How long after it gave up an only copy a node whose free space is low makes no replicas of keys
-/// that are not pinned: they would take the space.
-pub(super) const AFTERMATH: Duration = Duration::from_secs(600);
-/// How long all questions of a round may take.
+/// For this long after evicting a last copy, a node that is low on space does not replicate unpinned keys, which would
+/// use up the freed space.
+pub(super) const RESERVATION_TTL: Duration = Duration::from_secs(600);
+/// The time limit for all probes of a round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Origins that are asked at once.
-const ORIGINS_AT_ONCE: usize = 4;
+/// Origins that are probed concurrently.
+const PROBE_CONCURRENCY: usize = 4;
 
-/// Whether the only copy of a key may go at all: the operator allows it, and no node takes new
-/// keys, not even one that is away for a moment and keeps its place on the ring.
+/// Returns whether last copies may be evicted: the operator allows it, and every node on the ring is full, including
+/// those that are briefly down.
 pub(super) fn is_due(parts: &Parts) -> bool {
     parts.context.config.last_copies == LastCopies::Evict && parts.lookup.view.load().are_all_full()
 }
 
-/// Whether a client may be using the key, or about to: a request that waited for its fetch has not
-/// used it yet.
+/// Returns whether a client may be using the key, or about to: a request that waited for its fetch has not used it yet.
 pub(super) fn is_in_use(parts: &Parts, key: &Key) -> bool {
     let last = parts.traffic.last_access.last(key).map(|second| Duration::from_secs(second.into()));
     last.is_some_and(|last| parts.context.uptime() < last + parts.context.config.request_patience)
 }
 
-/// Asks the origins of `keys`, and calls `is_there` with each key as soon as its origin confirms
-/// it. Ends early when this node has space again. Keys that their origins do not confirm are
-/// remembered.
+/// Probes `keys`, and calls `is_there` for each that its origin confirms. Stops early when the disk has space again.
 pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key)) {
     let mut by_origin: BTreeMap<String, Vec<Key>> = BTreeMap::new();
     for key in keys {
@@ -61,13 +54,13 @@ pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key
             }
             match confirm_at_origin(&parts.context, &parts.routing.origins, &key).await {
                 Ok(Some(true)) => is_there(key),
-                Ok(said) => debug!(%key, ?said, "the only copy stays: the origin does not confirm that it has it"),
+                Ok(said) => debug!(%key, ?said, "keeping the last copy: the origin did not confirm the key"),
                 Err(error) => {
-                    info!(%key, %origin, %error, "the only copy stays: the origin gave no answer whether it has it")
+                    info!(%key, %origin, %error, "keeping the last copy: the origin check failed")
                 }
             }
         }
     });
-    let asked = futures::stream::iter(asked).buffer_unordered(ORIGINS_AT_ONCE);
+    let asked = futures::stream::iter(asked).buffer_unordered(PROBE_CONCURRENCY);
     asked.take_until(Box::pin(tokio::time::sleep(ROUND_TIMEOUT))).collect().await
 }

@@ -1,4 +1,4 @@
-//! What the balancer actor receives.
+//! The balancer's messages.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::{
 pub(crate) enum Message {
     /// A request from another actor.
     Asked(Envelope<Request>),
-    /// The registry answered with a part of all keys, those after `after`.
+    /// The registry returned the page of keys after `after`.
     Swept { after: Option<Key>, page: Page },
-    /// Go on with waiting work.
+    /// Check the next slice of dirty keys.
     Proceed,
     /// Look at timers.
     Tick,
@@ -26,10 +26,10 @@ pub(crate) enum Message {
     Vouched { keys: Vec<(Key, EvictionReason)>, until: Duration },
     /// The node has measured its free space. If its disk is full, the message says how many keys it
     /// holds.
-    Looked { held: usize },
-    /// These keys may be given up, because the disk is full.
+    Measured { held: usize },
+    /// These keys may be evicted.
     Found(Found),
-    /// The origin was asked about the only copies that were found.
+    /// The probes for the last copies have finished.
     OriginsAsked,
 }
 

@@ -1,20 +1,20 @@
-//! The balancer: `actor` decides which keys to check, and what to do about each; `observation` is the state of a key as it sees
-//! it; `vouching` asks the owners before a copy is dropped. `relief` watches the free space; when the disk is full,
-//! `candidates` finds keys to give up, and `eviction` asks the origin about only copies.
+//! The balancer. `actor` plans and acts on each key, based on an `observation`; `vouching` consults the owners before a
+//! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and `eviction` probes
+//! origins for last copies.
 
 mod actor;
 mod candidates;
+mod disk_pressure;
 mod eviction;
 mod message;
 mod observation;
-mod relief;
 mod vouching;
 
 pub(crate) use self::actor::Balancer;
 use crate::runtime::shared::parts;
 
 parts! {
-    /// What the balancer uses of the node.
+    /// The parts of the node used by the balancer.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, traffic, routing, lifecycle;
         asks: membership, registry, updater;

@@ -1,11 +1,11 @@
-//! The state of one key as this node sees it, gathered from its snapshots for the plan to judge.
+//! Collects the state of one key from this node's snapshots, as input for the plan.
 
 use std::sync::atomic::Ordering;
 
 use super::Parts;
 use crate::{
     core::{
-        balancer::{PlanInput, PutOff},
+        balancer::{Backoff, PlanInput},
         registry::HolderState,
     },
     key::{Key, NodeName},
@@ -45,12 +45,12 @@ impl KeyObservation {
         Self { known, dead_have_it, live_owners, owners_wanted, asked, leader: parts.lookup.leader(key), live }
     }
 
-    /// Whether a node that neither drains nor stops has it.
+    /// Returns whether a node that neither drains nor stops has it.
     pub(super) fn stays_ready(&self, is_staying: impl Fn(&NodeName) -> bool) -> bool {
         self.live.iter().any(|(name, state)| *state == HolderState::Ready && is_staying(name))
     }
 
-    /// How many nodes should keep it, if fewer live ones have it.
+    /// Returns the required replica count, if the key is under-replicated.
     pub(super) fn shortage(&self) -> Option<usize> {
         // A hot key has more owners than configured, and lacks replicas until all of them have it.
         let asked = self.asked.max(self.owners_wanted);
@@ -58,7 +58,7 @@ impl KeyObservation {
         (self.known && have < asked).then_some(asked)
     }
 
-    pub(super) fn situation<'a>(&'a self, parts: &'a Parts, put_off: PutOff) -> PlanInput<'a> {
+    pub(super) fn situation<'a>(&'a self, parts: &'a Parts, backoff: Backoff) -> PlanInput<'a> {
         PlanInput {
             me: &parts.context.name,
             owners: &self.live_owners,
@@ -66,15 +66,14 @@ impl KeyObservation {
             holders: &self.live,
             known: self.known,
             leader: self.leader.as_ref(),
-            put_off,
+            backoff,
             scanned: parts.disk.scanned.load(Ordering::Acquire),
             room: parts.disk.watermarks().pressure(),
         }
     }
 }
 
-/// Whether to wait for the members that have `key` and are not here. A node that has just started does not know for
-/// how long they have been gone: they may be starting, too.
+/// Returns whether to wait for absent holders of `key`. Right after startup, they may just be starting too.
 pub(super) fn awaits_holder(parts: &Parts, key: &Key) -> bool {
     let has_started = parts.context.uptime() < parts.context.config.repair_delay;
     has_started && parts.lookup.holders(key).iter().any(|(_, state)| state.has_it())
@@ -89,7 +88,7 @@ mod tests {
         let names = ["a", "b"].map(|name| NodeName::new(name).unwrap());
         let stays = |states: [HolderState; 2]| {
             let live = names.iter().cloned().zip(states).collect();
-            let sight = KeyObservation {
+            let observation = KeyObservation {
                 live,
                 known: true,
                 dead_have_it: false,
@@ -98,7 +97,7 @@ mod tests {
                 asked: 1,
                 leader: None,
             };
-            sight.stays_ready(|name| *name == names[1])
+            observation.stays_ready(|name| *name == names[1])
         };
         assert!(!stays([HolderState::Ready, HolderState::Fetching]));
         assert!(!stays([HolderState::Ready, HolderState::Failed]));

@@ -19,36 +19,36 @@ use crate::{
 };
 
 /// A copy that this node wants to drop.
-struct Question {
+struct VouchRequest {
     key: Key,
-    grounds: EvictionReason,
+    eviction_reason: EvictionReason,
     /// The other owners, and how many of them have to vouch.
     owners: Vec<NodeName>,
     enough: usize,
 }
 
-/// Asks the other owners of each key whether they have it and will keep it: for a surplus copy all of them must vouch; if the
-/// disk is full, one is enough. [`Message::Vouched`] follows.
+/// Asks the other owners of each key whether they have it and will keep it: for a surplus copy all of them must vouch;
+/// if the disk is full, one is enough. [`Message::Vouched`] follows.
 pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Key, EvictionReason)>) {
     if keys.is_empty() {
         return;
     }
     let view = parts.lookup.view.snapshot();
-    let question = |(key, grounds): (Key, EvictionReason)| {
+    let question = |(key, eviction_reason): (Key, EvictionReason)| {
         let mut owners = parts.lookup.owners(&view, &key).to_vec();
         owners.retain(|owner| *owner != parts.context.name);
-        let enough = match grounds {
+        let enough = match eviction_reason {
             // No owner vouches for the key.
             EvictionReason::LastCopy => return None,
             EvictionReason::Surplus => owners.len().max(1),
             EvictionReason::NoRoom => 1,
         };
-        Some(Question { key, grounds, owners, enough })
+        Some(VouchRequest { key, eviction_reason, owners, enough })
     };
-    let questions: Vec<Question> = keys.into_iter().filter_map(question).collect();
+    let questions: Vec<VouchRequest> = keys.into_iter().filter_map(question).collect();
     let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
     context.spawn(async move {
-        // Part by part: the owners keep their word only for a while.
+        // Work in batches, because promises expire.
         for part in questions.chunks(parts.context.limits.vouch_keys) {
             let until = relied_on_until(&parts);
             let _ = actor.send_message(Message::Vouched { keys: vouched(&parts, part).await, until });
@@ -56,15 +56,15 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Ke
     });
 }
 
-/// Until when this node relies on a promise for which it asks now.
+/// Returns how long a promise that is requested now can be relied on, as a deadline.
 pub(super) fn relied_on_until(parts: &Parts) -> Duration {
     parts.context.uptime() + parts.context.limits.vouch_hold / 2
 }
 
-/// The keys for which enough owners vouch.
-async fn vouched(parts: &Parts, questions: &[Question]) -> Vec<(Key, EvictionReason)> {
+/// Returns the keys for which enough owners vouch.
+async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> Vec<(Key, EvictionReason)> {
     let mut by_owner: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
-    for Question { key, owners, .. } in questions {
+    for VouchRequest { key, owners, .. } in questions {
         owners.iter().for_each(|owner| by_owner.entry(owner).or_default().push(key.clone()));
     }
     let mut vouchers: BTreeMap<Key, usize> = BTreeMap::new();
@@ -74,11 +74,12 @@ async fn vouched(parts: &Parts, questions: &[Question]) -> Vec<(Key, EvictionRea
             *vouchers.entry(key).or_default() += 1;
         }
     }
-    let is_vouched = |Question { key, enough, .. }: &&Question| vouchers.get(key).unwrap_or(&0) >= enough;
-    questions.iter().filter(is_vouched).map(|question| (question.key.clone(), question.grounds)).collect()
+    let is_vouched = |VouchRequest { key, enough, .. }: &&VouchRequest| vouchers.get(key).unwrap_or(&0) >= enough;
+    questions.iter().filter(is_vouched).map(|question| (question.key.clone(), question.eviction_reason)).collect()
 }
 
-/// Whether this node is a ready owner of each key by its own view. If so, `promises` notes until when it has to keep the key.
+/// Returns whether this node is a ready owner of each key by its own view. If so, `promises` notes until when it has to
+/// keep the key.
 pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> Vec<bool> {
     let view = parts.lookup.view.snapshot();
     let stays = !parts.lifecycle.is_on_its_way_out();
@@ -97,18 +98,18 @@ pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> 
         .collect()
 }
 
-/// The claim is withdrawn before the data is removed. With etcd that takes a while, and may fail.
-pub(super) fn drop_replica(parts: &Parts, key: Key, grounds: EvictionReason) {
+/// Withdraws the claim, then removes the data. With etcd, the withdrawal takes time and may fail.
+pub(super) fn drop_replica(parts: &Parts, key: Key, eviction_reason: EvictionReason) {
     let again = parts.context.uptime() + parts.context.config.trim_delay;
     let (registry, updater, disk) = (parts.registry.clone(), parts.updater.clone(), parts.disk.clone());
-    let why = match grounds {
+    let why = match eviction_reason {
         EvictionReason::Surplus => Why::Surplus,
         EvictionReason::NoRoom => Why::NoRoom,
         EvictionReason::LastCopy => Why::LastCopy,
     };
     parts.context.spawn(async move {
         let released = registry.release(key.clone(), why).await;
-        // Also after a failure, for the registry may have restarted: a claim that stands keeps the copy.
+        // Do this after a failure too, because the registry may have restarted. A remaining claim protects the copy.
         disk.leftovers().set(&key, again);
         if released.is_ok() {
             updater.remove(key);

@@ -46,8 +46,7 @@ use crate::{
     },
 };
 
-/// The most records of a catalog; with more, new intents are refused. This many take some ten
-/// megabytes on disk and in memory.
+/// The capacity of the catalog, about ten megabytes on disk and in memory. Further intents are refused.
 const RECORDS_MAX: usize = 65_536;
 /// The limit for batches of forgets, which leaves space for pins and single forgets.
 const BATCH_RECORDS_MAX: usize = 60_000;
@@ -59,14 +58,13 @@ const ROUNDS_BEFORE_PULL: u32 = 3;
 const PULL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the actor retries pending forgets.
 const TICK: Duration = Duration::from_secs(1);
-/// How often the actor tries again to write a log that failed, while no new intent triggers that.
-const MEND_INTERVAL: Duration = Duration::from_secs(5);
+/// The retry interval after a failed write of the log.
+const REWRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) enum Message {
     /// A request from another actor.
     Asked(Envelope<Request>),
-    /// Another member's records of the keys after `after`. The answer has those that the member should
-    /// get from here.
+    /// A page of another member's catalog. The reply has the records to push to that member.
     TakePage { after: Option<Key>, page: Box<Page>, reply: oneshot::Sender<Vec<Record>> },
     /// A pull ended; `complete` if every record was applied.
     Pulled { complete: bool },
@@ -77,7 +75,7 @@ pub(crate) enum Message {
 receives!(Message: Asked(Request));
 
 parts! {
-    /// What the catalog uses of the node.
+    /// The parts of the node used by the catalog.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, lifecycle, events;
         asks: registry, updater, balancer;
@@ -94,7 +92,7 @@ pub(crate) struct State {
     differing: BTreeMap<NodeName, u32>,
     pulling: bool,
     next_collect: Duration,
-    next_mend: Duration,
+    next_rewrite: Duration,
     rng: StdRng,
 }
 
@@ -108,7 +106,7 @@ impl Actor for CatalogKeeper {
             Journal::open(parts.context.world.disk(), parts.context.limits.log_slack_entries).await?;
         parts.lifecycle.set_degraded(ActorKind::Catalog, journal.damage().map(ToString::to_string));
         if catalog.len() > 0 {
-            info!(intents = catalog.len(), pending = catalog.pending().count(), "the catalog is read");
+            info!(intents = catalog.len(), pending = catalog.pending().count(), "catalog loaded");
         }
         parts.lookup.policy.show_all(&catalog);
         myself.send_interval(TICK, || Message::Tick);
@@ -122,7 +120,7 @@ impl Actor for CatalogKeeper {
             differing: BTreeMap::new(),
             pulling: false,
             next_collect,
-            next_mend: Duration::ZERO,
+            next_rewrite: Duration::ZERO,
             rng,
         };
         state.follow_all();
@@ -149,7 +147,7 @@ impl Actor for CatalogKeeper {
             }
             Message::Tick => {
                 state.execute_pending();
-                state.mend().await;
+                state.retry_rewrite().await;
             }
         }
         Ok(())
@@ -176,7 +174,7 @@ impl State {
     }
 
     async fn write(&mut self, keys: Vec<Key>, intent: Intent, after: HlcTimestamp) -> Result<Vec<Record>, IntentError> {
-        keys.iter().try_for_each(|key| self.check_room(key, intent))?;
+        keys.iter().try_for_each(|key| self.check_capacity(key, intent))?;
         let added = keys.iter().filter(|key| !self.catalog.contains(key)).count();
         if added > 1 && self.catalog.len() + added > BATCH_RECORDS_MAX {
             return Err(IntentError::Full { limit: BATCH_RECORDS_MAX });
@@ -193,7 +191,7 @@ impl State {
         Ok(records)
     }
 
-    fn check_room(&self, key: &Key, intent: Intent) -> Result<(), IntentError> {
+    fn check_capacity(&self, key: &Key, intent: Intent) -> Result<(), IntentError> {
         let is_new_pattern = matches!(intent, Intent::Pin { .. })
             && is_pattern(key)
             && !self.catalog.pins().any(|(pinned, _)| pinned == key);
@@ -212,7 +210,7 @@ impl State {
         self.take_in(records.clone()).await?;
         let refused = records.iter().find(|record| !self.catalog.knows(record));
         if let Some(record) = refused {
-            return Err(format!("records of {} as old as this one were dropped here", record.key));
+            return Err(format!("the record for {} is older than this node's tombstone horizon", record.key));
         }
         Ok(records.iter().filter_map(|record| self.catalog.later_than(record)).max())
     }
@@ -249,26 +247,26 @@ impl State {
         self.note(written)
     }
 
-    /// Shows in the status that the log is not written, and why.
+    /// Updates the node's degraded state after a write.
     fn note(&mut self, written: std::io::Result<()>) -> Result<(), String> {
         if self.journal.is_broken() {
-            self.next_mend = self.parts.context.uptime() + MEND_INTERVAL;
+            self.next_rewrite = self.parts.context.uptime() + REWRITE_INTERVAL;
         }
         let unwritten = written.as_ref().err().map(|error| format!("the catalog cannot be written to disk: {error}"));
         let failure = unwritten.or_else(|| self.journal.damage().map(ToString::to_string));
         if self.parts.lifecycle.set_degraded(ActorKind::Catalog, failure) {
             match &written {
                 Err(error) => error!(%error, "the catalog cannot be written to disk"),
-                Ok(()) => info!("the catalog is on disk"),
+                Ok(()) => info!("the catalog is writable again"),
             }
         }
         written.map_err(|error| error.to_string())
     }
 
-    /// Another member has sent all its records, or has the same ones.
+    /// Clears the damage report after a complete sync with another member.
     fn heal(&mut self) {
         if self.journal.damage().is_some() && !self.journal.is_broken() {
-            info!("records that a damaged log may have lost came from another member");
+            info!("recovered the damaged catalog from another member");
             self.journal.heal();
             self.parts.lifecycle.set_degraded(ActorKind::Catalog, None);
         }
@@ -276,8 +274,8 @@ impl State {
 
     /// Writes the records that could not be written before: peers may have pulled them from here
     /// and count on them being kept.
-    async fn mend(&mut self) {
-        if self.journal.is_broken() && self.parts.context.uptime() >= self.next_mend {
+    async fn retry_rewrite(&mut self) {
+        if self.journal.is_broken() && self.parts.context.uptime() >= self.next_rewrite {
             let _ = self.rewrite().await;
         }
     }
@@ -320,7 +318,7 @@ impl State {
         });
     }
 
-    /// Intents that come many at once, from another member, are one event.
+    /// Emits one event for a batch of intents.
     fn tell(&self, news: &[Record]) {
         match news {
             [] => {}
@@ -336,7 +334,7 @@ impl State {
         self.parts.gossip.catalog_digest.store(self.catalog.digest(), Ordering::Release);
     }
 
-    /// The updater knows what else is in progress for a key; it asks back what has to be done.
+    /// Hands pending forgets to the updater, which serializes them with other work on the key.
     fn execute_pending(&self) {
         if self.parts.disk.scanned.load(Ordering::Acquire) {
             for (key, _) in self.catalog.pending().take(self.parts.context.limits.forgets_at_once) {
@@ -369,12 +367,12 @@ impl State {
         }
         let mut persisted = self.persist(&merged.news).await;
         if raised || !merged.dropped.is_empty() {
-            info!(dropped = merged.dropped.len(), "dropped records that others have long dropped from their catalogs");
+            info!(dropped = merged.dropped.len(), "dropped records that other members have already collected");
             persisted = self.rewrite().await;
             self.parts.lookup.policy.show(&self.catalog, &merged.dropped);
         }
         if let Err(error) = persisted {
-            error!(%error, "the pulled records of the catalog are not on disk");
+            error!(%error, "cannot persist pulled catalog records");
         }
         self.announce(&merged.news);
         // Members pull from each other, and none pulls from an observer. So an observer sends what only
@@ -410,7 +408,7 @@ impl State {
         self.parts.context.spawn(async move {
             let pulled = pull_all(&peers, &name, &myself).await;
             if let Err(error) = &pulled {
-                debug!(member = %name, %error, "its catalog cannot be pulled");
+                debug!(member = %name, %error, "cannot pull the member's catalog");
             }
             let _ = myself.send_message(Message::Pulled { complete: pulled.is_ok() });
         });
@@ -441,7 +439,7 @@ impl State {
         let _ = self.append(&[Entry::Floor(floor)]).await;
         self.parts.lookup.policy.show(&self.catalog, &dropped);
         self.publish_digest();
-        debug!(dropped = dropped.len(), "old tombstones are dropped from the catalog");
+        debug!(dropped = dropped.len(), "collected expired catalog tombstones");
     }
 
     fn pins(&self) -> Vec<Pin> {

@@ -1,5 +1,5 @@
-//! The catalog on disk: a log of the applied records. The catalog appends a step before it answers,
-//! and rewrites the log when most of it is history. `frames` has its form.
+//! The catalog's write-ahead log. Each step is appended before it is acknowledged, and the log is compacted when most
+//! of it is obsolete. `frames` defines the format.
 //!
 //! A crash in the middle of an append leaves a torn frame at the end; all acknowledged steps are
 //! before it. No frame may follow a torn or failed append, so the next step rewrites the log.
@@ -23,7 +23,7 @@ use crate::{
 
 const FILE: &str = "catalog";
 /// Damaged logs that are kept aside; later ones replace the last.
-const ASIDE_MAX: u32 = 8;
+const BACKUPS_MAX: u32 = 8;
 
 /// The log, open for appending. Without a disk, it keeps no records.
 #[derive(Debug)]
@@ -34,16 +34,16 @@ pub(super) struct Journal {
     slack: usize,
     /// Whether its end may be a torn frame, or a step is missing: the next step rewrites the log.
     broken: bool,
-    /// Number of entries from which the log is rewritten because most of them are history.
+    /// The entry count that triggers compaction.
     rewrite_from: usize,
-    /// Whether it has frames of many records, of which one damaged byte would cost all.
+    /// Whether the log has multi-record frames, in which one damaged byte loses all records.
     is_coarse: bool,
     damage: Option<Damage>,
 }
 
 /// The damage that was found in a log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes of the catalog's log were damaged{}; what they held is taken from other members", self.where_kept())]
+#[error("{bytes} bytes of the catalog log were damaged{}; recovering the records from other members", self.where_kept())]
 pub(super) struct Damage {
     bytes: usize,
     /// The name of the file with the damaged log, if it could be kept.
@@ -60,8 +60,7 @@ impl Journal {
     /// Reads the log.
     ///
     /// # Errors
-    /// The medium failed: the acknowledged steps are unknown, so the node must not go on without
-    /// them.
+    /// The medium failed: the acknowledged steps are unknown, so the node must not continue without them.
     pub(super) async fn open(disk: Option<Arc<dyn Disk>>, slack: usize) -> io::Result<(Self, Catalog)> {
         let bytes = match &disk {
             Some(disk) => disk.read(FILE).await?.unwrap_or_default(),
@@ -69,11 +68,11 @@ impl Journal {
         };
         let found = frames::read(&bytes);
         if found.torn > 0 {
-            warn!(bytes = found.torn, "the end of the catalog's log is torn; it was not acknowledged");
+            warn!(bytes = found.torn, "discarding a torn, unacknowledged write at the end of the catalog log");
         }
         let damage = match &disk {
             Some(disk) if found.damaged > 0 => {
-                let damage = Damage { bytes: found.damaged, kept: keep_aside(disk, bytes).await };
+                let damage = Damage { bytes: found.damaged, kept: back_up(disk, bytes).await };
                 error!(whole = found.entries.len(), "{damage}");
                 Some(damage)
             }
@@ -94,7 +93,7 @@ impl Journal {
         Ok((Self { disk, entries, slack, broken, rewrite_from: 0, is_coarse, damage }, catalog))
     }
 
-    /// The damage that was found in the log, until it is healed.
+    /// Returns the damage that was found in the log, until it is healed.
     pub(super) fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }
@@ -118,13 +117,13 @@ impl Journal {
         }
         let live = catalog.len() + catalog.pending().count();
         if std::mem::take(&mut self.is_coarse) || self.entries > (2 * live + self.slack).max(self.rewrite_from) {
-            match self.write_anew(disk, catalog).await {
+            match self.write_compacted(disk, catalog).await {
                 Ok(written) => {
                     self.entries = written;
                     return Ok(());
                 }
                 // The disk may have space for a step but not for a second log beside the first.
-                Err(error) => warn!(%error, "the catalog's log cannot be shortened now"),
+                Err(error) => warn!(%error, "cannot compact the catalog log"),
             }
             self.rewrite_from = self.entries + self.slack;
         }
@@ -135,25 +134,25 @@ impl Journal {
         Ok(())
     }
 
-    /// Whether a step may be missing on disk, until the log is written anew.
+    /// Returns whether a step may be missing on disk, until the log is rewritten.
     pub(super) fn is_broken(&self) -> bool {
         self.broken
     }
 
-    /// Rewrites the log: the present state of `catalog`, without its history.
+    /// Compacts the log to the current state of `catalog`.
     ///
     /// # Errors
     /// The write failed: the old log stays, and the next step tries again.
     pub(super) async fn rewrite(&mut self, catalog: &Catalog) -> io::Result<()> {
         let Some(disk) = &self.disk else { return Ok(()) };
         self.broken = true;
-        self.entries = self.write_anew(disk, catalog).await?;
+        self.entries = self.write_compacted(disk, catalog).await?;
         (self.broken, self.rewrite_from) = (false, 0);
         Ok(())
     }
 
     /// Returns the new number of entries.
-    async fn write_anew(&self, disk: &Arc<dyn Disk>, catalog: &Catalog) -> io::Result<usize> {
+    async fn write_compacted(&self, disk: &Arc<dyn Disk>, catalog: &Catalog) -> io::Result<usize> {
         let records = catalog.records().map(Entry::Record);
         let pending = catalog.pending().map(|(key, stamp)| Entry::Pending { key: key.clone(), stamp: stamp.clone() });
         // The floor comes last: all records below it were applied before it was raised.
@@ -164,16 +163,16 @@ impl Journal {
 }
 
 /// Keeps a damaged log for the operator to look at. Returns its name, unless the disk fails.
-async fn keep_aside(disk: &Arc<dyn Disk>, bytes: Bytes) -> Option<String> {
+async fn back_up(disk: &Arc<dyn Disk>, bytes: Bytes) -> Option<String> {
     let name = |number: u32| format!("{FILE}.damaged-{number}");
     let mut number = 1;
-    while number < ASIDE_MAX && disk.read(&name(number)).await.ok()?.is_some() {
+    while number < BACKUPS_MAX && disk.read(&name(number)).await.ok()?.is_some() {
         number += 1;
     }
     match disk.replace(&name(number), bytes).await {
         Ok(()) => Some(name(number)),
         Err(error) => {
-            warn!(%error, "the damaged log of the catalog cannot be kept");
+            warn!(%error, "cannot keep a backup of the damaged catalog log");
             None
         }
     }
@@ -245,7 +244,7 @@ mod tests {
             add(&mut journal, &mut catalog, 1).await.unwrap();
             *disk.keep.lock().unwrap() = Some(keep);
             assert!(add(&mut journal, &mut catalog, 3).await.is_err());
-            // Either the process goes on, or it restarts.
+            // Either the process continues, or it restarts.
             let (mut again, mut found) = Journal::open(Some(disk.clone()), SLACK).await.unwrap();
             assert_eq!(found, catalog);
             if keep % 2 == 0 {
@@ -367,10 +366,10 @@ mod tests {
 
         let mut spoilt = rewritten.clone();
         spoilt[rewritten.len() / 2] ^= 1;
-        for round in 1..=ASIDE_MAX + 2 {
+        for round in 1..=BACKUPS_MAX + 2 {
             std::fs::write(file(FILE), &spoilt).unwrap();
             let (journal, _) = Journal::open(Some(disk.clone()), SLACK).await.unwrap();
-            let name = format!("{FILE}.damaged-{}", round.min(ASIDE_MAX));
+            let name = format!("{FILE}.damaged-{}", round.min(BACKUPS_MAX));
             assert_eq!(journal.damage().unwrap().kept.as_ref(), Some(&name));
             assert_eq!(std::fs::read(file(&name)).unwrap(), spoilt);
         }

@@ -1,10 +1,8 @@
 //! The membership actor.
 //!
-//! Supervised by the node; a failure brings the whole set back under a new incarnation, because
-//! chitchat's identity contains it. *In*: ticks, announcements, resolved seeds. *Out*: the
-//! published [`View`](crate::View), and to the registry the marks of the others' ledgers.
-//! Invariants: only this actor publishes views; the actor accepts the state of other members from
-//! gossip, but never the state of this node.
+//! Supervised by the node. A failure restarts all actors under a new incarnation, which is part of chitchat's identity.
+//! *In*: ticks, announcements, resolved seeds. *Out*: the published [`View`](crate::View); ledger digests to the
+//! registry. Invariants: only this actor publishes views; it never accepts this node's own state from gossip.
 
 use std::{
     collections::BTreeSet,
@@ -20,13 +18,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     Parts,
-    departed::{self, Asking},
+    departed::{self, DepartedSync},
     gossip::{Gossip, QuicTransport},
     identities::Identities,
+    local_view::LocalView,
     message::Message,
-    outlook::Outlook,
     reaper::Reaper,
-    seeking::{Seeking, is_lonely},
+    seed_discovery::{SeedDiscovery, is_isolated},
 };
 use crate::{
     config::Profile,
@@ -36,8 +34,7 @@ use crate::{
     runtime::{gossip::SharedMark, ports::membership::Request},
 };
 
-/// Gossip intervals between two checks whether a member remembers other dead members than this node
-/// does.
+/// Gossip rounds between comparisons of the lists of departed members.
 const GONE_TICKS: u32 = 5;
 /// Rounds of gossip in which a goodbye can spread.
 const GOODBYE_ROUNDS: u32 = 2;
@@ -53,12 +50,12 @@ pub(crate) struct Arguments {
 pub(crate) struct Membership;
 
 pub(crate) struct State {
-    outlook: Outlook,
+    local_view: LocalView,
     chitchat: ChitchatHandle,
     rng: StdRng,
     ticks: u32,
-    seeking: Seeking,
-    departed: Asking,
+    seed_discovery: SeedDiscovery,
+    departed: DepartedSync,
     reaper: Reaper,
 }
 
@@ -78,10 +75,10 @@ impl Actor for Membership {
         let interval = parts.context.config.profile.gossip_interval;
         myself.send_interval(interval, || Message::Tick);
         let rng = parts.context.rng();
-        let outlook = Outlook::new(parts, incarnation, facts, mark);
-        let (seeking, departed, reaper) = (Seeking::default(), Asking::default(), Reaper::default());
-        let mut state = State { outlook, chitchat, rng, ticks: 0, seeking, departed, reaper };
-        state.look().await;
+        let local_view = LocalView::new(parts, incarnation, facts, mark);
+        let (seed_discovery, departed, reaper) = (SeedDiscovery::default(), DepartedSync::default(), Reaper::default());
+        let mut state = State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper };
+        state.poll().await;
         Ok(state)
     }
 
@@ -93,16 +90,16 @@ impl Actor for Membership {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Tick => {
-                state.outlook.parts.lifecycle.check_incarnation(state.outlook.incarnation)?;
+                state.local_view.parts.lifecycle.check_incarnation(state.local_view.incarnation)?;
                 state.tick(&myself).await;
             }
             Message::Asked(asked) => state.asked(asked.open()).await,
             Message::SeedsResolved(resolved) => {
-                let addresses = state.seeking.resolved(&state.outlook.parts, &myself, resolved);
+                let addresses = state.seed_discovery.resolved(&state.local_view.parts, &myself, resolved);
                 state.contact(&addresses);
             }
-            Message::SeedsTried(seeds) => state.seeking.tried(&state.outlook.parts, seeds),
-            Message::GoneHeard(heard) => state.departed.heard(&mut state.outlook, heard),
+            Message::SeedsTried(seeds) => state.seed_discovery.tried(&state.local_view.parts, seeds),
+            Message::GoneHeard(heard) => state.departed.heard(&mut state.local_view, heard),
         }
         Ok(())
     }
@@ -120,9 +117,9 @@ impl Drop for State {
     }
 }
 
-/// How long chitchat remembers a dead identity; it gossips it for half of that. Its messages grow
-/// with the identities in them, so this is short. It is longer than the others need to detect a
-/// death, and longer than a restart takes.
+/// Returns how long chitchat remembers a dead identity; it gossips it for half of that. Its messages grow with the
+/// identities in them, so this is short. It is longer than the others need to detect a death, and longer than a restart
+/// takes.
 pub(super) fn gossip_memory(profile: &Profile) -> Duration {
     Duration::from_secs(20) + profile.gossip_interval * 60
 }
@@ -131,7 +128,7 @@ fn own_identity(name: &NodeName, net: &Net, incarnation: u64) -> ChitchatId {
     ChitchatId::new(name.as_str(), incarnation, net.advertise())
 }
 
-/// The settings of chitchat for the node with this `identity`.
+/// Returns the settings of chitchat for the node with this `identity`.
 pub(super) fn chitchat_config(identity: ChitchatId, profile: &Profile) -> ChitchatConfig {
     ChitchatConfig {
         cluster_id: "datad".into(),
@@ -151,7 +148,8 @@ pub(super) fn chitchat_config(identity: ChitchatId, profile: &Profile) -> Chitch
         },
         marked_for_deletion_grace_period: GONE_GRACE,
         catchup_callback: None,
-        // This only empties a channel that the node does not read. chitchat would copy all states into it in every round.
+        // This only empties a channel that the node does not read. chitchat would copy all states into it in every
+        // round.
         extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
@@ -161,11 +159,11 @@ impl State {
         match request {
             Request::Announce(announced) => self.announce(announced).await,
             Request::LoadChanged => self.refresh().await,
-            Request::TellGone(reply) => drop(reply.send(departed::told(&self.outlook))),
+            Request::TellGone(reply) => drop(reply.send(departed::told(&self.local_view))),
             Request::Remove { name, reply } => {
-                let removed = departed::remove(&mut self.outlook, &name);
+                let removed = departed::remove(&mut self.local_view, &name);
                 // The caller must find it removed from the list.
-                self.look().await;
+                self.poll().await;
                 let _ = reply.send(removed);
             }
             Request::Leave { goodbye, reply } => self.leave(goodbye, reply).await,
@@ -175,17 +173,16 @@ impl State {
     async fn tick(&mut self, myself: &ActorRef<Message>) {
         self.ticks = self.ticks.wrapping_add(1);
         self.refresh().await;
-        self.seeking.seek(&self.outlook.parts, self.ticks, myself);
+        self.seed_discovery.seek(&self.local_view.parts, self.ticks, myself);
         self.seek_gone();
-        self.departed.ask(&self.outlook, self.ticks, GONE_TICKS, &mut self.rng, myself);
-        self.reaper.look(&self.outlook);
+        self.departed.ask(&self.local_view, self.ticks, GONE_TICKS, &mut self.rng, myself);
+        self.reaper.poll(&self.local_view);
     }
 
-    /// Gossips to a gone member at times, so that the parts find each other again after a
-    /// partition. The more members are gone, the more often, as chitchat does for members that it
-    /// still remembers.
+    /// Occasionally gossips to a departed member, so that a partition heals. As in chitchat, the probability grows with
+    /// the number of departed members.
     fn seek_gone(&mut self) {
-        let view = self.outlook.parts.lookup.view.load();
+        let view = self.local_view.parts.lookup.view.load();
         let gone: Vec<SocketAddr> = view
             .members()
             .filter(|member| matches!(member.state, MemberState::Dead | MemberState::Away) && !member.observer)
@@ -202,27 +199,27 @@ impl State {
 
     /// Announces the changes of this node, and observes the other members.
     async fn refresh(&mut self) {
-        if self.outlook.refresh_facts() {
+        if self.local_view.refresh_facts() {
             self.gossip_facts().await;
         }
-        self.look().await;
+        self.poll().await;
     }
 
     async fn announce(&mut self, announced: AdvertisedState) {
-        if self.outlook.announce(announced) {
+        if self.local_view.announce(announced) {
             self.gossip_facts().await;
-            self.look().await;
+            self.poll().await;
         }
     }
 
     async fn leave(&mut self, goodbye: AdvertisedState, reply: oneshot::Sender<()>) {
         self.announce(goodbye).await;
-        let view = self.outlook.parts.lookup.view.snapshot();
-        let me = &self.outlook.parts.context.name;
+        let view = self.local_view.parts.lookup.view.snapshot();
+        let me = &self.local_view.parts.context.name;
         for member in view.alive().filter(|member| member.name != *me) {
             let _ = self.chitchat.gossip(member.address);
         }
-        let patience = self.outlook.parts.context.config.profile.gossip_interval * GOODBYE_ROUNDS;
+        let patience = self.local_view.parts.context.config.profile.gossip_interval * GOODBYE_ROUNDS;
         tokio::spawn(async move {
             tokio::time::sleep(patience).await;
             let _ = reply.send(());
@@ -230,7 +227,7 @@ impl State {
     }
 
     async fn gossip_facts(&self) {
-        let pairs = self.outlook.facts.to_pairs();
+        let pairs = self.local_view.facts.to_pairs();
         self.chitchat
             .with_chitchat(|chitchat| {
                 let own = chitchat.self_node_state();
@@ -242,9 +239,9 @@ impl State {
     }
 
     /// Observes the members as gossip shows them now.
-    async fn look(&mut self) {
+    async fn poll(&mut self) {
         let observations = self.observations().await;
-        self.outlook.take_in(observations);
+        self.local_view.take_in(observations);
     }
 
     async fn observations(&self) -> Vec<Observation> {
@@ -252,7 +249,7 @@ impl State {
             .with_chitchat(|chitchat| {
                 let silent = chitchat.scheduled_for_deletion_nodes().count();
                 let told = chitchat.node_states().len().saturating_sub(silent);
-                self.outlook.parts.gossip.identities.store(told, Ordering::Relaxed);
+                self.local_view.parts.gossip.identities.store(told, Ordering::Relaxed);
                 let live: BTreeSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
                 let states = chitchat.node_states().iter();
                 states.filter_map(|(id, state)| observation(id, state, live.contains(id))).collect()
@@ -263,7 +260,7 @@ impl State {
     /// Contacts all seeds if the node is alone, otherwise one, which is enough to join separate
     /// parts.
     fn contact(&mut self, addresses: &[SocketAddr]) {
-        let chosen: Vec<SocketAddr> = if is_lonely(&self.outlook.parts.lookup) {
+        let chosen: Vec<SocketAddr> = if is_isolated(&self.local_view.parts.lookup) {
             addresses.to_vec()
         } else {
             addresses.choose(&mut self.rng).copied().into_iter().collect()

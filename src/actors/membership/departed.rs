@@ -1,4 +1,4 @@
-//! The exchange between members about members that are gone or were removed.
+//! Anti-entropy for departed and removed members.
 //!
 //! Gossip carries live members, and a dead member for half a minute. The longer memory is each
 //! node's roster, whose digest is gossiped; a node whose digest differs from another's asks that
@@ -17,7 +17,7 @@ use ractor::ActorRef;
 use rand::{rngs::StdRng, seq::IndexedRandom};
 use tracing::info;
 
-use super::{message::Message, outlook::Outlook};
+use super::{local_view::LocalView, message::Message};
 use crate::{
     core::membership::{
         AdvertisedState, Departed, GONE_MAX, GoneMember, GoneMembers, LedgerDigest, NodeInfo, Observation,
@@ -27,20 +27,19 @@ use crate::{
     net::wire::calls::PullGone,
 };
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks other members about the members that are gone.
+/// Pulls the lists of departed members from peers.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
+pub(super) struct DepartedSync {
     under_way: bool,
 }
 
-impl Asking {
-    /// Asks a member that remembers other gone members than this node: one at a time, every `every`
-    /// rounds.
+impl DepartedSync {
+    /// Every `every` rounds, pulls from one member whose list differs.
     pub(super) fn ask(
         &mut self,
-        outlook: &Outlook,
+        local_view: &LocalView,
         ticks: u32,
         every: u32,
         rng: &mut StdRng,
@@ -49,44 +48,44 @@ impl Asking {
         if self.under_way || !ticks.is_multiple_of(every) {
             return;
         }
-        let differing = outlook.roster.remembering_others(outlook.parts.context.uptime());
+        let differing = local_view.roster.remembering_others(local_view.parts.context.uptime());
         let Some(name) = differing.choose(rng).cloned() else { return };
         self.under_way = true;
-        let (myself, peers) = (myself.clone(), outlook.parts.peers.clone());
-        outlook.parts.context.spawn(async move {
+        let (myself, peers) = (myself.clone(), local_view.parts.peers.clone());
+        local_view.parts.context.spawn(async move {
             let asked = async {
                 let peer = peers.peer(&name).await.ok()?;
-                peer.call(PullGone, ANSWER_TIMEOUT).await.ok()
+                peer.call(PullGone, REPLY_TIMEOUT).await.ok()
             };
             let _ = myself.send_message(Message::GoneHeard(asked.await));
         });
     }
 
-    /// Applies the answer, if there was one.
-    pub(super) fn heard(&mut self, outlook: &mut Outlook, heard: Option<GoneMembers>) {
+    /// Applies the reply, if there was one.
+    pub(super) fn heard(&mut self, local_view: &mut LocalView, heard: Option<GoneMembers>) {
         self.under_way = false;
         let Some(GoneMembers { gone, removed }) = heard else { return };
-        let now = outlook.parts.context.uptime();
+        let now = local_view.parts.context.uptime();
         let removed = removed.into_iter().take(REMOVALS_MAX);
         let removed = removed.map(|RemovedMember { name, incarnation, age_s }| (name, incarnation, seconds(age_s)));
-        outlook.roster.learn_removals(now, removed.collect());
-        if outlook.parts.context.provider.is_none() {
-            // A later death may have come after the answer.
-            outlook.roster.forget_unremembered(now, ANSWER_TIMEOUT, &gone);
+        local_view.roster.learn_removals(now, removed.collect());
+        if local_view.parts.context.provider.is_none() {
+            // A later death may have come after the reply.
+            local_view.roster.forget_unremembered(now, REPLY_TIMEOUT, &gone);
         }
-        outlook.roster.learn_gone(now, gone.into_iter().take(GONE_MAX).map(GoneMember::into_departed).collect());
+        local_view.roster.learn_gone(now, gone.into_iter().take(GONE_MAX).map(GoneMember::into_departed).collect());
     }
 }
 
-/// The gone members that this node remembers.
-pub(super) fn told(outlook: &Outlook) -> GoneMembers {
-    outlook.roster.departed(outlook.parts.context.uptime())
+/// Returns the departed members that this node remembers.
+pub(super) fn told(local_view: &LocalView) -> GoneMembers {
+    local_view.roster.departed(local_view.parts.context.uptime())
 }
 
 /// Removes `name` from the list.
-pub(super) fn remove(outlook: &mut Outlook, name: &NodeName) -> Result<(), RemoveError> {
-    outlook.roster.remove(outlook.parts.context.uptime(), name)?;
-    info!(member = %name, "removed from the list of members; the removal spreads to the others");
+pub(super) fn remove(local_view: &mut LocalView, name: &NodeName) -> Result<(), RemoveError> {
+    local_view.roster.remove(local_view.parts.context.uptime(), name)?;
+    info!(member = %name, "member removed");
     Ok(())
 }
 

@@ -28,7 +28,7 @@ const INBOX_MAX: usize = 256;
 /// A message and the address of its sender.
 pub(crate) type Gossip = (SocketAddr, Bytes);
 
-/// The queue from which chitchat takes received gossip.
+/// Returns the queue from which chitchat takes received gossip.
 pub(crate) fn gossip_channel() -> (mpsc::Sender<Gossip>, mpsc::Receiver<Gossip>) {
     mpsc::channel(INBOX_MAX)
 }
@@ -67,7 +67,7 @@ impl Socket for QuicSocket {
         let mut bytes = Vec::with_capacity(message.serialized_len());
         message.serialize(&mut bytes);
         if bytes.len() > GOSSIP_BYTES_MAX {
-            error!(bytes = bytes.len(), "a gossip message is over its limit and not sent");
+            error!(bytes = bytes.len(), "dropping an oversized gossip message");
             return Ok(());
         }
         self.net.gossip(to, bytes.into());
@@ -96,7 +96,7 @@ pub(crate) fn read_gossip(bytes: &[u8]) {
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
     let own = chitchat::ChitchatId::new("a".to_owned(), 1, address);
     let mut identities = Identities::new(own, std::time::Duration::from_secs(1));
-    // The message comes twice, for a sign of life admits the names in it.
+    // Feed the message twice, because identities are admitted only after a heartbeat.
     for second in 0..2 {
         let sifted = identities.sift(std::time::Duration::from_secs(second), address, bytes);
         let _ = sifted.map(|sifted| ChitchatMessage::deserialize(&mut sifted.as_slice()));

@@ -143,7 +143,7 @@ impl Members {
         sleep(Duration::from_secs(1)).await;
     }
 
-    /// How many members each member considers alive, itself included.
+    /// Returns how many members each member considers alive, itself included.
     async fn alive(&self) -> Vec<usize> {
         let mut alive = Vec::new();
         for handle in self.handles.values() {

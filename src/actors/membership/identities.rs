@@ -6,9 +6,8 @@
 //! identity out
 //!
 //! 1. if a later incarnation of its name has been admitted: a restarted node counts once;
-//! 2. until it has shown a sign of life: its heartbeat grew between two messages, or it sends a
-//!    message itself. Nodes that came after its death thus never learn it, and cannot pass it on to
-//!    later ones;
+//! 2. until it has shown a heartbeat: its heartbeat grew between two messages, or it sends a message itself. Nodes that
+//!    came after its death thus never learn it, and cannot pass it on to later ones;
 //! 3. if it does not fit: all identities in chitchat's messages take [`DIGEST_BYTES_MAX`] at most.
 //!
 //! So the size of a message follows the number of live members, and those that died in the last
@@ -21,7 +20,7 @@ use chitchat::{ChitchatId, Deserializable, Serializable};
 /// Bytes that all identities in a digest may take. chitchat's limit is 65,507 including their
 /// changes; 300 members with names of 40 letters take 24 KiB.
 pub(super) const DIGEST_BYTES_MAX: usize = 52 << 10;
-/// The most identities without a sign of life that are remembered; more than can be admitted.
+/// The most identities without a heartbeat that are remembered; more than can be admitted.
 const WAITING_MAX: usize = 2_048;
 /// Before the digest: magic number, version, kind of message.
 const HEAD_BYTES: usize = 4;
@@ -44,8 +43,8 @@ struct Seen {
 /// The identities in recent digests.
 #[derive(Debug)]
 pub(super) struct Identities {
-    /// How long after the last sign of life chitchat still gossips an identity.
-    told_for: Duration,
+    /// How long after the last heartbeat chitchat still gossips an identity.
+    gossip_ttl: Duration,
     seen: BTreeMap<ChitchatId, Seen>,
     /// Bytes that the admitted identities take in a digest.
     bytes: usize,
@@ -53,12 +52,11 @@ pub(super) struct Identities {
 }
 
 impl Identities {
-    /// `told_for` is the longest time for which chitchat gossips an identity after its last sign of
-    /// life.
-    pub(super) fn new(own: ChitchatId, told_for: Duration) -> Self {
+    /// Creates the filter. `gossip_ttl` is how long chitchat gossips an identity after its last heartbeat.
+    pub(super) fn new(own: ChitchatId, gossip_ttl: Duration) -> Self {
         let bytes = own.serialized_len() + STANDING_BYTES;
         let itself = Seen { heartbeat: u64::MAX, grew: Duration::MAX, admitted: true };
-        Self { told_for, seen: BTreeMap::from([(own, itself)]), bytes, waiting: 0 }
+        Self { gossip_ttl, seen: BTreeMap::from([(own, itself)]), bytes, waiting: 0 }
     }
 
     /// Returns `message`, which came from the node at `from` at `now`, without the identities that
@@ -92,7 +90,7 @@ impl Identities {
         Some(sifted)
     }
 
-    /// How many identities chitchat may be gossiping.
+    /// Returns how many identities chitchat may be gossiping.
     #[cfg(test)]
     fn admitted(&self) -> usize {
         self.seen.values().filter(|seen| seen.admitted).count()
@@ -100,9 +98,9 @@ impl Identities {
 
     /// Drops identities that chitchat does not gossip any more.
     fn forget_silent(&mut self, now: Duration) {
-        let (told_for, mut bytes, mut waiting) = (self.told_for, self.bytes, self.waiting);
+        let (gossip_ttl, mut bytes, mut waiting) = (self.gossip_ttl, self.bytes, self.waiting);
         self.seen.retain(|id, seen| {
-            let keep = now < seen.grew.saturating_add(told_for);
+            let keep = now < seen.grew.saturating_add(gossip_ttl);
             if !keep && seen.admitted {
                 bytes -= size(id);
             } else if !keep {
@@ -160,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    const TOLD_FOR: Duration = Duration::from_secs(30);
+    const GOSSIP_TTL: Duration = Duration::from_secs(30);
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -176,7 +174,7 @@ mod tests {
     }
 
     fn identities() -> Identities {
-        Identities::new(id("me", 1), TOLD_FOR)
+        Identities::new(id("me", 1), GOSSIP_TTL)
     }
 
     /// A message with this digest, in the form that chitchat gives it.
@@ -193,7 +191,7 @@ mod tests {
         bytes
     }
 
-    /// The names and incarnations that the filter leaves in such a message.
+    /// Returns the names and incarnations that the filter leaves in such a message.
     fn left(
         identities: &mut Identities,
         seconds: u64,

@@ -20,7 +20,7 @@ pub(crate) enum Message {
     SeedsResolved(Vec<Result<Vec<SocketAddr>, String>>),
     /// Every seed was tried.
     SeedsTried(Vec<SeedStatus>),
-    /// The gone members that another member remembers; `None` if it did not answer.
+    /// The departed members that another member remembers; `None` if it did not respond.
     GoneHeard(Option<GoneMembers>),
 }
 

@@ -22,11 +22,11 @@ mod gossip;
 #[cfg(test)]
 mod harness;
 mod identities;
+mod local_view;
 mod message;
 pub(crate) mod observer;
-mod outlook;
 mod reaper;
-mod seeking;
+mod seed_discovery;
 
 pub(crate) use self::gossip::gossip_channel;
 #[cfg(any(test, fuzzing))]
@@ -34,7 +34,7 @@ pub(crate) use self::gossip::read_gossip;
 use crate::runtime::shared::parts;
 
 parts! {
-    /// What both use of the node.
+    /// The parts of the node that both actors use.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, traffic, lifecycle, events;
         asks: membership, registry, ledgers, catalog, balancer;

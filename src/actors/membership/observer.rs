@@ -24,15 +24,15 @@ use tracing::{debug, info};
 
 use super::{
     Parts,
-    departed::{self, Asking},
+    departed::{self, DepartedSync},
+    local_view::LocalView,
     message::Message,
-    outlook::Outlook,
-    seeking::Seeking,
+    seed_discovery::SeedDiscovery,
 };
 use crate::{
-    core::membership::{NodeInfo, RemoveError, TOLD_EVERY},
+    core::membership::{ANNOUNCE_INTERVAL, NodeInfo, RemoveError},
     net::{CallError, Net},
-    operations::followed::{Told, merge},
+    operations::observer_feed::{FeedState, merge},
     runtime::{gossip::SharedMark, ports::membership::Request},
 };
 
@@ -40,12 +40,11 @@ use crate::{
 const FOLLOWED: usize = 2;
 /// Rounds of gossip without a member to follow after which no member counts as alive.
 const LOST_ROUNDS: u32 = 15;
-/// Rounds of gossip between two checks whether a member remembers other dead members than this
-/// observer does. There may be thousands of observers, and none of them needs the answer soon.
+/// Gossip rounds between comparisons of the lists of departed members. It is long because there may be thousands of
+/// observers.
 const GONE_TICKS: u32 = 100;
-/// A member sends its own clock every [`TOLD_EVERY`]. The observer gives up a member that has been
-/// silent for longer than this.
-const SILENCE_MAX: Duration = TOLD_EVERY.saturating_mul(4);
+/// The idle timeout of a feed. A member sends its clock every [`ANNOUNCE_INTERVAL`].
+const FEED_IDLE_TIMEOUT: Duration = ANNOUNCE_INTERVAL.saturating_mul(4);
 
 pub(crate) struct Arguments {
     pub(crate) parts: Parts,
@@ -57,23 +56,23 @@ pub(crate) struct Arguments {
 pub(crate) struct Observer;
 
 pub(crate) struct State {
-    outlook: Outlook,
+    local_view: LocalView,
     rng: StdRng,
     ticks: u32,
-    seeking: Seeking,
-    departed: Asking,
+    seed_discovery: SeedDiscovery,
+    departed: DepartedSync,
     /// Addresses of the seeds, as last resolved.
     seeds: Vec<SocketAddr>,
     followed: BTreeMap<SocketAddr, Followed>,
     /// The merged view of the followed members.
-    seen: Told,
+    seen: FeedState,
     /// Rounds since a followed member last sent anything.
     lost: u32,
 }
 
 /// A member that this observer follows, or is about to.
 struct Followed {
-    told: watch::Receiver<Option<Told>>,
+    told: watch::Receiver<Option<FeedState>>,
     task: AbortOnDropHandle<()>,
 }
 
@@ -87,17 +86,17 @@ impl Actor for Observer {
         myself.send_interval(parts.context.config.profile.gossip_interval, || Message::Tick);
         let rng = parts.context.rng();
         let mut state = State {
-            outlook: Outlook::new(parts, incarnation, facts, mark),
+            local_view: LocalView::new(parts, incarnation, facts, mark),
             rng,
             ticks: 0,
-            seeking: Seeking::default(),
-            departed: Asking::default(),
+            seed_discovery: SeedDiscovery::default(),
+            departed: DepartedSync::default(),
             seeds: Vec::new(),
             followed: BTreeMap::new(),
-            seen: Told::default(),
+            seen: FeedState::default(),
             lost: 0,
         };
-        state.look();
+        state.poll();
         Ok(state)
     }
 
@@ -109,16 +108,16 @@ impl Actor for Observer {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Tick => {
-                state.outlook.parts.lifecycle.check_incarnation(state.outlook.incarnation)?;
+                state.local_view.parts.lifecycle.check_incarnation(state.local_view.incarnation)?;
                 state.tick(&myself);
             }
             Message::Asked(asked) => state.asked(asked.open()),
             Message::SeedsResolved(resolved) => {
-                state.seeds = state.seeking.resolved(&state.outlook.parts, &myself, resolved);
+                state.seeds = state.seed_discovery.resolved(&state.local_view.parts, &myself, resolved);
                 state.follow_more();
             }
-            Message::SeedsTried(seeds) => state.seeking.tried(&state.outlook.parts, seeds),
-            Message::GoneHeard(heard) => state.departed.heard(&mut state.outlook, heard),
+            Message::SeedsTried(seeds) => state.seed_discovery.tried(&state.local_view.parts, seeds),
+            Message::GoneHeard(heard) => state.departed.heard(&mut state.local_view, heard),
         }
         Ok(())
     }
@@ -128,13 +127,13 @@ impl State {
     fn asked(&mut self, request: Request) {
         match request {
             Request::Announce(announced) => {
-                if self.outlook.announce(announced) {
-                    self.look();
+                if self.local_view.announce(announced) {
+                    self.poll();
                 }
             }
             // No member keeps state of an observer.
             Request::Leave { reply, .. } => drop(reply.send(())),
-            Request::TellGone(reply) => drop(reply.send(departed::told(&self.outlook))),
+            Request::TellGone(reply) => drop(reply.send(departed::told(&self.local_view))),
             Request::Remove { name, reply } => drop(reply.send(Err(RemoveError::Observer(name)))),
             Request::LoadChanged => {}
         }
@@ -143,15 +142,15 @@ impl State {
     fn tick(&mut self, myself: &ActorRef<Message>) {
         self.ticks = self.ticks.wrapping_add(1);
         self.followed.retain(|_, followed| !followed.task.is_finished());
-        self.seeking.seek(&self.outlook.parts, self.ticks, myself);
+        self.seed_discovery.seek(&self.local_view.parts, self.ticks, myself);
         self.follow_more();
-        self.departed.ask(&self.outlook, self.ticks, GONE_TICKS, &mut self.rng, myself);
-        self.outlook.refresh_facts();
-        self.look();
+        self.departed.ask(&self.local_view, self.ticks, GONE_TICKS, &mut self.rng, myself);
+        self.local_view.refresh_facts();
+        self.poll();
     }
 
-    /// Applies the present view of the followed members.
-    fn look(&mut self) {
+    /// Applies the current view of the followed members.
+    fn poll(&mut self) {
         let told: Vec<_> = self.followed.values().map(|followed| followed.told.borrow()).collect();
         if told.iter().any(|told| told.is_some()) {
             (self.seen, self.lost) = (merge(told.iter().filter_map(|told| told.as_ref())), 0);
@@ -160,14 +159,14 @@ impl State {
         } else {
             self.seen = std::mem::take(&mut self.seen).lost();
         }
-        self.outlook.take_in(self.seen.clone().into());
+        self.local_view.take_in(self.seen.clone().into());
     }
 
     /// Follows further members until there are [`FOLLOWED`] of them: live members, or seeds while
     /// no member is known.
     fn follow_more(&mut self) {
-        let view = self.outlook.parts.lookup.view.snapshot();
-        let me = &self.outlook.parts.context.name;
+        let view = self.local_view.parts.lookup.view.snapshot();
+        let me = &self.local_view.parts.context.name;
         let members = view.alive().filter(|member| member.name != *me && !member.observer);
         let mut candidates: Vec<SocketAddr> = members.map(|member| member.address).collect();
         if candidates.is_empty() {
@@ -177,29 +176,33 @@ impl State {
         let wanted = FOLLOWED.saturating_sub(self.followed.len());
         for address in candidates.sample(&mut self.rng, wanted).copied() {
             let (send, told) = watch::channel(None);
-            let net = self.outlook.parts.peers.net.clone();
-            let task = self.outlook.parts.context.tasks.spawn(follow(net, address, send));
+            let net = self.local_view.parts.peers.net.clone();
+            let task = self.local_view.parts.context.tasks.spawn(follow(net, address, send));
             self.followed.insert(address, Followed { told, task: AbortOnDropHandle::new(task) });
         }
     }
 }
 
 /// Follows the member at `address` until it cannot be followed any more.
-async fn follow(net: Arc<Net>, address: SocketAddr, told: watch::Sender<Option<Told>>) {
+async fn follow(net: Arc<Net>, address: SocketAddr, told: watch::Sender<Option<FeedState>>) {
     match follow_once(&net, address, &told).await {
-        Ok(()) => info!(%address, "the member at this address has ended the stream"),
-        Err(error) if told.borrow().is_some() => info!(%address, %error, "a member is not followed any more"),
+        Ok(()) => info!(%address, "the member closed the stream"),
+        Err(error) if told.borrow().is_some() => info!(%address, %error, "stopped following a member"),
         Err(error) => debug!(%address, %error, "cannot follow the member at this address"),
     }
 }
 
-async fn follow_once(net: &Arc<Net>, address: SocketAddr, told: &watch::Sender<Option<Told>>) -> Result<(), CallError> {
+async fn follow_once(
+    net: &Arc<Net>,
+    address: SocketAddr,
+    told: &watch::Sender<Option<FeedState>>,
+) -> Result<(), CallError> {
     let peer = net.peer(address, None).await?;
     let mut news = pin!(peer.watch().await?);
-    let mut seen = Told::default();
+    let mut seen = FeedState::default();
     loop {
-        let part = tokio::time::timeout(SILENCE_MAX, news.next()).await;
-        let Some(part) = part.map_err(|_| CallError::Timeout(SILENCE_MAX))? else { return Ok(()) };
+        let part = tokio::time::timeout(FEED_IDLE_TIMEOUT, news.next()).await;
+        let Some(part) = part.map_err(|_| CallError::Timeout(FEED_IDLE_TIMEOUT))? else { return Ok(()) };
         let part = part?;
         let more = part.more;
         seen.apply(part);

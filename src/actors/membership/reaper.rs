@@ -17,18 +17,18 @@ use std::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
-use super::{Parts, outlook::Outlook};
+use super::{Parts, local_view::LocalView};
 use crate::{
     key::NodeName,
     operations::{pull::pull_from_all, sole_copies::keys_only_with},
 };
 
 /// Maximum time between two checks. Each check walks over all known keys.
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The least number of checks within `dead_kept`, which may make the interval shorter.
-const LOOKS: u32 = 16;
+const CHECKS: u32 = 16;
 
-/// When this node looks for members to remove.
+/// Schedules the checks for members to remove.
 #[derive(Debug, Default)]
 pub(super) struct Reaper {
     looked: Duration,
@@ -37,15 +37,15 @@ pub(super) struct Reaper {
 
 impl Reaper {
     /// Runs a check, if it is due and the node knows enough.
-    pub(super) fn look(&mut self, outlook: &Outlook) {
-        let (parts, now) = (&outlook.parts, outlook.parts.context.uptime());
+    pub(super) fn poll(&mut self, local_view: &LocalView) {
+        let (parts, now) = (&local_view.parts, local_view.parts.context.uptime());
         let kept = parts.context.config.dead_kept;
         let busy = self.under_way.as_ref().is_some_and(|task| !task.is_finished());
-        if busy || now < self.looked + look_interval(kept) {
+        if busy || now < self.looked + check_interval(kept) {
             return;
         }
         self.looked = now;
-        let overdue = outlook.roster.dead_for(now, kept);
+        let overdue = local_view.roster.dead_for(now, kept);
         if overdue.is_empty() {
             parts.gossip.irreplaceable.publish(Arc::default());
             return;
@@ -55,8 +55,8 @@ impl Reaper {
     }
 }
 
-fn look_interval(kept: Duration) -> Duration {
-    (kept / LOOKS).min(LOOK_INTERVAL_MAX)
+fn check_interval(kept: Duration) -> Duration {
+    (kept / CHECKS).min(CHECK_INTERVAL_MAX)
 }
 
 /// Removes the members of `overdue` that have no key that the others lack.
@@ -78,13 +78,13 @@ async fn reap(parts: Parts, overdue: BTreeSet<NodeName>) {
     }
     for name in known.into_iter().filter(|name| !sole.contains_key(*name)) {
         if let Ok(Ok(())) = parts.membership.remove(name.clone()).await {
-            info!(member = %name, kept = ?parts.context.config.dead_kept, "removed: it was dead for this time, and others have all of its keys");
+            info!(member = %name, kept = ?parts.context.config.dead_kept, "removed a long-dead member; other nodes hold all its keys");
         }
     }
     parts.gossip.irreplaceable.publish(Arc::new(sole));
 }
 
-/// Whether this node has joined, sees a settled cluster, and knows all that the live members claim.
+/// Returns whether this node has joined, sees a settled cluster, and knows all that the live members claim.
 async fn knows_enough(parts: &Parts) -> bool {
     let settled = *parts.lifecycle.joined().borrow()
         && parts.disk.scanned.load(Ordering::Acquire)

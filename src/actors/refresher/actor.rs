@@ -1,9 +1,8 @@
 //! The refresher: refreshes held keys from their origins at the configured intervals.
 //!
-//! Supervised by the node and restarted alone; it exists only if a policy is set. It can find out
-//! again everything that it keeps, except the times of the last refreshes: after a restart it draws
-//! them at random. *In*: finished updates from the updater; its own walk over the known keys.
-//! *Out*: refreshes, first here and then at the other holders; the end of keys that the origin has deleted.
+//! Supervised by the node and restarted alone; it runs only if a policy is set. After a restart, it picks due times at
+//! random. *In*: finished updates; its own scan of the known keys. *Out*: refreshes, first here and then at the other
+//! holders; forgets of keys that the origin has deleted.
 //!
 //! Invariants: only the first ready holder of a key asks the origin; at most half of the updaters
 //! work on refreshes, and the pool prefers requests and repairs; a walk is a small slice at a time.
@@ -45,7 +44,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(100);
 /// Pause between two slices of a walk: a million keys take less than a minute and a few percent of
 /// a core.
-const PACE: Duration = Duration::from_millis(10);
+const SLICE_INTERVAL: Duration = Duration::from_millis(10);
 /// Time between two walks. The actor is notified of keys that arrive while the node runs; a walk
 /// finds the older ones.
 const WALK_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,7 +57,7 @@ pub(crate) enum Message {
     Asked(Envelope<Request>),
     /// A part of all keys.
     Walked(Page),
-    /// A refresh that this actor asked for has ended. `deleted`: the origin has this key no more.
+    /// A refresh has ended or was skipped. `deleted` is its key if the origin no longer has it.
     Ended { deleted: Option<Key> },
     /// The survey of an origin has ended.
     Surveyed { origin: String, began: Duration, verdict: Option<Verdict> },
@@ -94,7 +93,7 @@ pub(crate) struct State {
     verdicts: TtlMap<String, (Verdict, Duration)>,
     myself: ActorRef<Message>,
     schedule: Schedule,
-    /// Tells when the policies may have changed; all keys are looked at again then.
+    /// Signals changed policies, which trigger a new scan.
     present: watch::Receiver<Changeable>,
     running: usize,
     walking: bool,
@@ -181,7 +180,7 @@ impl State {
         let (registry, myself) = (self.parts.registry.clone(), self.myself.clone());
         let slice = self.parts.context.limits.slice_keys;
         self.parts.context.spawn(async move {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(SLICE_INTERVAL).await;
             let page = page(&registry, after, slice).await.unwrap_or_default();
             let _ = myself.send_message(Message::Walked(page));
         });
@@ -207,8 +206,7 @@ impl State {
     /// free.
     fn ask_for_due(&mut self) {
         let now = self.parts.context.uptime();
-        // Before that, this node may wrongly take holders for dead that would ask the origin as
-        // well.
+        // Until membership settles, another holder may also consider itself the first.
         if now < self.parts.lookup.settled_at() {
             return;
         }
@@ -226,17 +224,18 @@ impl State {
                 continue;
             }
             if let Some(wait) = self.parts.routing.origins.rate_limit(&key) {
-                self.schedule.put_off(&key, now + wait);
+                self.schedule.postpone(&key, now + wait);
             } else if self.parts.routing.running_updates.is_running(&key) {
-                // That update may make this one needless. If it is a copy, its source looks outdated until its claim arrives.
-                self.schedule.hasten(&key, now + TICK);
+                // That update may make this one needless. If it is a copy, its source looks outdated until its claim
+                // arrives.
+                self.schedule.advance_to(&key, now + TICK);
             } else {
                 self.refresh(key, holders);
             }
         }
     }
 
-    /// The origin has deleted `key`: all copies go when it has been so for the set time.
+    /// Handles a key that its origin lacks. Its copies are dropped after `drop_deleted`, if a survey agrees.
     fn deleted(&mut self, key: &Key) {
         let (now, kept) = (self.parts.context.uptime(), self.parts.context.present.borrow().drop_deleted);
         if kept.is_zero() || self.parts.lookup.policy.pinned(key).is_some() {
@@ -244,7 +243,7 @@ impl State {
         }
         let since = self.schedule.deleted(now, key);
         if now < since + kept {
-            return self.schedule.hasten(key, since + kept);
+            return self.schedule.advance_to(key, since + kept);
         }
         let origin = self.parts.routing.origins.name_of(key);
         // A survey from before the key disappeared says nothing about why it did.
@@ -312,7 +311,7 @@ impl State {
     fn refresh(&mut self, key: Key, holders: Vec<NodeName>) {
         self.running += 1;
         let (update, myself) = (self.update.clone(), self.myself.clone());
-        let patience = self.parts.context.config.update_timeout;
+        let timeout = self.parts.context.config.update_timeout;
         let (activity, idle) = (self.activity.clone(), self.skip_if_idle_for(&key));
         self.parts.context.spawn(async move {
             if let Some(idle) = idle
@@ -321,7 +320,7 @@ impl State {
                 let _ = myself.send_message(Message::Ended { deleted: None });
                 return;
             }
-            let outcome = update_held(&update, &key, holders, patience).await;
+            let outcome = update_held(&update, &key, holders, timeout).await;
             let is_deleted = matches!(outcome, Some(Err(RouteError::Deleted { .. })));
             match outcome {
                 Some(Ok(replicas)) => {

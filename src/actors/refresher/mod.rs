@@ -1,4 +1,5 @@
-//! The refresher: `actor` refreshes held keys in the background, and `survey` checks an origin before deleted keys are dropped.
+//! The refresher: `actor` refreshes held keys in the background, and `survey` checks an origin before deleted keys are
+//! dropped.
 
 mod actor;
 mod survey;

@@ -1,6 +1,7 @@
 //! Checks a sample of an origin's keys before a deleted key is dropped; [`Survey`] has the rule.
 //!
-//! This node's own refreshes are not enough evidence. Other nodes refresh most of the keys, and those may not be due yet.
+//! This node's own refreshes are not enough evidence. Other nodes refresh most of the keys, and those may not be due
+//! yet.
 
 use std::{collections::BTreeMap, pin::pin, time::Duration};
 

@@ -1,13 +1,9 @@
-//! The updater actor: admits work, runs it in tasks, answers the callers that wait.
+//! The updater actor: admits work, runs it in tasks, and replies to waiting callers.
 //!
-//! Supervised by the node and restarted alone: waiting callers see their reply port close and ask
-//! again, and claims of `Fetching` that no job serves are withdrawn. *In*: `Ensure`, `Refresh`,
-//! `Remove` from router, calls and balancer; `Finished` from the jobs. *Out*: claims to the
-//! registry, answers to callers, finished updates to the refresher. Invariants: those of
-//! [`Flights`], [`OriginLimits`] and [`FairScheduler`], and at most `updaters` jobs run at once. After each
-//! message, free updaters take what may start. A job whose origin is at its limit is skipped. A job
-//! that no caller wants any more is cancelled unless it makes progress. An actor that takes the place
-//! of another one ends its jobs.
+//! Supervised by the node and restarted alone. A restart aborts the jobs, withdraws their `Fetching` claims and closes
+//! the reply channels, so callers retry. *In*: `Ensure`, `Refresh` and `Remove` requests; `Finished` from jobs. *Out*:
+//! claims to the registry, replies to callers, finished updates to the refresher. Invariants: those of [`Flights`],
+//! [`OriginLimits`] and [`FairScheduler`]; at most `updaters` jobs run; a stalled job without waiters is cancelled.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, time::Duration};
 
@@ -37,7 +33,7 @@ use crate::{
     util::trace,
 };
 
-/// How soon a caller should ask again if the queue is full, or if the key's failure is remembered.
+/// The retry delay after a request is rejected.
 const BUSY_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the actor checks which updates make progress, and which callers still wait.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,21 +43,21 @@ pub(crate) enum Message {
     Asked(Envelope<Request>),
     /// The job for this key has ended.
     Finished { key: Key, work: Work, reason: UpdateReason, outcome: Outcome },
-    /// It is time to check which updates make progress.
+    /// Check for stalled and abandoned jobs.
     CheckStalls,
-    /// It is time to check which jobs may ask their origin now.
+    /// Queue the jobs that their origin's rate now allows.
     Dispatch,
 }
 
 receives!(Message: Asked(Request));
 
-/// A job that has an updater.
+/// A running job.
 struct Running {
     progress: Progress,
     /// The progress at the last check.
     seen: u64,
     cancel: CancellationToken,
-    /// Whether the job starts again after it has ended.
+    /// Whether the job is requeued after its cancellation.
     preempted: bool,
     /// Whether the key was pinned after the job started. A failure may then be outdated.
     pinned: bool,
@@ -195,7 +191,7 @@ impl State {
         self.parts.balancer.keys_changed(keys);
     }
 
-    /// Makes `key` wait for an updater, unless it has one or its origin is at its limit.
+    /// Queues `key` for an updater, unless its job is running.
     fn enqueue(&mut self, key: &Key) {
         let Some((work, reason)) = self.flights.waiting(key) else { return };
         let provider = self.parts.context.provider.as_ref().filter(|_| work.may_ask_origin());
@@ -203,7 +199,7 @@ impl State {
         self.scheduler.queue(key, origin, reason);
     }
 
-    /// Starts the jobs for which there are updaters, unless they wait for their origins.
+    /// Starts queued jobs while updaters are free and origin limits allow.
     fn start_jobs(&mut self) {
         let now = self.parts.context.uptime();
         while self.scheduler.vacancies() > 0 {
@@ -211,7 +207,7 @@ impl State {
             let asks = self.flights.waiting(&key).map(|(work, reason)| (work.may_ask_origin(), reason));
             let may = asks
                 .is_some_and(|(asks, reason)| !asks || self.parts.routing.origins.limits().enter(now, &key, reason));
-            // Of several callers, one has the update in its trace.
+            // The update joins the trace of its first caller.
             let cause = self.flights.waiters(&key).first().map_or_else(Span::none, |waiter| waiter.cause.clone());
             let taken = if may { self.flights.start_next(&key) } else { None };
             let Some((work, reason)) = taken else {
@@ -241,7 +237,7 @@ impl State {
         AbortOnDropHandle::new(tokio::spawn(async move {
             let span = trace::span!(parent: &job.cause, "update", key = %job.key, reason = ?job.reason);
             let run = AssertUnwindSafe(job::run(&parts, &job).instrument(span)).catch_unwind();
-            // Jobs are given up before the actors are stopped, in the order in which they began.
+            // At shutdown, jobs are cancelled in start order, before the actors stop.
             let Some(ended) = parts.context.stop.run_until_cancelled(run).await else { return };
             let outcome = ended.unwrap_or_else(|_| Outcome::Failed(UpdateError::Failed("the update panicked".into())));
             let Task { key, work, reason, .. } = job;
@@ -249,7 +245,7 @@ impl State {
         }))
     }
 
-    /// Queues the jobs whose origin has a free place now.
+    /// Queues the jobs that their origin's limits now allow.
     fn dispatch(&mut self) {
         let admitted = self.parts.routing.origins.limits().dispatch(self.parts.context.uptime());
         for (key, _) in admitted {
@@ -258,8 +254,7 @@ impl State {
         self.schedule_dispatch();
     }
 
-    /// Cancels jobs that no caller wants any more and that make no progress, and jobs that have to
-    /// give way to other origins.
+    /// Cancels stalled jobs without waiters, and preempts stalled jobs that block other origins.
     fn check_stalls(&mut self) {
         let now = self.parts.context.uptime();
         for (key, running) in &mut self.running {
@@ -270,7 +265,7 @@ impl State {
         }
         for (key, runs) in self.flights.abandoned(|waiter| !waiter.reply.is_closed()) {
             if !runs {
-                debug!(%key, "no request waits for it any more; it is not fetched");
+                debug!(%key, "dropping a queued fetch that no request waits for");
                 self.flights.finish_flight(&key);
                 self.parts.routing.origins.limits().leave(&key);
                 self.scheduler.leave(now, &key);
@@ -288,12 +283,12 @@ impl State {
 
     fn cancel(&mut self, key: &Key, preempted: bool) {
         let Some(running) = self.running.get_mut(key).filter(|running| !running.cancel.is_cancelled()) else { return };
-        info!(%key, preempted, "an update that makes no progress is cancelled");
+        info!(%key, preempted, "cancelling a stalled update");
         running.preempted = preempted;
         running.cancel.cancel();
     }
 
-    /// A job ended because it was cancelled.
+    /// Handles the end of a cancelled job.
     fn cancelled(&mut self, key: &Key, preempted: bool) {
         self.parts.registry.withdraw_fetching_of(key.clone());
         if preempted {
@@ -318,7 +313,7 @@ impl State {
         }
     }
 
-    /// Reports to the balancer, which may have sent the request, that it is refused for now.
+    /// Tells the balancer, which may have sent the request, to retry later.
     fn reject(&self, key: Key) {
         self.parts.balancer.pause(key.clone(), BUSY_BACKOFF);
         self.parts.balancer.update_finished(key);

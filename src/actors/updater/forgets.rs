@@ -1,4 +1,4 @@
-//! What a forget means for a job: the old copy here goes first, and none comes back from a peer.
+//! Applies forgets in jobs: the old local copy is removed first, and no old copy comes back from a peer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,22 +6,22 @@ use tracing::warn;
 
 use super::{
     Parts,
-    room::{no_room, takes_keys},
+    capacity::{accepts_keys, no_room},
 };
 use crate::{
     core::{events::Why, registry::HolderState},
     key::{Key, NodeName},
-    operations::{peer_client::NotHeld, spread::push_to},
+    operations::{broadcast_intent::push_to, peer_client::NotHeld},
     provider::{Provider, UpdateError},
 };
 
-/// Pause before a node asks peers again that claim a key and are about to remove it.
-const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff while peers still claim a key that they are about to remove.
+const REMOVAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Drops a copy older than a forget, if there is one. Returns whether no copy is left. The claim
 /// goes before the data, and the forget is complete only when the data is gone, even if the node
 /// dies in between.
-pub(super) async fn carry_out_forget(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> bool {
+pub(super) async fn apply_forget(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> bool {
     if !parts.lookup.policy.standing(key).pending {
         return true;
     }
@@ -37,8 +37,8 @@ pub(super) async fn carry_out_forget(parts: &Parts, provider: &Arc<dyn Provider>
     parts.catalog.executed(key.clone(), stamp).await.is_ok()
 }
 
-/// Those of `peers` from which `key` may be copied: if it was forgotten, those that know of that. A peer
-/// that was cut off until now gets the forget first, and then exports no copy that is older.
+/// Returns the `peers` that are safe to copy from. If `key` was forgotten, each must first acknowledge the forget,
+/// after which it exports no older copy.
 ///
 /// # Errors
 /// No peer is left, or this node lacks the key and has stopped taking new ones while it waited for the peers.
@@ -52,26 +52,28 @@ pub(super) async fn without_forgotten(
     }
     let Ok(Some(record)) = parts.catalog.forget_of(key.clone()).await else { return Ok(peers) };
     let records = [record];
-    let answers = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &records))).await;
-    if !takes_keys(parts) && !parts.lookup.own_claim(key).is_some_and(HolderState::is_there) {
+    let replies = futures::future::join_all(peers.iter().map(|peer| push_to(&parts.peers, peer, &records))).await;
+    if !accepts_keys(parts) && !parts.lookup.own_claim(key).is_some_and(HolderState::is_there) {
         return Err(no_room(parts));
     }
-    let told = peers.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()).map(|(peer, _)| peer.clone());
+    let told = peers.iter().zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|(peer, _)| peer.clone());
     let told: Vec<NodeName> = told.collect();
-    match answers.into_iter().find_map(Result::err).filter(|_| told.is_empty()) {
-        Some(error) => Err(UpdateError::Unavailable(format!("no peer has heard that the key was forgotten: {error}"))),
+    match replies.into_iter().find_map(Result::err).filter(|_| told.is_empty()) {
+        Some(error) => {
+            Err(UpdateError::Unavailable(format!("no peer acknowledged that the key was forgotten: {error}")))
+        }
         None => Ok(told),
     }
 }
 
-/// Whether all `peers` have refused a copy of `key` after it was forgotten. Their claims are older than the forget, and go
-/// when they have carried it out. Nothing has failed then.
+/// Returns whether all `peers` have refused a copy of `key` after it was forgotten. Their claims are older than the
+/// forget, and go when they have carried it out. Nothing has failed then.
 pub(super) fn is_forgotten_at(parts: &Parts, key: &Key, peers: &[NodeName], not_held: &NotHeld) -> bool {
-    not_held.is_said_by_all(peers) && parts.lookup.policy.standing(key).forgotten
+    not_held.includes_all(peers) && parts.lookup.policy.standing(key).forgotten
 }
 
-/// Puts off the next copy of a key that [is forgotten](is_forgotten_at) at its peers. While their claims stand, the balancer
-/// would begin it at once.
+/// Delays the next copy of a key that [is forgotten](is_forgotten_at) at its peers. Otherwise the balancer would retry
+/// immediately while their claims remain.
 pub(super) fn wait_for_removals(parts: &Parts, key: &Key) {
-    parts.balancer.pause(key.clone(), REMOVAL_PAUSE);
+    parts.balancer.pause(key.clone(), REMOVAL_BACKOFF);
 }

@@ -16,9 +16,9 @@ use tracing::{Instrument, Span, debug, info, warn};
 
 use super::{
     Parts,
-    forgets::{carry_out_forget, is_forgotten_at, wait_for_removals, without_forgotten},
-    others::{give_way, has_the_newest, is_missed, let_others_finish},
-    room::{no_room, takes_keys},
+    capacity::{accepts_keys, no_room},
+    coordination::{has_the_newest, is_missed, let_others_finish, yield_to_older},
+    forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
 };
 use crate::{
     core::{
@@ -27,12 +27,12 @@ use crate::{
         registry::{ClaimState, HolderState, Versions},
         updater::{
             FETCH_MAX, OriginAccess, Work,
-            fetch_plan::{self, Did, Ended, Others, Seen, Step, Stop, Wish},
+            fetch_plan::{self, Did, Ended, FetchRequest, Others, Seen, Step, Stop},
         },
     },
     key::{Key, NodeName},
     operations::{
-        disk_watch::look,
+        disk_watch::measure,
         peer_client::{NotHeld, PeerClient},
     },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
@@ -42,8 +42,8 @@ use crate::{
 
 /// How long a cancelled job may take to end; then it is dropped.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often progress is checked within the period in which an update must make some.
-const LOOKS: u32 = 8;
+/// Progress checks per stall timeout.
+const CHECKS: u32 = 8;
 
 /// How a job ended.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub(crate) enum Outcome {
     Cancelled,
 }
 
-/// The task of a job, and the means to watch and stop it.
+/// A job's parameters, with handles to monitor and cancel it.
 #[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) key: Key,
@@ -87,7 +87,7 @@ pub(crate) struct Updated {
 /// the key can begin.
 pub(super) async fn run(parts: &Parts, task: &Task) -> Outcome {
     let Some(provider) = parts.context.provider.clone() else {
-        return Outcome::Failed(UpdateError::Failed("an observer keeps no keys".into()));
+        return Outcome::Failed(UpdateError::Failed("an observer stores no keys".into()));
     };
     let work = async {
         match &task.work {
@@ -112,7 +112,7 @@ pub(super) async fn run(parts: &Parts, task: &Task) -> Outcome {
 
 async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin: OriginAccess) -> Outcome {
     let (key, reason) = (&task.key, task.reason);
-    if !carry_out_forget(parts, provider, key).await {
+    if !apply_forget(parts, provider, key).await {
         return Outcome::Failed(UpdateError::Failed("a copy with a pending forget cannot be removed".into()));
     }
     // It may be here unclaimed: the scan has not reached it, or another process put it here. Not an unreadable copy.
@@ -128,9 +128,9 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
     }
     if reason != UpdateReason::Request {
         // Many copies for the balancer may wait here, while the disk fills up.
-        look(&parts.context, &parts.disk, &parts.membership, false).await;
+        measure(&parts.context, &parts.disk, &parts.membership, false).await;
     }
-    let wish = Wish { from_origin: origin != OriginAccess::PeersOnly, reason };
+    let wish = FetchRequest { from_origin: origin != OriginAccess::PeersOnly, reason };
     let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
     loop {
         did = match fetch_plan::next(wish, did, seen(parts, key, has_waited), || ready_peers(parts, key)) {
@@ -149,11 +149,11 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
                 }
                 Did::Claimed
             }
-            Step::GiveWay(which) => {
+            Step::Yield(which) => {
                 if let Some(error) = &failure {
-                    warn!(%key, %error, "no peer could be copied from; the origin is next");
+                    warn!(%key, %error, "cannot copy from any peer; trying the origin");
                 }
-                Did::GaveWay(which, give_way(parts, key).await)
+                Did::Yielded(which, yield_to_older(parts, key).await)
             }
             Step::Copy(which, peers) => {
                 failure = copy(parts, provider, task, peers.clone()).await.err();
@@ -197,8 +197,10 @@ async fn copy(
         return update(parts, provider, task, peers).await;
     };
     match update(parts, provider, task, vec![giver.clone()]).await {
-        Err(error) if !matches!(error, UpdateError::NoRoom(_)) && takes_keys(parts) && !task.cancel.is_cancelled() => {
-            debug!(key = %task.key, %giver, %error, "not from there");
+        Err(error)
+            if !matches!(error, UpdateError::NoRoom(_)) && accepts_keys(parts) && !task.cancel.is_cancelled() =>
+        {
+            debug!(key = %task.key, %giver, %error, "cannot copy from the preferred peer");
             let (last, mut first): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| peer == giver);
             first.extend(last);
             update(parts, provider, task, first).await
@@ -207,18 +209,18 @@ async fn copy(
     }
 }
 
-/// The present state for the decision.
+/// Collects the input for the fetch plan.
 fn seen(parts: &Parts, key: &Key, has_waited: bool) -> Seen {
     let settled = parts.context.uptime() >= parts.lookup.settled_at();
     Seen {
-        accepts: takes_keys(parts),
+        accepts: accepts_keys(parts),
         room: parts.disk.watermarks().pressure(),
         in_doubt: has_waited || !settled || parts.lookup.policy.standing(key).forgotten,
         leads: parts.lookup.leader(key).is_none_or(|leader| leader == parts.context.name),
     }
 }
 
-/// How an update ended: with `error`, if it failed.
+/// Classifies the result of an update.
 fn ended(error: Option<&UpdateError>) -> Ended {
     match error {
         None => Ended::Well,
@@ -228,7 +230,7 @@ fn ended(error: Option<&UpdateError>) -> Ended {
     }
 }
 
-/// The same for a copy from `peers`.
+/// Classifies the result of a copy from `peers`.
 fn copy_ended(parts: &Parts, task: &Task, peers: &[NodeName], error: Option<&UpdateError>) -> Ended {
     if error.is_some() && is_forgotten_at(parts, &task.key, peers, &task.not_held) {
         Ended::Forgotten
@@ -237,7 +239,7 @@ fn copy_ended(parts: &Parts, task: &Task, peers: &[NodeName], error: Option<&Upd
     }
 }
 
-/// The outcome of a job that stops here. `error` is that of its last update, if it failed.
+/// Returns the outcome of a job that stops here. `error` is that of its last update, if it failed.
 async fn stopped(parts: &Parts, key: &Key, unreadable: bool, stop: Stop, error: Option<UpdateError>) -> Outcome {
     match stop {
         Stop::Declined => Outcome::Declined,
@@ -251,9 +253,8 @@ async fn stopped(parts: &Parts, key: &Key, unreadable: bool, stop: Stop, error: 
     }
 }
 
-/// No copy is left, which is not a failure of this node: if all owners claimed a failure after a
-/// forget, each would soon consider itself the first that has not failed. It is a failure if this
-/// node has an unreadable copy.
+/// Handles a key without any copy. That is a failure only if the local copy is unreadable: if all owners claimed a
+/// failure after a forget, each would soon consider itself the leader.
 async fn nobody_has_it(parts: &Parts, key: &Key, unreadable: bool) -> Outcome {
     if unreadable {
         return Outcome::Failed(UpdateError::Unavailable("no peer holds it any more".into()));
@@ -285,7 +286,7 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
         return Outcome::GivenUp;
     }
     // There may be no copy, only a fetch that failed.
-    if claimed == Some(HolderState::Failed) && !takes_keys(parts) {
+    if claimed == Some(HolderState::Failed) && !accepts_keys(parts) {
         return stopped(parts, key, false, Stop::NoRoom, None).await;
     }
     if claimed != Some(HolderState::Failed) && has_the_newest(parts, key, &from).await {
@@ -305,7 +306,7 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
 
 async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outcome {
     if parts.lookup.policy.standing(key).pending {
-        return if carry_out_forget(parts, provider, key).await { Outcome::Removed } else { Outcome::Held(None) };
+        return if apply_forget(parts, provider, key).await { Outcome::Removed } else { Outcome::Held(None) };
     }
     // The key was claimed again since the removal was planned: a caller wants it after all.
     if parts.lookup.own_claim(key).is_some_and(HolderState::has_it) {
@@ -341,7 +342,7 @@ async fn update(
         return Err(UpdateError::Unavailable("cancelled".into()));
     }
     let peers = without_forgotten(parts, key, peers).await?;
-    debug!(%key, ?reason, ?peers, "update starts");
+    debug!(%key, ?reason, ?peers, "update started");
     // A copy is as old as what it is copied from.
     let versions = parts.registry.versions(key.clone(), peers.clone()).await;
     let versions = versions.unwrap_or_else(|_| Versions { peers, ..Versions::default() });
@@ -385,7 +386,7 @@ async fn update(
     if matches!(outcome, Err(UpdateError::NoRoom(_))) {
         // This happens before the callers get the failure, so that they try again at a node with
         // space.
-        look(&parts.context, &parts.disk, &parts.membership, true).await;
+        measure(&parts.context, &parts.disk, &parts.membership, true).await;
     }
     outcome.map(|()| Updated { changed: context.changed() })
 }
@@ -399,7 +400,7 @@ async fn supervise(
     let Task { key, progress, cancel, .. } = task;
     let ended = tokio::select! {
         ended = &mut running => Ok(ended),
-        () = standstill(progress, limit) => Err(format!("no progress within {limit:?}")),
+        () = stall_timeout(progress, limit) => Err(format!("no progress within {limit:?}")),
         () = cancel.cancelled() => Err("cancelled".to_owned()),
     };
     match ended {
@@ -418,20 +419,19 @@ async fn supervise(
     }
 }
 
-/// The time of a request to the origin that begins now, later than that of all versions that this node knows: `known`, the
-/// newest one that a node claims, and that on this disk, since no node claims anew that its data is still the same.
+/// Returns the timestamp for an origin request that starts now. It is later than `known`, the newest claimed version,
+/// and than the version on disk, which an unchanged refresh advances without a new claim.
 async fn asked_now(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key, known: DataVersion) -> AskedAt {
     let here = provider.version(key).await.ok().flatten().unwrap_or_default();
     AskedAt::after(parts.context.world.unix_ms(), known).max(AskedAt::after(0, here))
 }
 
-/// Returns when there was no progress for `limit` (and an eighth of it), or when the update has run
-/// for a day although it makes progress now and then.
-async fn standstill(progress: &Progress, limit: Duration) {
+/// Returns when the update has stalled for `limit`, or has run for a day.
+async fn stall_timeout(progress: &Progress, limit: Duration) {
     let begun = Instant::now();
     let (mut seen, mut since) = (progress.mark(), begun);
     while since.elapsed() < limit && begun.elapsed() < limit.max(FETCH_MAX) {
-        tokio::time::sleep(limit / LOOKS).await;
+        tokio::time::sleep(limit / CHECKS).await;
         let mark = progress.mark();
         if mark != seen {
             (seen, since) = (mark, Instant::now());
@@ -447,8 +447,8 @@ fn ready_peers(parts: &Parts, key: &Key) -> Vec<NodeName> {
     parts.routing.peer_stats.load().ranked(names.collect(), parts.context.uptime())
 }
 
-/// Claims the key in the version that is on disk. While this node did not claim its copy, others could not make their versions
-/// later than that, whatever its clock said: so it counts as older than theirs. They had the key when the claim ended.
+/// Claims the version on disk. A copy that was unclaimed loses its timestamp and counts as older than all others,
+/// because other nodes could not order their versions after it.
 async fn publish(
     parts: &Parts,
     provider: &Arc<dyn Provider>,
@@ -457,7 +457,7 @@ async fn publish(
     why: Why,
 ) -> Outcome {
     let version = provider.version(key).await.unwrap_or_else(|error| {
-        warn!(%key, %error, "the version of its data cannot be read");
+        warn!(%key, %error, "cannot read the key's version");
         None
     });
     let was_unclaimed =

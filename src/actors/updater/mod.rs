@@ -1,30 +1,30 @@
-//! The updater pool: runs the provider's updates, few at once, urgent ones first, each key once.
+//! The updater pool: runs the provider's updates with bounded concurrency, by priority, one per key.
 //!
 //! ```text
-//!   Ensure / Refresh / Remove --> actor --> flights (pure: waiting callers, running jobs, remembered failures)
+//!   Ensure / Refresh / Remove --> actor --> flights (pure: waiting callers, running jobs)
 //!                                   |  jobs, by priority
-//!   upstreams (pure: which job may use its origin now?) --+
-//!   shares (pure: which key does a free updater take?)
+//!   origin_limits (pure: which job may use its origin now?)
+//!   fair_scheduler (pure: which key does a free updater take?)
 //!                                   v
 //!                           at most `updaters` tasks --> job.rs: provider.update in a task of its own,
 //!                                   |                    with the steps of fetch_plan (pure)
 //!                                   |
 //!                                   v
-//!                        Finished --> claims in the ledger, callers answered
+//!                        Finished --> claims in the ledger, replies to callers
 //! ```
 
 mod actor;
+mod capacity;
+mod coordination;
 mod failures;
 mod forgets;
 mod job;
-mod others;
-mod room;
 
 pub(crate) use self::actor::Updater;
 use crate::runtime::shared::parts;
 
 parts! {
-    /// What the updater and its jobs use of the node.
+    /// The parts of the node used by the updater and its jobs.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, traffic, routing, events;
         asks: membership, registry, ledgers, catalog, balancer, refresher;

@@ -1,4 +1,4 @@
-//! The clocks of nodes that do not gossip: each gateway tells the time in the field `Date` of its responses.
+//! Detects clock skew without gossip, from the `Date` header of each member's gateway.
 
 #![expect(clippy::disallowed_methods, reason = "it compares them with the real clock")]
 
@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::cli::endpoint::{client_for, gateway_url};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// As nodes that gossip, see `core/membership/clocks.rs`.
-const APART: Duration = Duration::from_secs(60);
+/// The same threshold as in `core/membership/clocks.rs`.
+const SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// Those members whose clock is far from that of this machine, as far as their gateways answer.
+/// Returns the reachable members whose clock is far from this machine's.
 pub(super) async fn compare(members: &[Member]) -> Vec<Clock> {
     let asked = members.iter().map(async |member| {
         let url = format!("{}/-/healthz", gateway_url(member.http.as_deref()?));
@@ -25,7 +25,7 @@ pub(super) async fn compare(members: &[Member]) -> Vec<Clock> {
             Ok(ahead) => seconds(ahead)?,
             Err(behind) => -seconds(behind.duration())?,
         };
-        let is_apart = ahead.unsigned_abs() > APART.as_secs();
+        let is_apart = ahead.unsigned_abs() > SKEW_MAX.as_secs();
         is_apart.then(|| serde_json::from_value(json!({ "node": member.name, "ahead_seconds": ahead })).ok())?
     });
     join_all(asked).await.into_iter().flatten().collect()

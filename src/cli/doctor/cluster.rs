@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, as one of its nodes reports it.
+//! Diagnoses a cluster from the status of one node.
 
 use std::collections::BTreeSet;
 
@@ -6,36 +6,33 @@ use datad_gossip::api::{Clock, Member, Status};
 
 use super::finding::Finding;
 
-/// What to do about the reasons that nodes give, by a part of their words.
+/// Advice, by a substring of the node's message.
 const ADVICE: [(&str, &str); 13] = [
-    ("another cluster key", "give both nodes the same key (--cluster-key-file), or certificates of one authority"),
+    ("another cluster key", "give both nodes the same key (--cluster-key-file), or certificates from the same CA"),
     (
         "a cluster with another name",
-        "give all nodes of the cluster the same --cluster, and this node no --seed of another one",
+        "use the same --cluster on all nodes, and remove any --seed that belongs to another cluster",
     ),
-    ("has expired or is not valid yet", "renew the certificate (--tls-cert), or set the clock of the machine"),
-    ("reject this node's", "renew the certificate (--tls-cert), or set the clock of the machine"),
-    ("cannot be resolved", "correct the name in --seed, or its entry in the DNS"),
+    ("has expired or is not valid yet", "renew the certificate (--tls-cert), or fix the system clock"),
+    ("reject this node's", "renew the certificate (--tls-cert), or fix the system clock"),
+    ("cannot be resolved", "fix the host name in --seed, or its DNS record"),
     ("is already called", "choose another name with --name"),
     ("another protocol", "upgrade all nodes, one release at a time"),
-    (
-        "only small packets",
-        "let packets of 1,280 bytes through: raise the MTU of the interfaces and tunnels between the two",
-    ),
-    ("no answer", "start that node; or let UDP through to its port and back, in packets of 1,200 bytes at least"),
-    ("no connection", "start that node; or let UDP through to its port and back, in packets of 1,200 bytes at least"),
-    ("it is this node itself", "name another node with --seed"),
-    ("are expected", "start the others, or lower --expect-members"),
-    ("a member that could keep", "add a node, or lower --replicas"),
+    ("only small packets", "raise the MTU of the interfaces and tunnels between the two nodes to at least 1,280 bytes"),
+    ("no answer", "start that node, or allow UDP packets of at least 1,200 bytes to and from its port"),
+    ("no connection", "start that node, or allow UDP packets of at least 1,200 bytes to and from its port"),
+    ("it is this node itself", "add another node's address with --seed"),
+    ("expected members", "start the others, or lower --expect-members"),
+    ("replicas is", "add a node, or lower --replicas"),
 ];
 
-/// What to do about this.
+/// Returns the advice for a message.
 pub(super) fn advice(wrong: &str) -> &'static str {
     let known = ADVICE.iter().find(|(words, _)| wrong.contains(words));
-    known.map_or("see the log of the node for the cause", |(_, advice)| advice)
+    known.map_or("see the node's log for the cause", |(_, advice)| advice)
 }
 
-/// The clocks that are wrong. If the node and all of several others disagree, it is the node's.
+/// Returns the skewed clocks. If the node disagrees with all of several others, its own clock is to blame.
 fn clocks(status: &Status, members: &[Member]) -> Vec<Clock> {
     let others = names(members, |member| member.name != status.node && member.state == "serving").len();
     let mut wrong = status.clocks_apart.clone();
@@ -46,15 +43,15 @@ fn clocks(status: &Status, members: &[Member]) -> Vec<Clock> {
     wrong
 }
 
-/// What is wrong, the causes before their effects.
-pub(super) fn judge(status: &Status, members: &[Member]) -> Vec<Finding> {
+/// Returns the findings, causes before effects.
+pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut note = |wrong: String, advice: &str| found.push(Finding::new(wrong, advice));
     if let Some(trouble) = &status.trouble {
         note(format!("{}: {trouble}", status.node), advice(trouble));
     }
     for missing in &status.waiting_for {
-        note(format!("{} waits for {missing}", status.node), advice(missing));
+        note(format!("{} is waiting for {missing}", status.node), advice(missing));
     }
     for problem in &status.origin_problems {
         let advice = match &*problem.kind {
@@ -68,28 +65,28 @@ pub(super) fn judge(status: &Status, members: &[Member]) -> Vec<Finding> {
     for clock in clocks(status, members) {
         let (seconds, way) =
             (clock.ahead_seconds.unsigned_abs(), if clock.ahead_seconds > 0 { "ahead" } else { "behind" });
-        note(format!("the clock of {} is {seconds} s {way}", clock.node), "have both machines set their clocks by NTP");
+        note(format!("the clock of {} is {seconds} s {way}", clock.node), "synchronize both clocks with NTP");
     }
     for one in &status.settings_differ {
         let wrong = format!("`{}` is {} on {} and {} on {}", one.setting, one.here, status.node, one.there, one.node);
-        note(wrong, "give all nodes the same value; until then, surplus copies stay");
+        note(wrong, "use the same value on all nodes; until then, surplus copies are kept");
     }
     let gone: Vec<&str> = names(members, |member| member.state == "dead");
     if !gone.is_empty() {
         let wrong = format!("{} of {} members are dead: {}", gone.len(), members.len(), gone.join(", "));
-        note(wrong, "start them again; remove those that will not come back (members --remove NAME)");
+        note(wrong, "restart them, or remove those that will not return (members --remove NAME)");
     }
     for peer in &status.avoided {
-        let wrong = format!("{} does not answer {}, although it is alive", peer.node, status.node);
+        let wrong = format!("{} does not respond to {}, although it is alive", peer.node, status.node);
         note(
             wrong,
-            "let UDP through between the two, in both directions; see --advertise of the one that does not answer",
+            "allow UDP between the two nodes in both directions, and check --advertise on the one that does not respond",
         );
     }
     let versions: BTreeSet<&str> = members.iter().filter_map(|member| member.version.as_deref()).collect();
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
-        note(format!("members run several versions: {}", versions.join(", ")), "finish the upgrade");
+        note(format!("members run different versions: {}", versions.join(", ")), "finish the upgrade");
     }
     let full = names(members, |member| !member.accepting && !member.observer && member.state == "serving");
     if !full.is_empty() {
@@ -97,10 +94,16 @@ pub(super) fn judge(status: &Status, members: &[Member]) -> Vec<Finding> {
     }
     let other = names(members, |member| member.serves_other);
     if !other.is_empty() {
-        note(format!("other data is served by {}", other.join(", ")), "give all nodes the same --git or --files");
+        note(
+            format!("a different kind of data is served by {}", other.join(", ")),
+            "give all nodes the same --git or --files",
+        );
     }
     if status.ledger_mismatches > 0 {
-        note(format!("{} found wrong copies of ledgers", status.node), "report this: it is a defect of this program");
+        note(
+            format!("{} found ledger replicas that do not match their digest", status.node),
+            "this is a bug in datad-gossip; please report it",
+        );
     }
     found
 }
@@ -130,7 +133,7 @@ mod tests {
             }
             serde_json::from_value(it).unwrap()
         });
-        judge(&serde_json::from_value(healthy).unwrap(), &members)
+        diagnose(&serde_json::from_value(healthy).unwrap(), &members)
             .into_iter()
             .map(|one| one.wrong + " " + &one.advice)
             .collect()
@@ -142,13 +145,13 @@ mod tests {
         let setting = json!([{ "node": "n2", "setting": "replicas", "here": "2", "there": "3" }]);
         for (status, member, words) in [
             (json!({ "trouble": "the catalog cannot be written to disk" }), json!({}), ["catalog", "log"]),
-            (json!({ "waiting_for": ["an answer of a seed; h:1: no answer"] }), json!({}), ["h:1", "UDP"]),
+            (json!({ "waiting_for": ["a reachable seed; h:1: no answer"] }), json!({}), ["h:1", "UDP"]),
             (json!({ "clocks_apart": [{ "node": "n2", "ahead_seconds": -600 }] }), json!({}), ["600 s behind", "NTP"]),
             (json!({ "settings_differ": setting }), json!({}), ["`replicas` is 2 on n1 and 3 on n2", "same value"]),
             (
                 json!({ "avoided": [{ "node": "n2", "failures": 3 }] }),
                 json!({}),
-                ["n2 does not answer", "both directions"],
+                ["n2 does not respond", "both directions"],
             ),
             (json!({}), json!({ "state": "dead" }), ["1 of 2 members are dead: n2", "--remove"]),
             (json!({}), json!({ "version": "0.2.0" }), ["0.1.0, 0.2.0", "upgrade"]),

@@ -1,8 +1,8 @@
-//! What is wrong, and what to do about it.
+//! The result of a check.
 
 use serde::Serialize;
 
-/// Something that is wrong, and one thing to do about it.
+/// A problem and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     pub(super) wrong: String,

@@ -1,11 +1,11 @@
-//! The command `doctor`: what is wrong with a machine, a node or a cluster, and what to do about it.
+//! The `doctor` command: diagnoses a machine, a node or a cluster, and suggests fixes.
 //!
 //! | file | what it looks at |
 //! | --- | --- |
 //! | `machine` | this machine, with the settings of a node that is to run here |
 //! | `visit` | the cluster, as a node with these settings meets it |
 //! | `clocks` | the clocks of nodes that do not gossip |
-//! | `way` | whether packets get through to other nodes |
+//! | `udp_probe` | whether packets get through to other nodes |
 //! | `finding` | something that is wrong, and one thing to do about it |
 //! | `cluster` | the state of a cluster, as a node reports it (pure) |
 
@@ -14,8 +14,8 @@ mod clocks;
 mod cluster;
 mod finding;
 mod machine;
+mod udp_probe;
 mod visit;
-mod way;
 
 use anyhow::anyhow;
 use clap::Args;
@@ -38,8 +38,8 @@ Examples:
   datad-gossip doctor --config /etc/datad.toml     before the first start of a node, or when it does not start
   datad-gossip doctor --at http://10.0.0.1:8400    a running cluster
 
-With settings of a node, from the same places as those of serve, it looks at this machine, and visits the cluster as that node would.
-Nothing is changed. Exit status 1 if something is wrong.")]
+Given a node's settings, which it reads like `serve`, it checks this machine and joins the cluster as an observer.
+It changes nothing. The exit status is 1 if it finds a problem.")]
 pub(crate) struct Doctor {
     #[command(flatten)]
     sources: Sources,
@@ -55,7 +55,7 @@ pub(super) async fn doctor(doctor: Doctor) -> Result<(), Failure> {
         examine(&doctor.sources).await?
     } else {
         let (status, members) = ask(&doctor.place.with_token(doctor.sources.admin_token_file())).await?;
-        cluster::judge(&status, &members)
+        cluster::diagnose(&status, &members)
     };
     if doctor.json {
         output::line(&serde_json::to_string(&found).map_err(anyhow::Error::from)?)?;
@@ -66,22 +66,22 @@ pub(super) async fn doctor(doctor: Doctor) -> Result<(), Failure> {
     }
     match found.len() {
         0 if doctor.json => Ok(()),
-        0 => Ok(output::line("nothing is wrong")?),
-        1 => Err(anyhow!("one thing is wrong").into()),
-        count => Err(anyhow!("{count} things are wrong").into()),
+        0 => Ok(output::line("no problems found")?),
+        1 => Err(anyhow!("1 problem found").into()),
+        count => Err(anyhow!("{count} problems found").into()),
     }
 }
 
-/// Looks at this machine and at the cluster, for a node with these settings.
+/// Checks this machine and the cluster for a node with these settings.
 async fn examine(sources: &Sources) -> anyhow::Result<Vec<Finding>> {
     let plan = match sources.read().and_then(Plan::of) {
         Ok(plan) => plan,
-        Err(Failure::Usage(wrong)) => return Ok(vec![Finding::new(wrong, "correct the settings")]),
-        Err(Failure::Failed(error)) => return Ok(vec![Finding::new(format!("{error:#}"), "correct the settings")]),
+        Err(Failure::Usage(wrong)) => return Ok(vec![Finding::new(wrong, "fix the settings")]),
+        Err(Failure::Failed(error)) => return Ok(vec![Finding::new(format!("{error:#}"), "fix the settings")]),
     };
     let mut found = machine::look(&plan).await;
     let socket = plan.data.join(admin::SOCKET);
-    // Only one process works in a data folder: while the node runs, it can be asked itself.
+    // A running node locks its data folder, so query the node instead.
     let seen = if socket.exists() && lock(&plan.data).is_err() {
         Some(ask(&Place::of_socket(socket).with_token(None)).await?)
     } else {
@@ -92,8 +92,8 @@ async fn examine(sources: &Sources) -> anyhow::Result<Vec<Finding>> {
         })
     };
     if let Some((mut status, members)) = seen {
-        found.extend(way::look(&mut status, &members).await);
-        found.extend(cluster::judge(&status, &members));
+        found.extend(udp_probe::check(&mut status, &members).await);
+        found.extend(cluster::diagnose(&status, &members));
     }
     Ok(found)
 }

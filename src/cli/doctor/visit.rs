@@ -1,4 +1,4 @@
-//! Visits a cluster as a node with certain settings would join it, but without keeping any key.
+//! Joins a cluster as an observer with a node's settings, to see what that node would run into.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use datad_gossip::{
 use super::{cluster, finding::Finding};
 use crate::cli::setup::Plan;
 
-/// How long the cluster may take to answer. Connections to machines that do not answer fail sooner.
+/// The time limit for joining. Connections to unreachable machines fail sooner.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// How long clocks and members are listened to once a seed has answered.
-const LISTENING: Duration = Duration::from_secs(3);
+/// How long to collect gossip after reaching a seed.
+const GOSSIP_WAIT: Duration = Duration::from_secs(3);
 
-/// What a node with these settings would find, or why it could not start; `None` if that is known already. Leaves the
-/// cluster again.
+/// Joins the cluster, collects findings or the startup error, and leaves. Returns `None` if another check covers the
+/// error.
 pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, Finding> {
     #[cfg(feature = "etcd")]
     for url in plan.etcd.iter().flat_map(|etcd| &etcd.endpoints) {
@@ -34,7 +34,7 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     };
     let node = match builder.launch().await {
         Ok(node) => node,
-        // The look at the ports names it.
+        // The port check reports this.
         Err(StartError::Bind { .. }) => return Ok(None),
         Err(error) => {
             let error = format!("{:#}", anyhow::Error::from(error));
@@ -49,12 +49,12 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     if may_meet {
         let met = client.view_when(|view| view.alive().count() > 1);
         if tokio::time::timeout(TIMEOUT, met).await.is_ok() {
-            tokio::time::sleep(LISTENING).await;
+            tokio::time::sleep(GOSSIP_WAIT).await;
         }
     }
     let mut status = Status::from(client.status().await);
     // The visitor keeps no keys, but the node will.
-    status.waiting_for.retain(|missing| !missing.contains("keeps keys") && !missing.contains("take keys"));
+    status.waiting_for.retain(|missing| !missing.contains("stores keys") && !missing.contains("replicas is"));
     let mut members: Vec<Member> = client.member_statuses().await.into_iter().map(Member::from).collect();
     node.shutdown().await;
     #[cfg(feature = "etcd")]
@@ -71,8 +71,8 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     Ok(Some((status, members)))
 }
 
-/// The name with which to visit the cluster; `None` if that is not possible. In etcd, a visitor of the node's own name would
-/// delete the claims of the node, and only a cluster key proves other names.
+/// Chooses the observer's name, if there is a safe one. With etcd, using the node's own name would delete its claims,
+/// and only a cluster key can authenticate other names.
 fn visitor(plan: &Plan) -> Option<NodeName> {
     #[cfg(feature = "etcd")]
     if plan.etcd.is_some() {

@@ -1,11 +1,9 @@
-//! Which keys a node without free disk space gives up, and in which order. Pure.
+//! Chooses which keys a full node evicts, and in which order (pure).
 //!
-//! First go surplus copies, as the plan would decide, but at once. Then go copies that no client
-//! used recently, if another owner has the key. Last, and only while no node takes new keys, go
-//! copies that no other node has. A pinned key goes only in the first way. These are reasons to
-//! *ask*: each node that is relied upon then has to vouch for its copy (see `actors/balancer`),
-//! because views differ. For an only copy the origin has to confirm that it has the key (see
-//! `actors/balancer/eviction.rs`).
+//! Surplus copies go first, without the trim delay. Next are the least recently used copies that another owner holds.
+//! Last copies go only while all nodes are full. Pinned keys lose only surplus copies. Views differ, so the result is
+//! only a proposal: the other holders must vouch for their copies, and the origin must confirm a last copy (see
+//! `actors/balancer`).
 
 use super::plan::{Action, PlanInput};
 use crate::{
@@ -13,32 +11,30 @@ use crate::{
     key::{Key, NodeName},
 };
 
-/// Why a copy may be given up; better reasons first.
+/// Why a copy may be evicted, best reason first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EvictionReason {
     /// All owners have the key, and this node is not an owner.
     Surplus,
-    /// Another owner has the key, if not all have, no client pinned it, and there is no disk space.
+    /// The disk is full, the key is not pinned, and another owner holds it.
     NoRoom,
-    /// No other node has the key, no client pinned it or used it recently, and no node takes new
-    /// keys.
+    /// No other node has the key, no client pinned it or used it recently, and no node accepts new keys.
     LastCopy,
 }
 
-/// A key that may be given up.
+/// A key that may be evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) key: Key,
-    pub(crate) grounds: EvictionReason,
+    pub(crate) eviction_reason: EvictionReason,
     /// The second of its last use, if that was recent.
     pub(crate) last_use: Option<u32>,
 }
 
 impl PlanInput<'_> {
-    /// The reason for which this node, which is full, may give up its copy. `full` tells which
-    /// other nodes are full; `expendable`, whether the only copy may go as well, as far as that
-    /// does not follow from the claims of live nodes.
-    pub(crate) fn grounds(
+    /// Returns why this full node may evict its copy, if it may. `full` identifies other full nodes. `expendable` says
+    /// whether the conditions for evicting a last copy hold, apart from live claims.
+    pub(crate) fn eviction_reason(
         &self,
         pinned: bool,
         expendable: bool,
@@ -57,15 +53,15 @@ impl PlanInput<'_> {
         if expendable && !self.is_elsewhere() {
             return Some(EvictionReason::LastCopy);
         }
-        // Of several full owners only the last gives it up. If each relied on the other, both would
-        // vouch and neither could.
+        // Among full owners, only the last evicts. If each relied on the other, both would vouch and neither could
+        // evict.
         let waits = others().any(|(place, owner)| place > mine && full(owner));
         (others().next().is_some() && !waits).then_some(EvictionReason::NoRoom)
     }
 }
 
 impl PlanInput<'_> {
-    /// Whether another live node has the key, or is about to.
+    /// Returns whether another live node has the key, or is about to.
     fn is_elsewhere(&self) -> bool {
         let has = |state: &HolderState| *state != HolderState::Failed;
         self.holders.iter().any(|(name, state)| name != self.me && has(state))
@@ -91,7 +87,7 @@ impl Choice {
         }
     }
 
-    /// The candidates, in the order in which they go.
+    /// Returns the candidates in eviction order.
     pub(crate) fn into_best(mut self) -> Vec<Candidate> {
         self.cut();
         self.best
@@ -99,7 +95,7 @@ impl Choice {
 
     fn cut(&mut self) {
         // Of surplus copies too, unused ones go first. `None` sorts before every second.
-        self.best.sort_by(|a, b| (a.grounds, a.last_use, &a.key).cmp(&(b.grounds, b.last_use, &b.key)));
+        self.best.sort_by(|a, b| (a.eviction_reason, a.last_use, &a.key).cmp(&(b.eviction_reason, b.last_use, &b.key)));
         self.best.truncate(self.count);
     }
 }
@@ -109,7 +105,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::balancer::{PutOff, watermarks::DiskPressure};
+    use crate::core::balancer::{Backoff, watermarks::DiskPressure};
 
     fn name(number: usize) -> NodeName {
         NodeName::new(format!("n{number}")).unwrap()
@@ -125,7 +121,7 @@ mod tests {
             holders: held,
             known: true,
             leader: owners.first(),
-            put_off: PutOff::Nothing,
+            backoff: Backoff::Nothing,
             scanned: true,
             room: DiskPressure::Full,
         }
@@ -135,17 +131,23 @@ mod tests {
         numbers.iter().map(|number| (name(*number), HolderState::Ready)).collect()
     }
 
-    fn grounds(me: usize, owners: &[usize], held: &Held, pinned: bool, full: &[usize]) -> Option<EvictionReason> {
+    fn eviction_reason(
+        me: usize,
+        owners: &[usize],
+        held: &Held,
+        pinned: bool,
+        full: &[usize],
+    ) -> Option<EvictionReason> {
         let owners: Vec<NodeName> = owners.iter().map(|number| name(*number)).collect();
         let full: Vec<NodeName> = full.iter().map(|number| name(*number)).collect();
-        situation(&name(me), &owners, held).grounds(pinned, false, |name| full.contains(name))
+        situation(&name(me), &owners, held).eviction_reason(pinned, false, |name| full.contains(name))
     }
 
     #[test]
     fn the_only_copy_goes_if_it_is_expendable_and_not_pinned() {
         let only = |held: &Held, pinned, expendable| {
             let (me, owners) = (name(1), [name(1), name(2)]);
-            situation(&me, &owners, held).grounds(pinned, expendable, |_| true)
+            situation(&me, &owners, held).eviction_reason(pinned, expendable, |_| true)
         };
         assert_eq!(only(&ready(&[1]), false, true), Some(EvictionReason::LastCopy));
         assert_eq!(only(&ready(&[1]), true, true), None);
@@ -160,7 +162,7 @@ mod tests {
         assert_eq!(only(&ready(&[1, 2]), false, true), None);
         let (me, owners) = (name(2), [name(1), name(2)]);
         assert_eq!(
-            situation(&me, &owners, &ready(&[1, 2])).grounds(false, true, |_| true),
+            situation(&me, &owners, &ready(&[1, 2])).eviction_reason(false, true, |_| true),
             Some(EvictionReason::NoRoom)
         );
     }
@@ -168,36 +170,40 @@ mod tests {
     #[test]
     fn a_surplus_copy_goes_when_all_owners_have_it_pinned_or_not() {
         for pinned in [false, true] {
-            assert_eq!(grounds(3, &[1, 2], &ready(&[1, 2, 3]), pinned, &[3]), Some(EvictionReason::Surplus));
-            assert_eq!(grounds(3, &[1, 2], &ready(&[3]), pinned, &[3]), None);
+            assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 2, 3]), pinned, &[3]), Some(EvictionReason::Surplus));
+            assert_eq!(eviction_reason(3, &[1, 2], &ready(&[3]), pinned, &[3]), None);
         }
     }
 
     #[test]
     fn an_owners_copy_goes_when_another_owner_has_it_and_it_is_not_pinned() {
-        assert_eq!(grounds(1, &[1, 2], &ready(&[1, 2]), false, &[1]), Some(EvictionReason::NoRoom));
-        assert_eq!(grounds(1, &[1, 2], &ready(&[1, 2]), true, &[1]), None);
-        assert_eq!(grounds(1, &[1, 2], &ready(&[1]), false, &[1]), None);
+        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1, 2]), false, &[1]), Some(EvictionReason::NoRoom));
+        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1, 2]), true, &[1]), None);
+        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1]), false, &[1]), None);
         let presumed = vec![(name(1), HolderState::Ready), (name(2), HolderState::Presumed)];
-        assert_eq!(grounds(1, &[1, 2], &presumed, false, &[1]), None);
+        assert_eq!(eviction_reason(1, &[1, 2], &presumed, false, &[1]), None);
     }
 
     #[test]
     fn a_copy_that_waits_for_a_tight_owner_goes_when_another_owner_has_it() {
-        assert_eq!(grounds(3, &[1, 2], &ready(&[1, 3]), false, &[3]), Some(EvictionReason::NoRoom));
-        assert_eq!(grounds(3, &[1, 2], &ready(&[1, 3]), true, &[3]), None);
+        assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 3]), false, &[3]), Some(EvictionReason::NoRoom));
+        assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 3]), true, &[3]), None);
     }
 
     #[test]
     fn of_two_full_owners_the_last_gives_it_up() {
         let held = ready(&[1, 2]);
-        assert_eq!(grounds(1, &[1, 2], &held, false, &[1, 2]), None);
-        assert_eq!(grounds(2, &[1, 2], &held, false, &[1, 2]), Some(EvictionReason::NoRoom));
+        assert_eq!(eviction_reason(1, &[1, 2], &held, false, &[1, 2]), None);
+        assert_eq!(eviction_reason(2, &[1, 2], &held, false, &[1, 2]), Some(EvictionReason::NoRoom));
     }
 
     #[test]
     fn surplus_copies_go_before_owned_ones_and_cold_ones_before_warm_ones() {
-        let candidate = |text: &str, grounds, last_use| Candidate { key: Key::new(text).unwrap(), grounds, last_use };
+        let candidate = |text: &str, eviction_reason, last_use| Candidate {
+            key: Key::new(text).unwrap(),
+            eviction_reason,
+            last_use,
+        };
         let mut choice = Choice::new(4);
         for offered in [
             candidate("warm", EvictionReason::NoRoom, Some(9)),
@@ -239,12 +245,12 @@ mod tests {
             let held: Held = all.iter().cloned().zip(&states).filter_map(|(n, s)| s.map(|s| (n, s))).collect();
             let owners = &all[..owners];
             let is_full = |name: &NodeName| full.iter().any(|number| all[*number] == *name);
-            let grounds = |me: &NodeName| situation(me, owners, &held).grounds(pinned, expendable, is_full);
-            let gives_up = |me: &NodeName| is_full(me) && grounds(me).is_some();
+            let eviction_reason = |me: &NodeName| situation(me, owners, &held).eviction_reason(pinned, expendable, is_full);
+            let gives_up = |me: &NodeName| is_full(me) && eviction_reason(me).is_some();
             let ready = |name: &&NodeName| held.contains(&((*name).clone(), HolderState::Ready));
             let (before, after): (Vec<_>, Vec<_>) =
                 (all.iter().filter(ready).collect(), all.iter().filter(ready).filter(|me| !gives_up(me)).collect());
-            let went_last = before.iter().any(|me| gives_up(me) && grounds(me) == Some(EvictionReason::LastCopy));
+            let went_last = before.iter().any(|me| gives_up(me) && eviction_reason(me) == Some(EvictionReason::LastCopy));
             prop_assert!(before.is_empty() || !after.is_empty() || went_last);
             prop_assert!(!went_last || (expendable && !pinned && before.len() == 1), "only one that is alone");
             if pinned {
@@ -260,8 +266,8 @@ mod tests {
         fn the_choice_does_not_depend_on_the_order(
             (one, other) in proptest::collection::vec((any::<bool>(), proptest::option::of(0..5u32)), 0..300).prop_flat_map(|drawn| {
                 let offered: Vec<Candidate> = drawn.into_iter().enumerate().map(|(number, (spare, last_use))| {
-                    let grounds = if spare { EvictionReason::Surplus } else { EvictionReason::NoRoom };
-                    Candidate { key: Key::new(format!("k{number}")).unwrap(), grounds, last_use }
+                    let eviction_reason = if spare { EvictionReason::Surplus } else { EvictionReason::NoRoom };
+                    Candidate { key: Key::new(format!("k{number}")).unwrap(), eviction_reason, last_use }
                 }).collect();
                 (Just(offered.clone()), Just(offered).prop_shuffle())
             }),

@@ -1,5 +1,4 @@
-//! Which of this node's keys are requested so often that more nodes should keep them for a while.
-//! Pure.
+//! Detects hot keys, which get extra replicas for a while (pure).
 //!
 //! ```text
 //!   requests a second   0 ------- warm ------- hot -------
@@ -48,7 +47,7 @@ struct KeyRate {
 }
 
 impl HotKeys {
-    /// No keys yet; at most `keys_max` have extra replicas at a time.
+    /// Creates a tracker in which at most `keys_max` keys have extra replicas.
     pub(crate) fn new(config: &NodeConfig, keys_max: usize) -> Self {
         Self {
             keys_max,
@@ -60,7 +59,7 @@ impl HotKeys {
         }
     }
 
-    /// Whether a key with `hits` requests in one second is worth a call of [`HotKeys::note`].
+    /// Returns whether a key with `hits` requests in one second is worth a call of [`HotKeys::note`].
     pub(crate) fn is_notable(rate: u32, hits: u32) -> bool {
         rate > 0 && (hits == rate || hits == rate.div_ceil(WARM_PART))
     }
@@ -68,7 +67,7 @@ impl HotKeys {
     /// Records that `key` had `hits` requests in this second so far.
     pub(crate) fn note(&mut self, now: Duration, key: &Key, hits: u32) {
         if !self.watched.contains_key(key) {
-            if self.watched.len() >= WATCHED_MAX && !(hits >= self.rate && self.make_place()) {
+            if self.watched.len() >= WATCHED_MAX && !(hits >= self.rate && self.evict_cold_key()) {
                 return;
             }
             self.watched.insert(key.clone(), KeyRate::default());
@@ -79,14 +78,13 @@ impl HotKeys {
     }
 
     /// Stops watching a key that is not hot, if there is one.
-    fn make_place(&mut self) -> bool {
+    fn evict_cold_key(&mut self) -> bool {
         let warm = self.watched.iter().find(|(_, warmth)| warmth.extra == 0 && warmth.hot_seconds == 0);
         let warm = warm.map(|(key, _)| key.clone());
         warm.is_some_and(|key| self.watched.remove(&key).is_some())
     }
 
-    /// Decides anew, if it is time. Returns whether the number of extra replicas of any key has
-    /// changed.
+    /// Decides again, if it is time. Returns whether the number of extra replicas of any key has changed.
     pub(crate) fn step(&mut self, now: Duration) -> bool {
         if now < self.next_step {
             return false;
@@ -117,7 +115,7 @@ impl HotKeys {
         changed
     }
 
-    /// The extra replicas of hot keys, as far as this node can tell.
+    /// Returns the extra replicas of hot keys, as far as this node can tell.
     pub(crate) fn extra_replicas(&self) -> BTreeMap<Key, u8> {
         let hot = self.watched.iter().filter(|(_, warmth)| warmth.extra > 0);
         hot.map(|(key, warmth)| (key.clone(), warmth.extra)).collect()

@@ -1,11 +1,9 @@
-//! When each key was last used, and how often in that second. A node without free disk space gives
-//! up the keys that clients use least, and keys that clients use often get more replicas (see
-//! [`super::hot_keys`]).
+//! Tracks when each key was last used, and how often in that second. Eviction, idle refreshes and [`super::hot_keys`]
+//! rely on it.
 //!
-//! Written by every request, so without a lock and mostly without allocation. Bounded by keeping
-//! two generations: new uses go into the younger one, and when that is full the elder is dropped
-//! and the younger takes its place. So the keys that were used last are remembered, at least
-//! [`GENERATION_KEYS`] of them, and a forgotten key counts as never used.
+//! Every request writes here, so it is lock-free and rarely allocates. Two generations bound its size: when the young
+//! one is full, it replaces the old one. At least the last [`GENERATION_KEYS`] keys are remembered, and all others
+//! count as never used.
 
 use std::{
     sync::{
@@ -66,7 +64,7 @@ impl LastAccess {
 
     fn record(&self, key: &Key, now: Duration, uses: u64) -> u32 {
         let second = now.as_secs().min(u64::from(u32::MAX)) << 32;
-        // A late use, whose second is over, counts for the present second.
+        // A late use, whose second is over, counts for the current second.
         let next = |last: u64| last.max(second) + uses;
         let count = |last: &AtomicU64| {
             let before = last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
@@ -90,7 +88,7 @@ impl LastAccess {
         uses
     }
 
-    /// The second of its last use; `None` if that is long ago or never was.
+    /// Returns the second of its last use; `None` if that is long ago or never was.
     pub(crate) fn last(&self, key: &Key) -> Option<u32> {
         let generations = self.generations.load();
         let of =

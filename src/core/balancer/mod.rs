@@ -2,13 +2,10 @@
 //! same rules, from its own snapshot; no leader is needed, because an owner fetches only for itself
 //! and a surplus holder drops only its own.
 //!
-//! `plan` decides about one key, `queue` in which order and how many at once, `relay` from which
-//! owner among many, `readiness` when plans are made and acted on, `shortages` remembers which keys have too few replicas, `back_offs`
-//! which ones wait after a failure. When the
-//! disk fills up, `watermarks` detects it and `eviction` decides what to give up, by the last uses
-//! in `last_access`; `doubts` are only copies that no origin confirms. `hot_keys` decides which
-//! keys are used so often that more nodes should keep them, and `planned_action` describes in words
-//! what is about to happen.
+//! `plan` decides about one key, `queue` orders the work, `relay` picks the source among many owners, `readiness`
+//! decides when to act, and `shortages` tracks under-replicated keys. `watermarks` detects a full disk, and `eviction`
+//! picks victims by `last_access`. `hot_keys` adds replicas for popular keys, and `planned_action` explains the plan to
+//! operators.
 
 mod eviction;
 mod hot_keys;
@@ -26,7 +23,7 @@ pub(crate) use self::{
     eviction::{Candidate, Choice, EvictionReason},
     hot_keys::HotKeys,
     last_access::LastAccess,
-    plan::{Action, PlanInput, PutOff},
+    plan::{Action, Backoff, PlanInput},
     planned_action::Blockers,
     queue::{Queue, Urgency},
     relay::{Relays, giver},

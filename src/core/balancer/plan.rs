@@ -1,4 +1,4 @@
-//! The pure core: given who owns a key and who claims it, what does this node do about it?
+//! Decides what this node does about a key, given its owners and claims (pure).
 //!
 //! Rules:
 //!
@@ -30,18 +30,17 @@ pub(crate) struct PlanInput<'a> {
     pub(crate) known: bool,
     /// The node that asks the origin.
     pub(crate) leader: Option<&'a NodeName>,
-    /// What waits because of a recent failure of this node.
-    pub(crate) put_off: PutOff,
-    /// Whether this node has read its disk to the end; before, it may just not have found a missing
-    /// key yet.
+    /// Which updates are in backoff.
+    pub(crate) backoff: Backoff,
+    /// Whether the disk scan has finished. Before that, a missing key may still turn up.
     pub(crate) scanned: bool,
     /// How much disk space this node has.
     pub(crate) room: DiskPressure,
 }
 
-/// What a recent failure of this node puts off.
+/// Which updates of a key are in backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PutOff {
+pub(crate) enum Backoff {
     Nothing,
     /// Requests to the origin.
     Fetches,
@@ -73,35 +72,34 @@ impl PlanInput<'_> {
         self.state_of(name).is_some_and(HolderState::has_it)
     }
 
-    /// The number of live owners that claim to be ready.
+    /// Returns the number of live owners that claim to be ready.
     fn ready_owners(&self) -> usize {
         self.owners.iter().filter(|owner| self.state_of(owner) == Some(HolderState::Ready)).count()
     }
 
-    /// Whether fewer live nodes have it than there are owners, so that a copy would restore a
-    /// replica. For replicas beyond the number of members that could keep it, see
-    /// `KeyObservation::shortage` in `actors/balancer`.
+    /// Returns whether fewer live nodes have it than there are owners, so that a copy would restore a replica. For
+    /// replicas beyond the number of members that could keep it, see `KeyObservation::shortage` in `actors/balancer`.
     pub(crate) fn is_under_replicated(&self) -> bool {
         let have = self.holders.iter().filter(|(name, _)| self.has(name)).count();
         self.known && have < self.owners_wanted
     }
 
-    /// The decision.
+    /// Returns the decision.
     pub(crate) fn action(&self) -> Action {
         if !self.scanned {
             return Action::Nothing;
         }
         let mine = self.state_of(self.me);
-        let planned = if self.owners.contains(self.me) { self.as_owner(mine) } else { self.as_stranger(mine) };
+        let planned = if self.owners.contains(self.me) { self.as_owner(mine) } else { self.as_non_owner(mine) };
         // A restarted node that has a newer version gives it once it has looked at its disk.
         let is_newer_ready = || self.holders.iter().any(|(_, state)| *state == HolderState::Ready);
-        let is_old = mine == Some(HolderState::Stale) && self.put_off != PutOff::All && is_newer_ready();
+        let is_old = mine == Some(HolderState::Stale) && self.backoff != Backoff::All && is_newer_ready();
         if planned == Action::Nothing && is_old { Action::Renew } else { planned }
     }
 
     fn as_owner(&self, mine: Option<HolderState>) -> Action {
         let lacking = matches!(mine, None | Some(HolderState::Failed));
-        if !lacking || !self.known || self.put_off == PutOff::All || self.room == DiskPressure::Full {
+        if !lacking || !self.known || self.backoff == Backoff::All || self.room == DiskPressure::Full {
             return Action::Nothing;
         }
         let others = || self.holders.iter().filter(|(name, _)| name != self.me).map(|(_, state)| *state);
@@ -113,11 +111,11 @@ impl PlanInput<'_> {
             };
         }
         let another_will = others().any(|state| matches!(state, HolderState::Fetching | HolderState::Presumed));
-        let may_ask = self.leader == Some(self.me) && self.put_off == PutOff::Nothing;
+        let may_ask = self.leader == Some(self.me) && self.backoff == Backoff::Nothing;
         if !another_will && may_ask { Action::Fetch } else { Action::Nothing }
     }
 
-    fn as_stranger(&self, mine: Option<HolderState>) -> Action {
+    fn as_non_owner(&self, mine: Option<HolderState>) -> Action {
         let enough = self.owners_wanted > 0 && self.ready_owners() >= self.owners_wanted;
         let here = matches!(mine, Some(HolderState::Ready | HolderState::Stale | HolderState::Failed));
         if here && enough { Action::Trim } else { Action::Nothing }
@@ -152,8 +150,7 @@ mod tests {
             .collect()
     }
 
-    /// What `me` does when `owners` should hold a known key and `held` is claimed. The first owner
-    /// leads.
+    /// Returns what `me` does when `owners` should hold a known key and `held` is claimed. The first owner leads.
     fn action(me: &str, owners: &str, held: &str) -> Action {
         let (me, owners, held) = (name(me), names(owners), holders(held));
         PlanInput {
@@ -163,7 +160,7 @@ mod tests {
             holders: &held,
             known: true,
             leader: owners.first(),
-            put_off: PutOff::Nothing,
+            backoff: Backoff::Nothing,
             scanned: true,
             room: DiskPressure::Low,
         }
@@ -215,7 +212,7 @@ mod tests {
                 holders: held,
                 known: true,
                 leader: owners.first(),
-                put_off: PutOff::Nothing,
+                backoff: Backoff::Nothing,
                 scanned: true,
                 room,
             }
@@ -244,13 +241,13 @@ mod tests {
             holders: &held,
             known: true,
             leader: Some(&me),
-            put_off: PutOff::Nothing,
+            backoff: Backoff::Nothing,
             scanned: false,
             room: DiskPressure::Low,
         };
         assert_eq!(situation.action(), Action::Nothing);
         assert!(situation.is_under_replicated());
-        assert_eq!(PlanInput { scanned: true, put_off: PutOff::All, ..situation }.action(), Action::Nothing);
+        assert_eq!(PlanInput { scanned: true, backoff: Backoff::All, ..situation }.action(), Action::Nothing);
     }
 
     fn any_state() -> impl Strategy<Value = Option<HolderState>> {
@@ -276,7 +273,7 @@ mod tests {
             let held: Vec<_> = all.iter().cloned().zip(&states).filter_map(|(n, s)| s.map(|s| (n, s))).collect();
             let act = |me: &NodeName| PlanInput {
                 me, owners, owners_wanted: owners.len(), holders: &held, known: true,
-                leader: owners.first(), put_off: PutOff::Nothing, scanned: true, room: DiskPressure::Low,
+                leader: owners.first(), backoff: Backoff::Nothing, scanned: true, room: DiskPressure::Low,
             }.action();
             let fetches = all.iter().filter(|me| act(me) == Action::Fetch).count();
             prop_assert!(fetches <= 1);

@@ -1,4 +1,4 @@
-//! What a node is about to do with one key, and what it waits for, in words. Pure.
+//! Explains a node's plan for a key, and what blocks it (pure).
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct PlannedAction {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum IntendedAction {
-    /// All is as it should be here.
+    /// No action is needed.
     Nothing,
     /// Copy it from a node that has it.
     Copy,
@@ -54,8 +54,7 @@ pub(crate) struct Blockers {
     pub(crate) ahead: Option<usize>,
 }
 
-/// The planned action for `wish`, the intention without any blocker, with the first blocker.
-/// `under_replicated`: the wish is a repair.
+/// Pairs the unblocked action `wish` with its first blocker. `under_replicated` marks a repair.
 pub(crate) fn intention(
     wish: Action,
     under_replicated: bool,
@@ -78,40 +77,40 @@ fn obstacle(wish: Action, under_replicated: bool, room: DiskPressure, obstacles:
     let takes = matches!(wish, Action::Copy | Action::Fetch | Action::Renew);
     let seconds = |left: Duration| format!("{:.1} s", left.as_secs_f64());
     if draining {
-        return Some("it is on its way out of service".into());
+        return Some("the node is draining or stopping".into());
     }
     if scanning {
-        return Some("its own disk has not been read to the end; the key may be there".into());
+        return Some("the disk scan is still running and may find the key".into());
     }
     if let Some(left) = settling {
-        return Some(format!("the members changed lately: for {}", seconds(left)));
+        return Some(format!("membership changed recently; settling for {}", seconds(left)));
     }
     if takes && room == DiskPressure::Full {
-        return Some("its disk is full: it takes no new keys".into());
+        return Some("the disk is full, so the node accepts no new keys".into());
     }
     if takes && room == DiskPressure::High && !under_replicated {
-        return Some("there is little space on its disk, and the key has its replicas elsewhere".into());
+        return Some("disk space is low, and the key has enough replicas elsewhere".into());
     }
     if takes && running {
-        return Some("it is under way".into());
+        return Some("in progress".into());
     }
     if takes && let Some(left) = back_off {
-        return Some(format!("after a failure or a start, it waits: the next attempt is in {}", seconds(left)));
+        return Some(format!("backing off after a failure or restart; the next attempt is in {}", seconds(left)));
     }
     if takes && let Some(left) = holding {
-        return Some(format!("members were lost, and not all repair at once: for {}", seconds(left)));
+        return Some(format!("repairs are staggered after a member loss; starting in {}", seconds(left)));
     }
     if takes && relayed {
-        return Some("another owner gets it first, and gives it to this one".into());
+        return Some("another owner gets the key first and passes it on".into());
     }
     if wish == Action::Trim && disputed {
-        return Some("members have different settings (see `status`), so another one may count on this copy".into());
+        return Some("members have different settings (see `status`), so another one may rely on this copy".into());
     }
     match (takes, ahead, trim) {
-        (true, Some(0), _) => Some("it is next in the queue".into()),
-        (true, Some(ahead), _) => Some(format!("{ahead} keys are before it in the queue")),
-        (false, _, Some(left)) if left.is_zero() => Some("all owners have to vouch for their copies".into()),
-        (false, _, Some(left)) => Some(format!("the trim delay: {}, then all owners have to vouch", seconds(left))),
+        (true, Some(0), _) => Some("next in the queue".into()),
+        (true, Some(ahead), _) => Some(format!("queued behind {ahead} keys")),
+        (false, _, Some(left)) if left.is_zero() => Some("all owners must vouch for their copies".into()),
+        (false, _, Some(left)) => Some(format!("the trim delay ends in {}; then all owners must vouch", seconds(left))),
         _ => None,
     }
 }
@@ -157,7 +156,7 @@ mod tests {
         }
         said.push(says(Action::Copy, DiskPressure::Low, obstacles).unwrap());
         for (said, expected) in
-            said.iter().zip(["out of service", "changed lately: for 1.0 s", "in 2.0 s", "for 3.0 s", "7 keys", "next"])
+            said.iter().zip(["draining", "settling for 1.0 s", "in 2.0 s", "starting in 3.0 s", "7 keys", "next"])
         {
             assert!(said.contains(expected), "{said}");
         }

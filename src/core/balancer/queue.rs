@@ -1,9 +1,7 @@
-//! The copies and fetches that this node has to make, pure: which wait, in which order, and how
-//! many run.
+//! The queue of this node's repairs and moves (pure).
 //!
-//! Repairs go before moves. The queue holds only keys, not plans: the plan for a key is made anew
-//! when its turn comes, since much may have happened. It is bounded; the next walk over all keys
-//! finds refused keys again, and is due as soon as there is a place.
+//! Repairs go before moves. The queue holds keys rather than plans, because a plan may be outdated when its turn comes.
+//! It is bounded: keys that do not fit are found by another sweep as soon as there is space.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +28,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// An empty queue of which at most `running_max` run at once, and at most `waiting_max` wait.
+    /// Creates a queue with limits on running and waiting keys.
     pub(crate) fn new(running_max: usize, waiting_max: usize) -> Self {
         let (repairs, moves, running) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         Self { running_max, waiting_max, repairs, moves, running, refused: false }
@@ -52,14 +50,13 @@ impl Queue {
         };
     }
 
-    /// Removes a key that is not wanted any more. A running update goes on.
+    /// Removes a key that is not wanted any more. A running update continues.
     pub(crate) fn forget(&mut self, key: &Key) {
         self.repairs.remove(key);
         self.moves.remove(key);
     }
 
-    /// The next key to work on, if there is a place. It counts as running until
-    /// [`Queue::finished`].
+    /// Returns the next key, if the concurrency limit allows. It counts as running until [`Queue::finished`].
     pub(crate) fn next(&mut self) -> Option<Key> {
         if self.running.len() >= self.running_max {
             return None;
@@ -74,34 +71,34 @@ impl Queue {
         self.running.remove(key);
     }
 
-    /// Whether a walk should look for refused keys now, since there are places. Returns true once.
+    /// Returns true once when there is space again for keys that did not fit.
     pub(crate) fn take_refused(&mut self) -> bool {
         self.waiting() < self.waiting_max / 2 && std::mem::take(&mut self.refused)
     }
 
-    /// How many keys come before this one, if it waits.
+    /// Returns how many keys come before this one, if it waits.
     pub(crate) fn ahead_of(&self, key: &Key) -> Option<usize> {
-        // Counts by walking, because only people ask for this.
+        // A linear scan is fine, because only operators ask for this.
         let place = |waiting: &BTreeSet<Key>| waiting.contains(key).then(|| waiting.range::<Key, _>(..key).count());
         place(&self.repairs).or_else(|| place(&self.moves).map(|place| self.repairs.len() + place))
     }
 
-    /// Whether an update of the key runs.
+    /// Returns whether an update of the key runs.
     pub(crate) fn is_running(&self, key: &Key) -> bool {
         self.running.contains(key)
     }
 
-    /// The number of waiting keys.
+    /// Returns the number of waiting keys.
     pub(crate) fn waiting(&self) -> usize {
         self.repairs.len() + self.moves.len()
     }
 
-    /// The number of running keys.
+    /// Returns the number of running keys.
     pub(crate) fn running(&self) -> usize {
         self.running.len()
     }
 
-    /// Whether there is nothing to do.
+    /// Returns whether there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting() == 0 && self.running.is_empty() && !self.refused
     }

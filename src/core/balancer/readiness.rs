@@ -2,10 +2,9 @@
 //!
 //! - Members are discovered one by one, so a node waits until they are *settled*: the same for a
 //!   while. A plan that is made on half of them is undone a moment later.
-//! - When the ring has lost a member that died, each node *holds* for a moment of its own, so that
-//!   not all begin to repair at once.
-//! - A walk over all keys (a *sweep*) goes part by part, one part at a time. Every request for a
-//!   sweep gets a whole one that begins after the request.
+//! - After a member's death, each node *holds* for a random delay, which staggers the repairs.
+//! - A *sweep* checks all keys, one page at a time. Every request for a sweep gets a complete one that starts after the
+//!   request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,12 +22,12 @@ const ARRIVAL_SETTLES: u32 = 5;
 /// Share of the repair delay by which nodes differ in when they begin to repair.
 const JITTER_SHARE: f64 = 0.25;
 
-/// Whether this node is still learning what the others hold.
+/// Returns whether this node is still learning what the others hold.
 pub(crate) fn is_joining(view: &View) -> bool {
     view.member(view.me()).is_none_or(|member| member.state == MemberState::Joining)
 }
 
-/// Whether the members are such that a node may act on them.
+/// Tracks whether membership is stable enough to act on.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     /// How long the members have to stay the same.
@@ -40,27 +39,26 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// The readiness of a node that has made no plans yet.
+    /// Returns the readiness of a node that has made no plans yet.
     pub(crate) fn new(config: &NodeConfig, view: &View) -> Self {
         let (settle, repair_delay) = (config.profile.settle(), config.repair_delay);
         Self { settle, repair_delay, ring: view.ring().clone(), held_until: Duration::ZERO }
     }
 
-    /// When the members will have been the same for long enough. While a member is about to take
-    /// its place on the ring, that is later: after a start of the whole cluster not all are ready
-    /// at once.
+    /// Returns when the members will have been the same for long enough. While a member is about to take its place on
+    /// the ring, that is later: after a start of the whole cluster not all are ready at once.
     pub(crate) fn settled_at(&self, view: &View) -> Duration {
         let arriving = if view.is_a_member_arriving() { self.settle * ARRIVAL_SETTLES } else { Duration::ZERO };
         view.since() + self.settle + arriving
     }
 
-    /// Whether the members are the same for long enough, and this node knows what they hold.
+    /// Returns whether the members are the same for long enough, and this node knows what they hold.
     pub(crate) fn is_settled(&self, view: &View, now: Duration) -> bool {
         now >= self.settled_at(view) && !is_joining(view)
     }
 
-    /// Whether work on keys may begin. `draw` is the share (0 to 1) of the longest pause for which
-    /// this node waits when the ring has lost a dead member.
+    /// Returns whether work on keys may begin. `draw` is the share (0 to 1) of the longest pause for which this node
+    /// waits when the ring has lost a dead member.
     pub(crate) fn may_begin(&mut self, view: &View, now: Duration, draw: impl FnOnce() -> f64) -> bool {
         if !Arc::ptr_eq(&self.ring, view.ring()) {
             let died = |name: &NodeName| view.member(name).is_some_and(|member| member.state == MemberState::Dead);
@@ -73,13 +71,13 @@ impl Readiness {
         self.is_settled(view, now) && now >= self.held_until
     }
 
-    /// Until when no work begins because the ring has lost a member.
+    /// Returns until when no work begins because the ring has lost a member.
     pub(crate) fn held_until(&self) -> Duration {
         self.held_until
     }
 }
 
-/// Walks over all keys, at intervals and on request.
+/// Scans all keys, at intervals and on request.
 #[derive(Debug)]
 pub(crate) struct Sweep {
     interval: Duration,
@@ -106,28 +104,28 @@ pub(crate) enum Next {
 }
 
 impl Sweep {
-    /// The first walk is due at `now`, and then one each `interval`.
+    /// Schedules the first sweep for `now`, and then one per `interval`.
     pub(crate) fn new(now: Duration, interval: Duration) -> Self {
         Self { interval, next: now, walk: Walk::Idle }
     }
 
-    /// Whether it is time for a walk.
+    /// Returns whether it is time for a walk.
     pub(crate) fn is_due(&self, now: Duration) -> bool {
         now >= self.next
     }
 
-    /// Whether no walk is in progress.
+    /// Returns whether no walk is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.walk, Walk::Idle)
     }
 
-    /// The next walk is due at `at`.
+    /// Schedules the next sweep for `at`.
     pub(crate) fn schedule(&mut self, at: Duration) {
         self.next = at;
     }
 
-    /// Requests a walk. Returns whether the caller has to request the first part now; otherwise
-    /// another walk follows the present one.
+    /// Requests a walk. Returns whether the caller has to request the first part now; otherwise another walk follows
+    /// the current one.
     pub(crate) fn begin(&mut self, now: Duration) -> bool {
         self.next = now + self.interval;
         match &mut self.walk {
@@ -157,7 +155,7 @@ impl Sweep {
         }
     }
 
-    /// The members changed, so that the present plans are obsolete.
+    /// Aborts the sweep after a membership change.
     pub(crate) fn interrupt(&mut self) {
         self.walk = Walk::Idle;
     }
@@ -176,7 +174,7 @@ mod tests {
         NodeName::new(format!("n{number}")).unwrap()
     }
 
-    /// Members in these states, of which this node is the first. Those that serve are on the ring.
+    /// Returns members in these states, of which this node is the first. Those that serve are on the ring.
     fn view(since: Duration, states: &[MemberState]) -> View {
         let member = |(number, state): (usize, &MemberState)| Member {
             name: name(number),
@@ -246,8 +244,7 @@ mod tests {
             parts in 1..4_usize,
         ) {
             let mut sweep = Sweep::new(Duration::ZERO, seconds(60));
-            // The requested part, and whether a request waits for a walk that has not begun, or for
-            // the present one.
+            // The requested part, and whether a request waits for a walk that has not begun, or for the current one.
             let (mut asked, mut unserved, mut served) = (None, false, false);
             let seen = |sweep: &mut Sweep, part: usize| {
                 sweep.seen((part + 1 < parts).then(|| Key::new(format!("k{part}")).unwrap()))

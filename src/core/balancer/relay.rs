@@ -1,4 +1,4 @@
-//! The way of a key to many owners: each gives it to two others. Pure.
+//! Distributes a key to many owners along a binary tree (pure).
 //!
 //! ```text
 //!   owner 0 --> 1, 2      1 --> 3, 4      2 --> 5, 6      3 --> 7, 8   ...
@@ -21,8 +21,8 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it waits for the end of that copy. A slow one must not delay all that come after it.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The owner that gives a key to `me`; `None` if `me` may copy it from any holder, also because all other owners
-/// have it. `owners` has the best first.
+/// Returns the owner that gives a key to `me`; `None` if `me` may copy it from any holder, also because all other
+/// owners have it. `owners` has the best first.
 pub(crate) fn giver<'o>(
     owners: &'o [NodeName],
     holders: &[(NodeName, HolderState)],
@@ -43,8 +43,8 @@ pub(crate) struct Relays {
 }
 
 impl Relays {
-    /// Whether this node still waits for `key` at `now`. `giver`: the claim of the owner that gives it, or `None`
-    /// without one.
+    /// Returns whether this node still waits for `key` at `now`. `giver`: the claim of the owner that gives it, or
+    /// `None` without one.
     pub(crate) fn waits(&mut self, key: &Key, now: Duration, giver: Option<Option<HolderState>>) -> bool {
         let patience = match giver {
             None | Some(Some(HolderState::Ready | HolderState::Failed)) => {
@@ -63,7 +63,7 @@ impl Relays {
         waits
     }
 
-    /// This node does not have to copy `key` any more.
+    /// Stops waiting for `key`.
     pub(crate) fn remove(&mut self, key: &Key) {
         self.since.remove(key);
         self.looks.remove(key);
@@ -78,7 +78,7 @@ impl Relays {
         self.looks.get(key).is_some()
     }
 
-    /// Whether this node waits for no key.
+    /// Returns whether this node waits for no key.
     pub(crate) fn is_empty(&self) -> bool {
         self.looks.is_empty()
     }

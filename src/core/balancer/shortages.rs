@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use crate::{config::REPLICAS_MAX, key::Key};
 
-/// The keys, each with how many nodes should keep it, counted by that number so that a query costs
-/// nothing.
+/// The under-replicated keys, with a histogram of their required replica counts.
 #[derive(Debug, Default)]
 pub(crate) struct Shortages {
     keys: BTreeMap<Key, Short>,
@@ -41,27 +40,27 @@ impl Shortages {
         }
     }
 
-    /// How many keys there are.
+    /// Returns how many keys there are.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// The first of them that begin with `prefix`, in order.
+    /// Returns the first of them that begin with `prefix`, in order.
     pub(crate) fn first(&self, prefix: &str, limit: usize) -> Vec<(Key, Short)> {
         let from = self.keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let matching = from.take_while(|(key, _)| key.as_str().starts_with(prefix));
         matching.take(limit).map(|(key, short)| (key.clone(), *short)).collect()
     }
 
-    /// Those after the key `after`, up to and including `last`.
+    /// Returns the keys after `after`, up to and including `last`.
     pub(crate) fn between(&self, after: Option<&Key>, last: Option<&Key>) -> impl Iterator<Item = &Key> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         let keys = self.keys.range::<Key, _>((after, Bound::Unbounded)).map(|(key, _)| key);
         keys.take_while(move |key| last.is_none_or(|last| *key <= last))
     }
 
-    /// The largest number of nodes that should keep one of them; 0 if there is none.
-    pub(crate) fn most_asked(&self) -> usize {
+    /// Returns the largest number of nodes that should keep one of them; 0 if there is none.
+    pub(crate) fn max_replicas(&self) -> usize {
         self.by_asked.iter().rposition(|keys| *keys > 0).unwrap_or(0)
     }
 }
@@ -76,7 +75,7 @@ mod tests {
         let mut shortages = Shortages::default();
         let mut note = |text: &str, asked| {
             shortages.note(Duration::ZERO, &key(text), asked);
-            (shortages.len(), shortages.most_asked())
+            (shortages.len(), shortages.max_replicas())
         };
         assert_eq!(note("a", None), (0, 0));
         assert_eq!(note("a", Some(2)), (1, 2));

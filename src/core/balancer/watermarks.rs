@@ -1,32 +1,27 @@
-//! Whether this node has space for new keys, with two watermarks between which the state does not
-//! change, and how fast it frees space. Pure.
+//! Tracks disk pressure with two watermarks, and paces evictions (pure).
 //!
 //! ```text
 //!   share of the disk   0 ---------- low ---------- high ---------- 1
 //!   pressure                 low            high            full          until it is below low, then low again
 //! ```
 //!
-//! A node with full pressure takes no new keys and gives copies up. One with high pressure takes
-//! keys that are new or lack replicas, but does not copy keys only because they belong here by the
-//! ring: otherwise, copies that were given up on a node whose share is too large for its disk would
-//! return as soon as it is below the low watermark, and be given up again.
+//! A full node accepts no new keys and evicts copies. Under high pressure, a node accepts new and under-replicated keys
+//! but does not rebalance. Otherwise, a node whose share exceeds its disk would copy and evict the same keys forever.
 
 use std::time::Duration;
 
 use crate::{config::NodeConfig, provider::Capacity};
 
-/// Keys that are given up in one round.
+/// The most evictions per round.
 const RELEASES_MAX: usize = 256;
-/// The shortest and the longest pause between two rounds: time for the owners to vouch, for the
-/// data to go, and for the disk to show it. The pause grows while releases free nothing, because
-/// something else fills the disk.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The range of the pause between rounds, which allows for vouching, deletion and measuring. It grows while evictions
+/// free nothing, because something else is filling the disk.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The longest pause while no node has space and each request for a new key waits for some.
-const PAUSE_URGENT_MAX: Duration = Duration::from_secs(20);
-/// A node that is full again within this time after it freed space waits before it frees space
-/// again, each time for longer.
-const SOON: Duration = Duration::from_secs(600);
+const URGENT_BACKOFF_MAX: Duration = Duration::from_secs(20);
+/// A node that is full again within this time backs off before it evicts again.
+const REFILL_WINDOW: Duration = Duration::from_secs(600);
 
 /// How scarce the disk space is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,8 +67,8 @@ impl DiskWatermarks {
         self.shortages += u64::from(self.pressure != DiskPressure::Low);
     }
 
-    /// Whether there is space for everything now, and was not at some time since `before`. Updates measure, too, so a
-    /// shortage may begin and end between two looks of the caller.
+    /// Returns whether there is space for everything now, and was not at some time since `before`. Updates measure,
+    /// too, so a shortage may begin and end between two looks of the caller.
     pub(crate) fn is_relieved_since(&self, before: &Self) -> bool {
         self.pressure == DiskPressure::Low
             && (before.pressure != DiskPressure::Low || self.shortages > before.shortages)
@@ -87,9 +82,8 @@ impl DiskWatermarks {
         self.seen
     }
 
-    /// How many of `held` keys have to go until the node is below the low watermark, if all have
-    /// the same size and nothing else is on the disk. If there is other data, this is too few, and
-    /// another round follows.
+    /// Returns how many of `held` keys have to go until the node is below the low watermark, if all have the same size
+    /// and nothing else is on the disk. If there is other data, this is too few, and another round follows.
     fn releases(self, held: usize) -> usize {
         let Some(Capacity { used, total }) = self.seen else { return 0 };
         let excess = used as f64 - self.low * total as f64;
@@ -115,9 +109,8 @@ pub(crate) struct EvictionBackoff {
 }
 
 impl EvictionBackoff {
-    /// Whether a round begins now, for a node that holds `held` keys; if so, how many it gives up.
-    /// `urgent`: no node has free disk space, and even only copies may go, so that no other node
-    /// makes them again.
+    /// Returns how many of the `held` keys to evict, if a round is due. `urgent` means that all nodes are full and last
+    /// copies may be evicted.
     pub(crate) fn begin(&mut self, now: Duration, room: &DiskWatermarks, held: usize, urgent: bool) -> Option<usize> {
         let used = room.capacity().filter(|_| room.pressure() == DiskPressure::Full).map(|capacity| capacity.used);
         let Some(used) = used else {
@@ -127,20 +120,19 @@ impl EvictionBackoff {
             return None;
         };
         if self.used.is_none() {
-            // Full again, so soon: the cluster may have too little space for all copies, and those
-            // that this node gives up are made elsewhere, and so on. The less often, the better.
-            let soon = !urgent && self.relieved.is_some_and(|at| now < at + SOON);
-            self.rest = if soon { (self.rest * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { Duration::ZERO };
+            // The cluster may be too small for all replicas, so that evicted copies just move around. Back off.
+            let soon = !urgent && self.relieved.is_some_and(|at| now < at + REFILL_WINDOW);
+            self.rest = if soon { (self.rest * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) } else { Duration::ZERO };
             (self.next, self.pause, self.used) = (now + self.rest, Duration::ZERO, Some(u64::MAX));
         }
         if urgent {
-            self.next = self.next.min(self.began + PAUSE_URGENT_MAX);
+            self.next = self.next.min(self.began + URGENT_BACKOFF_MAX);
         }
         if now < self.next {
             return None;
         }
         let in_vain = self.used.is_some_and(|before| used >= before);
-        self.pause = if in_vain { (self.pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+        self.pause = if in_vain { (self.pause * 2).min(BACKOFF_MAX) } else { BACKOFF_MIN };
         self.used = Some(used);
         self.began = now;
         self.next = now + self.pause;

@@ -1,4 +1,4 @@
-//! What programs learn about intents: the pins, and the result of writing an intent.
+//! The public types for pins and for the results of writing intents.
 
 use serde::Serialize;
 
@@ -18,13 +18,13 @@ pub struct Pin {
     pub replicas: usize,
 }
 
-/// An intent that is durable.
+/// The acknowledgement of a durable pin, unpin or forget.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct IntentAck {
     /// The key or pattern.
     pub key: Key,
-    /// Members on whose disk it is, by name.
+    /// The members that have persisted it, ordered by name.
     pub confirmed: Vec<NodeName>,
     /// Members that do not have it yet. They get it once they can be reached.
     #[serde(rename = "lacking")]
@@ -68,34 +68,34 @@ pub struct PendingMember {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IntentError {
-    /// No such number of replicas. Nothing was changed.
-    #[error("a key can be kept on 1 to {REPLICAS_MAX} nodes, not on {0}")]
+    /// The replica count is out of range. Nothing was changed.
+    #[error("replicas must be 1 to {REPLICAS_MAX}, not {0}")]
     Replicas(usize),
     /// The key may not be fetched, so it cannot be kept. Nothing was changed.
-    #[error("{key} cannot be kept: {reason}")]
+    #[error("cannot pin {key}: {reason}")]
     Refused {
         /// The key.
         key: Key,
         /// The rule.
         reason: String,
     },
-    /// Only keys can be forgotten, no patterns. Nothing was changed.
-    #[error("{0} is a pattern; only a key can be forgotten")]
+    /// [`Client::forget`](crate::Client::forget) got a pattern; use
+    /// [`Client::forget_matching`](crate::Client::forget_matching). Nothing was changed.
+    #[error("forget takes a key, not a pattern: {0}")]
     Pattern(Key),
-    /// The catalog is full. Nothing was changed; unpinned keys are dropped from it after a week.
-    #[error("the catalog has no room for more than {limit}")]
+    /// The catalog is full. Nothing was changed. Unpins and forgets expire from it after a week.
+    #[error("the catalog is full: the limit is {limit}")]
     Full {
         /// How many it holds.
         limit: usize,
     },
-    /// This node's disk failed. The intent may or may not hold; send it again.
-    #[error("it could not be written to disk: {0}")]
+    /// This node's disk failed. The intent may or may not apply; retry.
+    #[error("cannot write the change to disk: {0}")]
     Disk(String),
-    /// An observer has no disk of its own, and no member that has one could be reached. The intent
-    /// may or may not hold; send it again.
-    #[error("no member could write it down")]
+    /// This node is an observer, and no member was reachable. The intent may or may not apply; retry.
+    #[error("no member could record the change")]
     NobodyReached,
-    /// The node is stopping or recovering. The intent may or may not hold; send it again.
+    /// The node is stopping or recovering. The intent may or may not apply; retry.
     #[error("this node is stopping or recovering")]
     Stopping,
 }

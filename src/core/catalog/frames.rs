@@ -1,5 +1,4 @@
-//! The form of the catalog's log, pure: frames with checksums, and how to read a log that was
-//! damaged.
+//! The format of the catalog log (pure): checksummed frames, and recovery from damage.
 //!
 //! ```text
 //!   frame = length of the entries (u32), checksum of them (u64), entries
@@ -59,7 +58,7 @@ pub(crate) struct Found {
     pub(crate) is_coarse: bool,
 }
 
-/// The frames for `entries`: one for each, and a forget together with the entry that it is pending.
+/// Returns the frames for `entries`: one for each, and a forget together with the entry that it is pending.
 pub(crate) fn write(entries: &[Entry]) -> io::Result<Vec<u8>> {
     let mut pending: BTreeMap<(&Key, &Stamp), &Entry> = BTreeMap::new();
     pending.extend(entries.iter().filter_map(|entry| match entry {
@@ -112,7 +111,7 @@ pub(crate) fn read(bytes: &[u8]) -> Found {
     found
 }
 
-/// The number of bytes before the next whole frame, at least one.
+/// Returns the number of bytes before the next whole frame, at least one.
 fn search(bytes: &[u8], budget: &mut usize) -> Option<usize> {
     (1..bytes.len()).find(|&at| {
         let plausible = body(&bytes[at..]).filter(|body| begins_like_entries(body) && body.len() <= *budget);
@@ -123,13 +122,12 @@ fn search(bytes: &[u8], budget: &mut usize) -> Option<usize> {
     })
 }
 
-/// Whether `body` begins with a number of entries, as the codec writes it, and the number of a
-/// variant.
+/// Returns whether `body` begins with a number of entries, as the codec writes it, and the number of a variant.
 fn begins_like_entries(body: &[u8]) -> bool {
     matches!(body, [1..=250, 0..=3, ..] | [251, _, _, 0..=3, ..])
 }
 
-/// The body of the frame at the beginning, if it is complete.
+/// Returns the body of the frame at the beginning, if it is complete.
 fn body(bytes: &[u8]) -> Option<&[u8]> {
     let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
     rest.get(..u32::from_le_bytes(head[..4].try_into().ok()?) as usize)
@@ -157,7 +155,7 @@ pub(crate) mod tests {
         Record { key: Key::new(format!("k{number}")).unwrap(), stamp, intent: Intent::Pin { replicas: 2 } }
     }
 
-    /// All entries in one frame, as earlier versions wrote it.
+    /// Returns all entries in one frame, as earlier versions wrote it.
     pub(crate) fn coarse(entries: &[Entry]) -> Vec<u8> {
         frame(&entries.iter().collect::<Vec<_>>()).unwrap()
     }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// far below the clock of a machine whose battery died.
 pub(crate) const DRIFT_MAX_MS: u64 = 60_000;
 
-/// A moment: wall clock in milliseconds since 1970, and a counter within it.
+/// A moment: wall clock in milliseconds since the Unix epoch, and a counter within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub(crate) struct HlcTimestamp {
     pub(crate) ms: u64,
@@ -30,8 +30,8 @@ pub(crate) struct HlcTimestamp {
 }
 
 impl HlcTimestamp {
-    /// The time before which records are old: `kept_ms` before the earliest of the members' `clocks`. By a clock that is far
-    /// ahead, the others would take for obsolete what they have just acknowledged.
+    /// Returns the tombstone horizon: `kept_ms` before the earliest of the members' `clocks`. Going by a fast clock
+    /// would make freshly acknowledged records obsolete.
     pub(crate) fn floor(kept_ms: u64, clocks: impl Iterator<Item = u64>) -> Self {
         Self { ms: clocks.min().unwrap_or_default().saturating_sub(kept_ms), count: 0 }
     }
@@ -53,7 +53,7 @@ pub(crate) struct HybridClock {
 }
 
 impl HybridClock {
-    /// The wall clock without its jumps. `uptime` is monotonic.
+    /// Returns the wall clock without its jumps. `uptime` is monotonic.
     pub(crate) fn physical(&mut self, wall_ms: u64, uptime: Duration) -> u64 {
         if let Some((wall, at)) = self.anchor {
             let passed = u64::try_from(uptime.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
@@ -66,7 +66,7 @@ impl HybridClock {
         wall_ms
     }
 
-    /// A new time, later than all that this clock returned or followed, and later than `known`.
+    /// Returns a timestamp later than `known` and than all that this clock has issued or observed.
     pub(crate) fn after(&mut self, physical_ms: u64, known: HlcTimestamp) -> HlcTimestamp {
         let now = HlcTimestamp { ms: physical_ms, count: 0 };
         self.last = if now > self.last { now } else { self.last.next() };

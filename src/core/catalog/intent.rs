@@ -1,4 +1,4 @@
-//! What a client asks for a key, as nodes store and send it.
+//! Pins, unpins and forgets, as nodes store and send them.
 
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
@@ -14,7 +14,7 @@ use crate::{
 pub(crate) enum Intent {
     /// Keep the key on `replicas` nodes, even if no client requests it.
     Pin { replicas: u8 },
-    /// Keep the key as any other.
+    /// Remove the pin.
     Unpin,
     /// Drop every copy that exists by now.
     Forget,
@@ -36,7 +36,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Whether a record from a peer or a disk is valid.
+    /// Returns whether a record from a peer or a disk is valid.
     pub(crate) fn is_valid(&self) -> bool {
         match self.intent {
             Intent::Pin { replicas } => (1..=REPLICAS_MAX).contains(&usize::from(replicas)),
@@ -45,8 +45,8 @@ impl Record {
     }
 }
 
-/// Whether a pin of `key` is a pattern: `*` stands for any run of characters, slashes included, `?`
-/// for any single one.
+/// Returns whether a pin of `key` is a pattern: `*` stands for any run of characters, slashes included, `?` for any
+/// single one.
 pub(crate) fn is_pattern(key: &Key) -> bool {
     key.as_str().contains(['*', '?'])
 }

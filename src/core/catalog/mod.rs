@@ -1,13 +1,12 @@
 //! The catalog: the intents of clients for keys, as opposed to the claims of nodes (pure). Pins and
 //! forgets, for every node's disk.
 //!
-//! `intent` is one of them, `hlc` its time stamp, `state` all of them, `policy` what readers see,
-//! `frames` the form on disk, and `acknowledged` what programs get.
+//! `intent` defines a record, `hlc` its timestamp, `state` the merged set, `policy` the index for readers, `frames` the
+//! disk format, and `acknowledged` the public results.
 //!
-//! **The promise.** A node acknowledges a pin, unpin or forget when it is on its own disk and it
-//! has asked every other member to record it too. The answer names the members that have written
-//! it, those that have not, and why. The latter catch up by themselves. So an acknowledged intent
-//! survives kill -9 of all nodes at once.
+//! **The promise.** A node acknowledges a pin, unpin or forget when it is on its own disk and it has asked every other
+//! member to record it too. The reply names the members that have written it, those that have not, and why. The latter
+//! catch up by themselves. So an acknowledged intent survives kill -9 of all nodes at once.
 
 mod acknowledged;
 pub(crate) mod frames;

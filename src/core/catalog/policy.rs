@@ -1,8 +1,8 @@
-//! What readers see of the catalog: how many replicas a key should have, and whether it has to be
-//! dropped. Reads need no lock, no wait and no allocation, since every lookup of owners makes one.
+//! The catalog's index for readers: each key's replica count and forget state. Reads are lock-free, because every
+//! lookup of owners needs one.
 //!
-//! Replicas of a key, first match: its own pin; the largest count of the patterns that match it;
-//! the longest of its prefixes in the settings; the setting for all keys.
+//! A key's replica count is the first of: its own pin; the highest matching pattern; its parent's pin; the longest
+//! configured prefix; the default.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,7 @@ pub(crate) struct PolicyIndex {
     patterns: ArcSwap<Vec<Pattern>>,
     prefixes: BTreeMap<String, usize>,
     replicas: usize,
-    /// Is told of what changes.
+    /// The listener for changes.
     changes: Option<Arc<dyn Changes>>,
 }
 
@@ -54,7 +54,7 @@ impl PolicyIndex {
         }
     }
 
-    /// The same, telling `changes` which keys have another policy than before.
+    /// Reports keys with a changed policy to `changes`.
     pub(crate) fn telling(self, changes: Arc<dyn Changes>) -> Self {
         Self { changes: Some(changes), ..self }
     }
@@ -69,17 +69,17 @@ impl PolicyIndex {
         (self.parent_of)(key)
     }
 
-    /// How many nodes should keep `key`.
+    /// Returns how many nodes should keep `key`.
     pub(crate) fn replicas(&self, key: &Key) -> usize {
         self.pinned(key).map_or_else(|| self.configured(key), usize::from)
     }
 
-    /// How many nodes should keep `key` if it is not pinned.
+    /// Returns how many nodes should keep `key` if it is not pinned.
     pub(crate) fn configured(&self, key: &Key) -> usize {
         of_prefix(&self.prefixes, key).map_or(self.replicas, |(_, replicas)| *replicas)
     }
 
-    /// Whether a prefix sets how many nodes should keep `key` if it is not pinned.
+    /// Returns whether a prefix sets how many nodes should keep `key` if it is not pinned.
     pub(crate) fn has_prefix(&self, key: &Key) -> bool {
         of_prefix(&self.prefixes, key).is_some()
     }
@@ -95,18 +95,18 @@ impl PolicyIndex {
         self.standing(key).pinned.or_else(|| matching.map(|pattern| pattern.replicas).max())
     }
 
-    /// The policy of the catalog for `key` itself.
+    /// Returns the policy of the catalog for `key` itself.
     pub(crate) fn standing(&self, key: &Key) -> KeyPolicy {
         self.standings.pin().get(key).copied().unwrap_or_default()
     }
 
-    /// Keys that are pinned by themselves, in no order.
+    /// Returns the individually pinned keys, in no order.
     pub(crate) fn pinned_keys(&self) -> Vec<Key> {
         let standings = self.standings.pin();
         standings.iter().filter(|(_, standing)| standing.pinned.is_some()).map(|(key, _)| key.clone()).collect()
     }
 
-    /// From now on shows the state of `keys` in `catalog`.
+    /// Publishes the state of `keys` in `catalog`.
     pub(crate) fn show<'a>(&self, catalog: &Catalog, keys: impl IntoIterator<Item = &'a Key>) {
         let (standings, mut patterns) = (self.standings.pin(), false);
         for key in keys {
@@ -123,7 +123,7 @@ impl PolicyIndex {
         }
     }
 
-    /// From now on shows `catalog` alone; meanwhile readers never see less than both agree on.
+    /// Replaces the index with `catalog`. Unchanged entries stay visible throughout.
     pub(crate) fn show_all(&self, catalog: &Catalog) {
         let before: BTreeSet<Key> = self.standings.pin().keys().cloned().collect();
         self.show(catalog, catalog.keys().chain(&before));

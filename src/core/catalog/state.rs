@@ -127,8 +127,8 @@ impl Catalog {
         true
     }
 
-    /// The records that are not among another node's records of the keys after `after`. Once those are merged, these are the
-    /// ones that the node lacks.
+    /// Returns the records that are not among another node's records of the keys after `after`. Once those are merged,
+    /// these are the ones that the node lacks.
     pub(crate) fn not_in(&self, after: Option<&Key>, page: &Page) -> Vec<Record> {
         let there: BTreeSet<&Record> = page.records.iter().collect();
         let begin = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -155,7 +155,7 @@ impl Catalog {
         Merged { news, dropped: over.into_iter().map(|record| record.key).collect() }
     }
 
-    /// From now on, every record of `floor` or before that is not here is obsolete.
+    /// Raises the floor. Older records that are absent here count as obsolete.
     pub(crate) fn raise_floor(&mut self, floor: HlcTimestamp) {
         self.floor = self.floor.max(floor);
     }
@@ -176,7 +176,7 @@ impl Catalog {
         over.into_iter().map(|record| record.key).collect()
     }
 
-    /// The part after `after`, of `size` records or one more.
+    /// Returns the part after `after`, of `size` records or one more.
     pub(crate) fn page(&self, after: Option<&Key>, size: usize) -> Page {
         let begin = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut page = Page { floor: self.floor, records: Vec::new(), next: None };
@@ -190,43 +190,42 @@ impl Catalog {
         page
     }
 
-    /// All records.
+    /// Returns all records.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         self.entries.iter().flat_map(|(key, entry)| entry.records(key))
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.records
     }
 
-    /// The latest time of a record for `key`.
+    /// Returns the latest time of a record for `key`.
     pub(crate) fn latest(&self, key: &Key) -> HlcTimestamp {
         let entry = self.entries.get(key);
         let times = entry.into_iter().flat_map(|entry| entry.records(key)).map(|record| record.stamp.time);
         times.max().unwrap_or_default().max(self.floor)
     }
 
-    /// The time of a record for the same key that counts for more than `record`, if there is one. It may
-    /// be the same time: then the names of their nodes decide.
+    /// Returns the time of a record that supersedes `record`, if any. Node names break ties.
     pub(crate) fn later_than(&self, record: &Record) -> Option<HlcTimestamp> {
         let others = self.entries.get(&record.key).into_iter().flat_map(|entry| entry.records(&record.key));
         let floor = Some(self.floor).filter(|floor| *floor > record.stamp.time);
         others.filter(|other| other.stamp > record.stamp).map(|other| other.stamp.time).chain(floor).max()
     }
 
-    /// Whether there is a record for `key`.
+    /// Returns whether there is a record for `key`.
     pub(crate) fn contains(&self, key: &Key) -> bool {
         self.entries.contains_key(key)
     }
 
-    /// The record of the forget of `key`.
+    /// Returns the record of the forget of `key`.
     pub(crate) fn forget_of(&self, key: &Key) -> Option<Record> {
         let stamp = self.entries.get(key)?.forget.clone()?;
         Some(Record { key: key.clone(), stamp, intent: Intent::Forget })
     }
 
-    /// What `key` is meant to be.
+    /// Returns the policy for `key`.
     pub(crate) fn standing(&self, key: &Key) -> KeyPolicy {
         let entry = self.entries.get(key);
         KeyPolicy {
@@ -236,23 +235,23 @@ impl Catalog {
         }
     }
 
-    /// Keys and patterns that are pinned, in order, with their counts.
+    /// Returns keys and patterns that are pinned, in order, with their counts.
     pub(crate) fn pins(&self) -> impl Iterator<Item = (&Key, u8)> {
         self.entries.iter().filter_map(|(key, entry)| Some((key, entry.pinned()?)))
     }
 
-    /// Keys with a record or pending work.
+    /// Returns keys with a record or pending work.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.entries.keys().chain(self.pending.keys())
     }
 
-    /// This node's copy older than `stamp` has to go.
+    /// Records that the local copy from before `stamp` must be removed.
     pub(crate) fn set_pending(&mut self, key: &Key, stamp: &Stamp) {
         let latest = self.pending.entry(key.clone()).or_insert_with(|| stamp.clone());
         *latest = stamp.clone().max(latest.clone());
     }
 
-    /// The copy older than `stamp` is gone. Returns whether no work is left.
+    /// Records that the copy from before `stamp` is gone. Returns whether no forget is pending any more.
     pub(crate) fn set_executed(&mut self, key: &Key, stamp: &Stamp) -> bool {
         let done = self.pending.get(key).is_some_and(|latest| latest <= stamp);
         if done {
@@ -261,12 +260,12 @@ impl Catalog {
         done
     }
 
-    /// The pending forget of `key` on this node.
+    /// Returns the pending forget of `key` on this node.
     pub(crate) fn pending_of(&self, key: &Key) -> Option<&Stamp> {
         self.pending.get(key)
     }
 
-    /// The pending forgets on this node.
+    /// Returns the pending forgets on this node.
     pub(crate) fn pending(&self) -> impl Iterator<Item = (&Key, &Stamp)> {
         self.pending.iter()
     }
@@ -275,13 +274,12 @@ impl Catalog {
         self.floor
     }
 
-    /// Equal on two nodes with the same registers and floor, and on others only with probability
-    /// 2^-64.
+    /// Returns a hash of the registers and the floor. Different catalogs collide with probability 2^-64.
     pub(crate) fn digest(&self) -> u64 {
         self.sum.wrapping_add(self.floor.ms.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_add(self.floor.count.into())
     }
 
-    /// Whether this record or a later one for its register is known.
+    /// Returns whether this record or a later one for its register is known.
     pub(crate) fn knows(&self, record: &Record) -> bool {
         let Some(entry) = self.entries.get(&record.key) else { return false };
         let known = match record.intent {
@@ -304,7 +302,7 @@ impl Catalog {
         self.account(record, false);
     }
 
-    /// Sums of hashes do not depend on the order, and a hash can be subtracted again.
+    /// Adds a record to the digest, or removes it. A sum of hashes is independent of order and reversible.
     fn account(&mut self, record: &Record, added: bool) {
         let hash = hash(record);
         if added {
@@ -317,7 +315,7 @@ impl Catalog {
     }
 }
 
-/// Fixed keys and explicit bytes: nodes of different versions and platforms compare the sums.
+/// Hashes with fixed keys and explicit bytes, because different releases and platforms compare the sums.
 fn hash(record: &Record) -> u64 {
     let mut state = SipHasher13::new_with_keys(0x6461_7461_642d_6361, 0x7461_6c6f_672d_3031);
     for text in [record.key.as_str(), record.stamp.node.as_str()] {

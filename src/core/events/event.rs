@@ -1,5 +1,5 @@
-//! An event in the one form that it has everywhere: for programs, on disk, and between nodes. It is text, so
-//! that a node passes on events of kinds that it does not know.
+//! The single representation of an event: in the API, on disk and between nodes. Kinds are strings, so a node can
+//! forward those that it does not know.
 
 use std::borrow::Cow;
 
@@ -12,11 +12,11 @@ use crate::key::{Key, NodeName};
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Event {
-    /// Its number at its node: later events have higher ones, also after a restart.
+    /// Its sequence number at its node, which increases across restarts.
     pub id: u64,
     /// The node that reports it.
     pub node: NodeName,
-    /// When, in milliseconds since 1970, by the clock of that node.
+    /// Its time on that node's clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// What kind of event it is, such as `copied`. The page on operations lists all kinds; later versions may add
     /// some.
@@ -27,7 +27,7 @@ pub struct Event {
     /// The member that it is about, if that is another one than the reporting node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<NodeName>,
-    /// What happened, in words that follow the key, the member or the node.
+    /// The description, which continues a sentence that starts with the key, member or node.
     pub text: String,
     /// The event that caused it, as far as the node knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,14 +48,14 @@ pub struct Cause {
 }
 
 impl Event {
-    /// The event as a sentence, without its cause.
+    /// Returns the event as a sentence, without its cause.
     #[must_use]
     pub fn sentence(&self) -> String {
         let subject = self.key.as_ref().map(Key::as_str).or(self.member.as_ref().map(NodeName::as_str));
         format!("{} {}", subject.unwrap_or(self.node.as_str()), self.text)
     }
 
-    /// The sentence, followed by its cause. The sentence of a forgotten key tells its cause by itself.
+    /// Returns the sentence, followed by its cause. The sentence of a forgotten key tells its cause by itself.
     pub(crate) fn with_cause(&self) -> String {
         match self.because.as_ref().filter(|_| self.event != "forgotten") {
             Some(cause) => format!("{}, because {}", self.sentence(), cause.text),
@@ -63,8 +63,8 @@ impl Event {
         }
     }
 
-    /// Whether the node has the key after this event; `None` if the event does not tell. The last event that does tells
-    /// the present.
+    /// Returns whether the node has the key after this event; `None` if the event does not tell. The last event that
+    /// does tells the present.
     #[must_use]
     pub fn holds(&self) -> Option<bool> {
         match &*self.event {
@@ -74,7 +74,7 @@ impl Event {
         }
     }
 
-    /// The one form that it has on disk, between nodes, and for programs.
+    /// Serializes the event.
     pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("it has only text and numbers")
     }

@@ -1,5 +1,4 @@
-//! The last events of all nodes in the order in which they arrived here, for any number of readers: a reader is
-//! nothing but a position, however slow it is.
+//! A ring buffer of all nodes' events, in order of arrival. A reader is just a position, so slow readers cost nothing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,11 +18,11 @@ pub(crate) struct Feed {
     events: VecDeque<Arc<Event>>,
     /// How many were dropped: the position of the first one.
     dropped: u64,
-    /// The last event of each node: it may tell its events again.
+    /// The last event of each node, to filter duplicates.
     last: BTreeMap<NodeName, u64>,
 }
 
-/// What a reader gets at once.
+/// One batch for a reader.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
     pub(crate) events: Vec<Arc<Event>>,
@@ -45,7 +44,7 @@ impl FromStr for LastRead {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('-').and_then(|(id, node)| Some((id.parse().ok()?, NodeName::new(node).ok()?)));
-        let (id, node) = parts.ok_or_else(|| format!("{text} is not the ID of an event, such as 17-node-1"))?;
+        let (id, node) = parts.ok_or_else(|| format!("{text} is not an event ID, such as 17-node-1"))?;
         Ok(Self { id, node })
     }
 }
@@ -65,17 +64,17 @@ impl Feed {
         self.events.push_back(Arc::new(event));
     }
 
-    /// The position of the first event.
+    /// Returns the position of the first event.
     pub(crate) fn begin(&self) -> u64 {
         self.dropped
     }
 
-    /// The position after the last event.
+    /// Returns the position after the last event.
     pub(crate) fn end(&self) -> u64 {
         self.dropped + self.events.len() as u64
     }
 
-    /// At most `limit` events from `position` on.
+    /// Returns at most `limit` events from `position` on.
     pub(crate) fn read(&self, position: u64, limit: usize) -> Part {
         let begin = position.max(self.dropped);
         let skipped = usize::try_from(begin - self.dropped).unwrap_or(usize::MAX);
@@ -94,7 +93,7 @@ mod tests {
         for now in 1..=count {
             let event = log.add(&me, now, &What::Stopping, &[]).unwrap();
             feed.push(event.clone());
-            // A node that was away for a moment is asked for its events anew.
+            // A node that was away for a moment is asked for its events again.
             feed.push(event);
         }
         feed

@@ -1,7 +1,7 @@
 //! The last events of one node, and which earlier one caused a new one.
 //!
-//! Events about copies come by the thousand when a member is lost. Those that cause them are few, and are kept apart:
-//! otherwise the copies would push out the reason for which they were made.
+//! Losing a member causes thousands of events about copies. The few events that cause them are stored separately, so
+//! that they are not pushed out by their own effects.
 
 use std::collections::VecDeque;
 
@@ -32,14 +32,14 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// A log that goes on after these events.
+    /// Creates a log that continues after these events.
     pub(crate) fn of(events: Vec<Event>) -> Self {
         let mut log = Self::default();
         events.into_iter().for_each(|event| log.push(event));
         log
     }
 
-    /// The number of the last event.
+    /// Returns the number of the last event.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
@@ -80,7 +80,7 @@ impl EventLog {
         events.push_back(event);
     }
 
-    /// The events after number `id`, oldest first.
+    /// Returns the events after number `id`, oldest first.
     pub(crate) fn after(&self, id: u64) -> Vec<&Event> {
         let later = |events: &VecDeque<Event>| events.partition_point(|event| event.id <= id);
         let (copies, others) = (self.copies.range(later(&self.copies)..), self.others.range(later(&self.others)..));
@@ -89,7 +89,7 @@ impl EventLog {
         events
     }
 
-    /// The event that caused this.
+    /// Returns the event that caused this.
     fn cause(&self, now_ms: u64, what: &What, gone: &[NodeName]) -> Option<Cause> {
         let is_it: &dyn Fn(&Event) -> bool = match what {
             What::Gained(key, Why::Copied(UpdateReason::Repair) | Why::Fetched(UpdateReason::Repair)) => &|event| {
@@ -117,7 +117,7 @@ fn shortened(mut text: String) -> String {
     text
 }
 
-/// Whether keys may belong elsewhere since then.
+/// Returns whether keys may belong elsewhere since then.
 fn is_move(event: &Event) -> bool {
     event.event.starts_with("member_") && event.event != "member_joining"
 }
@@ -163,11 +163,11 @@ mod tests {
         assert_eq!(because(&mut log, &[]), None, "a new key");
         let intended = |intent| What::Intended { key: key.clone(), intent, by: None };
         log.add(&me, 63_000, &intended(Intent::Pin { replicas: 3 }), &[]);
-        assert_eq!(because(&mut log, &[name("n1")]), Some((63_000, "a/b is pinned to 3 nodes".into())));
+        assert_eq!(because(&mut log, &[name("n1")]), Some((63_000, "a/b was pinned to 3 nodes".into())));
         log.add(&me, 64_000, &intended(Intent::Forget), &[]);
         let forgotten = log.add(&me, 64_001, &What::Lost(key.clone(), Why::Forgotten), &[]).unwrap();
-        assert_eq!(forgotten.with_cause(), "a/b was removed, because it is to be forgotten");
-        assert_eq!(forgotten.because.unwrap().text, "a/b is to be forgotten");
+        assert_eq!(forgotten.with_cause(), "a/b was removed by a forget");
+        assert_eq!(forgotten.because.unwrap().text, "a/b was forgotten");
         let late = log.add(&me, 64_001 + 2 * CAUSES_FOR_MS, &What::Lost(key.clone(), Why::Surplus), &[]).unwrap();
         assert_eq!(late.because, None, "that was long ago");
     }

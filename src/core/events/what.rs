@@ -1,4 +1,4 @@
-//! What can happen, and what a change of a member or of this node's claims tells.
+//! The kinds of events, and how they follow from changes of members and claims.
 
 use crate::{
     core::{
@@ -19,7 +19,7 @@ pub(crate) enum What {
     Stopping,
     /// This node has read its disk and found this many keys.
     Scanned(usize),
-    /// This node takes no new keys, or takes some again, because of its free disk space.
+    /// This node accepts no new keys, or takes some again, because of its free disk space.
     Full(bool),
     /// Another member is in another state; `was` is what it was before, if it was known.
     Member { name: NodeName, state: MemberState, was: Option<MemberState> },
@@ -36,9 +36,9 @@ pub(crate) enum What {
     Failed(Key, String),
     /// The copy here could not be brought up to date.
     NotRefreshed(Key, String),
-    /// An intent was written down for a key, at this node or at another one.
+    /// An intent was recorded for a key, at this node or at another one.
     Intended { key: Key, intent: Intent, by: Option<NodeName> },
-    /// This many intents came from other members at once.
+    /// A batch of this many intents was recorded.
     TakenOver(usize),
     /// An operator asked this node to change something.
     Asked { what: String, by: String, refused: Option<String> },
@@ -69,11 +69,11 @@ pub(crate) enum Why {
     Forgotten,
     /// The data is not there.
     Missing,
-    /// The data is damaged, and is made anew.
+    /// The data is damaged, and is replaced.
     Damaged,
 }
 
-/// What it tells that this node's claim on `key` changes from `before` to `after`, if that is worth an event.
+/// Returns the event for a change of this node's claim on `key`, if it warrants one.
 pub(crate) fn of_claim(key: &Key, before: Option<HolderState>, after: Option<&ClaimState>, why: Why) -> Option<What> {
     let had = before.is_some_and(HolderState::is_there);
     match after {
@@ -84,7 +84,7 @@ pub(crate) fn of_claim(key: &Key, before: Option<HolderState>, after: Option<&Cl
     }
 }
 
-/// What it tells that another member changes from `before` to `after`, if that is worth an event.
+/// Returns the event for a change of another member, if it warrants one.
 pub(crate) fn of_member(before: Option<&Member>, after: &Member) -> Option<What> {
     let life = |member: &Member| (member.state, member.incarnation);
     let was = before.map(|before| before.state);
@@ -92,13 +92,14 @@ pub(crate) fn of_member(before: Option<&Member>, after: &Member) -> Option<What>
     changed.then(|| What::Member { name: after.name.clone(), state: after.state, was })
 }
 
-/// Whether a member's change of state and incarnation is an event. A new start is one only when it counts as alive.
+/// Returns whether a member's change of state and incarnation is an event. A new start is one only when it counts as
+/// alive.
 fn is_news((was, before): (MemberState, u64), (state, incarnation): (MemberState, u64)) -> bool {
     was != state || before != incarnation && state.is_alive()
 }
 
 impl What {
-    /// Whether an operator may have to look at it.
+    /// Returns whether an operator may have to look at it.
     pub(crate) fn is_trouble(&self) -> bool {
         matches!(
             self,
@@ -110,7 +111,7 @@ impl What {
         )
     }
 
-    /// The name of its kind.
+    /// Returns the name of its kind.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Started(_) => "started",
@@ -152,7 +153,7 @@ impl What {
         }
     }
 
-    /// The key that it is about.
+    /// Returns the key that it is about.
     pub(super) fn key(&self) -> Option<&Key> {
         match self {
             Self::Gained(key, _)
@@ -164,8 +165,8 @@ impl What {
         }
     }
 
-    /// The other member that it is about. That member reports it as well, or all members do, so only this node's own
-    /// readers get the event.
+    /// Returns the other member that it is about. That member reports it as well, or all members do, so only this
+    /// node's own readers get the event.
     pub(super) fn member(&self) -> Option<&NodeName> {
         match self {
             Self::Member { name, .. } | Self::Settings { name, .. } => Some(name),
@@ -174,48 +175,48 @@ impl What {
         }
     }
 
-    /// The event in words that follow its subject.
+    /// Returns the description, without its subject.
     pub(super) fn text(&self) -> String {
         let came = |how: &str, reason: &UpdateReason| {
             let why = match reason {
                 UpdateReason::Request => "for a client",
-                UpdateReason::Repair => "because too few nodes had it",
-                UpdateReason::Refresh => "to bring it up to date",
-                _ => "because it belongs here now",
+                UpdateReason::Repair => "to restore a replica",
+                UpdateReason::Refresh => "to refresh it",
+                _ => "to rebalance the cluster",
             };
             format!("was {how}, {why}")
         };
         match self {
-            Self::Started(version) => format!("has started (version {version})"),
-            Self::Stopping => "is about to stop".into(),
-            Self::Scanned(keys) => format!("has read its disk: {keys} keys"),
-            Self::Full(true) => "takes no new keys, because its disk is full".into(),
-            Self::Full(false) => "has space for new keys again".into(),
+            Self::Started(version) => format!("started (version {version})"),
+            Self::Stopping => "is stopping".into(),
+            Self::Scanned(keys) => format!("scanned its disk: {keys} keys"),
+            Self::Full(true) => "stopped accepting new keys: its disk is full".into(),
+            Self::Full(false) => "accepts new keys again".into(),
             Self::Member { state, was, .. } => member_text(*state, *was).into(),
             Self::Settings { difference: Some(difference), .. } => format!("has a different setting: {difference}"),
             Self::Settings { difference: None, .. } => "has the same settings again".into(),
-            Self::Held { back: Some(why), .. } => format!("has paused repairs: {why}"),
-            Self::Held { back: None, .. } => "has resumed repairs, as enough members are back".into(),
+            Self::Held { back: Some(why), .. } => format!("paused repairs: {why}"),
+            Self::Held { back: None, .. } => "resumed repairs: enough members are back".into(),
             Self::Gained(_, why) | Self::Lost(_, why) => match why {
-                Why::Found | Why::Scanned => "was found on the disk".into(),
+                Why::Found | Why::Scanned => "was found on disk".into(),
                 Why::Fetched(reason) => came("fetched from its origin", reason),
                 Why::Copied(reason) => came("copied from another node", reason),
-                Why::Refreshed | Why::Checked => "has a newer version".into(),
-                Why::Surplus => "was removed, because all its owners have it".into(),
-                Why::NoRoom => "was removed, because the disk is full and another owner has it".into(),
-                Why::LastCopy => "was removed, because no node has space for it and its origin has it".into(),
-                Why::Forgotten => "was removed, because it is to be forgotten".into(),
-                Why::Missing => "is missing on the disk".into(),
-                Why::Damaged => "is damaged, and is made anew".into(),
+                Why::Refreshed | Why::Checked => "was updated to a newer version".into(),
+                Why::Surplus => "was trimmed: all its owners hold it".into(),
+                Why::NoRoom => "was evicted: the disk is full and another owner holds it".into(),
+                Why::LastCopy => "was evicted: all nodes are full and its origin still has it".into(),
+                Why::Forgotten => "was removed by a forget".into(),
+                Why::Missing => "is missing on disk".into(),
+                Why::Damaged => "is damaged and will be replaced".into(),
             },
             Self::Failed(_, why) => format!("could not be fetched: {why}"),
-            Self::NotRefreshed(_, why) => format!("could not be brought up to date: {why}"),
+            Self::NotRefreshed(_, why) => format!("could not be refreshed: {why}"),
             Self::Intended { intent, .. } => match intent {
-                Intent::Pin { replicas } => format!("is pinned to {replicas} nodes"),
-                Intent::Unpin => "is not pinned any more".into(),
-                Intent::Forget => "is to be forgotten".into(),
+                Intent::Pin { replicas } => format!("was pinned to {replicas} nodes"),
+                Intent::Unpin => "was unpinned".into(),
+                Intent::Forget => "was forgotten".into(),
             },
-            Self::TakenOver(count) => format!("took over {count} pins and forgets of other members"),
+            Self::TakenOver(count) => format!("recorded {count} pins and forgets"),
             Self::Asked { what, by, refused: None } => format!("accepted {what} from {by}"),
             Self::Asked { what, by, refused: Some(why) } => format!("refused {what} from {by}: {why}"),
         }
@@ -225,13 +226,13 @@ impl What {
 fn member_text(state: MemberState, was: Option<MemberState>) -> &'static str {
     match (state, was) {
         (MemberState::Serving, Some(MemberState::Dead | MemberState::Away | MemberState::Left)) => "is back",
-        (MemberState::Serving, Some(MemberState::Serving)) => "has restarted",
-        (MemberState::Serving, Some(MemberState::Leaving | MemberState::Draining)) => "stays after all",
+        (MemberState::Serving, Some(MemberState::Serving)) => "restarted",
+        (MemberState::Serving, Some(MemberState::Leaving | MemberState::Draining)) => "is back in service",
         (MemberState::Serving, _) => "serves",
         (MemberState::Joining, _) => "joins",
-        (MemberState::Leaving, _) => "is about to stop for a while",
-        (MemberState::Away, _) => "has stopped, and will be back",
-        (MemberState::Draining, _) => "gives its keys away, to leave",
+        (MemberState::Leaving, _) => "is stopping temporarily",
+        (MemberState::Away, _) => "stopped and is expected back",
+        (MemberState::Draining, _) => "is draining",
         (MemberState::Left, _) => "has left",
         (MemberState::Dead, _) => "is dead",
     }

@@ -1,9 +1,7 @@
-//! How far the wall clocks of the other members are from this node's (pure).
+//! Measures the clock skew of other members (pure).
 //!
-//! Each member announces a reading of its clock from time to time. A reading is compared when it
-//! arrives, so the difference is wrong by the time that it was on its way; only a difference of more
-//! than [`FAR`] is reported. Clocks decide nothing but which of two intents is later, and whether a
-//! certificate has expired; but an operator wants to know.
+//! Each member periodically announces its wall clock. The comparison includes the gossip delay, so only skew above
+//! [`SKEW_MAX`] is reported. Clocks affect only the order of intents and the expiry of certificates.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,13 +10,13 @@ use serde::Serialize;
 use crate::key::NodeName;
 
 /// How often a node announces its clock by gossip.
-pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(15);
+pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(15);
 /// How often a node announces its clock in etcd, where each announcement is a write that all members
 /// receive.
 #[cfg(feature = "etcd-coordination")]
-pub(crate) const RECORDED_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const ETCD_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// A difference beyond this is reported.
-pub(crate) const FAR: Duration = Duration::from_secs(60);
+pub(crate) const SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// A member whose wall clock is far from that of the node that reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -43,8 +41,7 @@ impl Clocks {
         self.compare(live, |clock| clock - i128::from(now_ms));
     }
 
-    /// The same for readings of which this node does not know how old they are: a clock that seems
-    /// to be behind may be right.
+    /// Like [`Self::observe`], for readings of unknown age. A clock that seems to be behind may be correct.
     #[cfg(feature = "etcd-coordination")]
     pub(crate) fn observe_old(&mut self, now_ms: u64, live: &[(&NodeName, u64)]) {
         self.compare(live, |clock| (clock - i128::from(now_ms)).max(0));
@@ -60,9 +57,9 @@ impl Clocks {
         }
     }
 
-    /// The members whose clocks are far off, by name.
+    /// Returns the members whose clocks are far off, by name.
     pub(crate) fn far(&self) -> Vec<ClockDifference> {
-        let far = |ahead_ms: i64| u128::from(ahead_ms.unsigned_abs()) > FAR.as_millis();
+        let far = |ahead_ms: i64| u128::from(ahead_ms.unsigned_abs()) > SKEW_MAX.as_millis();
         let members = self.told.iter().filter(|(_, (_, ahead))| far(*ahead));
         members.map(|(node, (_, ahead))| ClockDifference { node: node.clone(), ahead_seconds: ahead / 1000 }).collect()
     }

@@ -1,6 +1,6 @@
 //! Members that are gone, as nodes remember them and report them to each other.
 //!
-//! These are their own wire form: they are plain data, made to travel.
+//! These are also wire types.
 
 use std::{hash::Hasher, net::SocketAddr};
 
@@ -35,7 +35,7 @@ pub(crate) struct GoneMember {
     pub(crate) age_s: u64,
 }
 
-/// A gone member that must not be listed any more: up to this start of it.
+/// A removed member, up to and including this incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemovedMember {
     pub(crate) name: NodeName,
@@ -44,7 +44,7 @@ pub(crate) struct RemovedMember {
     pub(crate) age_s: u64,
 }
 
-/// A part of a digest of starts of nodes.
+/// Hashes one incarnation for a digest.
 pub(crate) fn digest_of(kind: u64, name: &NodeName, incarnation: u64) -> u64 {
     let mut hash = SipHasher13::new_with_keys(kind, incarnation);
     hash.write(name.as_str().as_bytes());

@@ -1,21 +1,21 @@
-//! How busy a member is (pure). Only people read it: nothing that a node does depends on it.
+//! A member's load (pure). It is only displayed; no decision depends on it.
 
 use serde::Serialize;
 
 use crate::provider::Capacity;
 
-/// What a member tells of itself from time to time.
+/// The load that a member announces periodically.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Load {
-    /// The space on its disk, if its provider reports that.
+    /// Its disk usage, if the provider reports it.
     pub disk: Option<Capacity>,
-    /// The requests for data that it has answered lately from what it holds, by the minute.
+    /// Recent requests per minute that it served from its own copies.
     pub requests_per_minute: u64,
 }
 
 impl Load {
-    /// The text that gossip carries: requests, and bytes in use and in all.
+    /// Encodes the requests, used bytes and total bytes for gossip.
     pub(crate) fn to_text(self) -> String {
         let disk = self.disk.map(|disk| format!(" {} {}", disk.used, disk.total)).unwrap_or_default();
         format!("{}{disk}", self.requests_per_minute)

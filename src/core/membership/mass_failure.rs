@@ -1,8 +1,6 @@
-//! The mass-failure brake, pure: when a large share of the members is lost at once, copying their
-//! keys onto the few remaining members would do more harm than good. The cause is likelier a
-//! switch, a power feed or a bad release than that many broken machines, and a lost member comes
-//! back with its disk. So lost members keep their place on the ring, which leaves nothing to
-//! repair, until enough of them have returned or their loss no longer counts.
+//! Pauses repairs after a mass failure (pure). When many members vanish at once, the cause is usually a switch, a power
+//! feed or a bad release, and they will return with their disks. Copying their keys to the few survivors would do more
+//! harm than good. So lost members keep their place on the ring until enough have returned or the pause expires.
 //!
 //! It acts on what this node sees, so the smaller side of a partition holds back too.
 
@@ -29,8 +27,8 @@ pub(crate) struct MassFailure {
 }
 
 impl MassFailurePolicy {
-    /// Whether to suspend repairs at `now`, with this number of live members, and others lost at
-    /// these times, in any order.
+    /// Returns whether to suspend repairs at `now`, with this number of live members, and others lost at these times,
+    /// in any order.
     pub(crate) fn judge(
         self,
         now: Duration,
@@ -46,7 +44,7 @@ impl MassFailurePolicy {
         Some(MassFailure { lost: losses.len(), members: alive + losses.len(), until: *last + self.pause })
     }
 
-    /// Whether a loss at that time still counts.
+    /// Returns whether a loss at that time still counts.
     pub(crate) fn is_news(self, now: Duration, lost: Duration) -> bool {
         now < lost + self.pause
     }

@@ -6,10 +6,9 @@
 //!                        gone, removals: former members, and those that must not be listed
 //! ```
 //!
-//! `mass_failure` decides whether so large a share of the members was lost at once that a node
-//! should copy nothing, `seeds` what a node waits for before it has joined, `clocks` which members'
-//! clocks are far off, `settings` which members have other settings, `load` how busy each is, and `serves`
-//! which members serve the same kind of data.
+//! `mass_failure` pauses repairs after large losses, and `seeds` decides when a node has joined. `clocks`, `settings`
+//! and `serves` detect members with clock skew, different settings or a different kind of data. `load` and
+//! `origin_problem` are reports for operators.
 
 pub(crate) mod clocks;
 mod gone;
@@ -35,7 +34,7 @@ pub use self::{
     view::{Member, MemberState, View},
 };
 pub(crate) use self::{
-    clocks::{Clocks, TOLD_EVERY},
+    clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
     mass_failure::MassFailure,
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},

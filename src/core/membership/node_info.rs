@@ -20,8 +20,8 @@ pub(crate) struct NodeInfo {
     pub(crate) hot: BTreeMap<Key, u8>,
     /// Digest of the dead that it remembers; `None` for a version without it.
     pub(crate) gone: Option<u64>,
-    /// A reading of its wall clock some time ago, in milliseconds since 1970; `None` for a version
-    /// without it.
+    /// A reading of its wall clock some time ago, in milliseconds since the Unix epoch; `None` for a version without
+    /// it.
     pub(crate) clock: Option<u64>,
     /// How busy it was at that time.
     pub(crate) load: Option<Load>,
@@ -64,7 +64,7 @@ pub(crate) struct LedgerDigest {
 }
 
 impl NodeInfo {
-    /// The names and values that gossip carries.
+    /// Returns the names and values that gossip carries.
     pub(crate) fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let state = match self.state {
             AdvertisedState::Joining => "joining",

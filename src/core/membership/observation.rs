@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use super::node_info::NodeInfo;
 use crate::key::NodeName;
 
-/// What gossip shows of one start of one node.
+/// What gossip shows of one incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Observation {
     pub(crate) name: NodeName,
@@ -16,7 +16,7 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    /// Of two observations of one name, the one with the higher rank counts.
+    /// Orders observations of one name. The higher rank wins.
     pub(crate) fn rank(&self) -> (bool, u64) {
         (self.alive, self.incarnation)
     }

@@ -33,8 +33,8 @@ pub struct OriginProblem {
 pub enum OriginProblemKind {
     /// The origin rejects the member's credentials.
     Denied,
-    /// Most keys of the origin disappeared together, so [`drop_deleted`](crate::config::NodeConfig::drop_deleted) keeps them.
-    /// Forges respond with 404 to a token that has lost its access.
+    /// Most keys of the origin disappeared together, so [`drop_deleted`](crate::config::NodeConfig::drop_deleted) keeps
+    /// them. Forges respond with 404 to a token that has lost its access.
     Vanished,
 }
 

@@ -1,15 +1,13 @@
-//! The pure core of removing dead members from the list: the removed members, for as long as any
-//! node may still report them.
+//! Tombstones for removed members (pure), kept for as long as any node may still report those members.
 //!
-//! Members report the dead to each other, so one node alone cannot forget a member: the next one
-//! that remembers it would bring it back. A removal therefore spreads the same way
-//! (`actors/membership/departed.rs`) and counts for more than a report that this start of the
-//! member, or an earlier one, is dead. A sign of life counts for more than a removal.
+//! Members report the dead to each other, so one node alone cannot forget a member: the next one that remembers it
+//! would bring it back. A removal therefore spreads the same way (`actors/membership/departed.rs`) and counts for more
+//! than a report that this incarnation of the member, or an earlier one, is dead. A heartbeat counts for more than a
+//! removal.
 //!
-//! Every removal carries its age from node to node, so all nodes drop it at about the same time:
-//! after [`TOLD_FOR`] a node neither sends nor accepts it, and after [`KEPT_FOR`] it forgets it.
-//! Without the gap, a node that has just forgotten a removal would learn it again from one whose
-//! clock runs a little behind, for ever.
+//! Every removal carries its age from node to node, so all nodes drop it at about the same time: after [`GOSSIP_TTL`] a
+//! node neither sends nor accepts it, and after [`TOMBSTONE_TTL`] it forgets it. Without the gap, a node that has just
+//! forgotten a removal would learn it again from one whose clock runs a little behind, forever.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,9 +15,9 @@ use super::gone::{GONE_MAX, digest_of};
 use crate::key::NodeName;
 
 /// How long a removal spreads. Longer than nodes are usually cut off from each other.
-pub(crate) const TOLD_FOR: Duration = Duration::from_secs(23 * 3600);
+pub(crate) const GOSSIP_TTL: Duration = Duration::from_secs(23 * 3600);
 /// How long a removal counts here.
-pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Removals that are kept; beyond this, the oldest go first. As many as members that are remembered
 /// after their death.
 pub(crate) const REMOVALS_MAX: usize = GONE_MAX;
@@ -29,27 +27,25 @@ pub(crate) const REMOVALS_MAX: usize = GONE_MAX;
 #[non_exhaustive]
 pub enum RemoveError {
     /// No member of this name is known.
-    #[error("no member is called {0}")]
+    #[error("there is no member named {0}")]
     Unknown(NodeName),
     /// It is alive. Drain it and stop it first.
-    #[error("{0} is alive: let it leave with `drain {0}`, and stop it; only a member that is gone can be removed")]
+    #[error("{0} is alive and cannot be removed; run `drain {0}` and stop it first")]
     Alive(NodeName),
-    /// Where etcd coordinates, nodes do not share their memory of gone members, and etcd keeps what
-    /// the member registered.
+    /// With etcd, nodes do not share their lists of departed members, and etcd keeps the member's entries.
     #[error(
-        "etcd coordinates this cluster: a member that is gone is listed until the nodes restart, and what {0} registered \
-         stays in etcd, below registry/nodes/{0}/, until it returns or you delete it there"
+        "members cannot be removed when etcd coordinates the cluster: {0} stays listed until the nodes restart, and its entries stay below registry/nodes/{0}/ until it returns or you delete them"
     )]
     InEtcd(NodeName),
     /// This node is an observer: ask a member.
-    #[error("an observer cannot remove {0}: ask a member")]
+    #[error("an observer cannot remove {0}; send the request to a member")]
     Observer(NodeName),
     /// This node is stopping or recovering. Try again, or ask another node.
-    #[error("this node is stopping or recovering; ask again, or another one")]
+    #[error("this node is stopping or recovering; retry, or use another node")]
     Stopping,
 }
 
-/// The removal of one start of a member and all earlier ones.
+/// The removal of one incarnation of a member and all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Removal {
     incarnation: u64,
@@ -70,11 +66,10 @@ impl Removal {
 pub(crate) struct Removals(BTreeMap<NodeName, Removal>);
 
 impl Removals {
-    /// Stores at `now` that `name` was removed `age` ago, up to this start of it. Returns whether
-    /// that is new.
+    /// Stores at `now` that `name` was removed `age` ago, up to this incarnation of it. Returns whether that is new.
     pub(crate) fn learn(&mut self, now: Duration, name: &NodeName, incarnation: u64, age: Duration) -> bool {
         let known = self.0.get(name).is_some_and(|known| known.incarnation >= incarnation);
-        if known || age >= TOLD_FOR {
+        if known || age >= GOSSIP_TTL {
             return false;
         }
         self.0.insert(name.clone(), Removal { incarnation, learned: now, age });
@@ -85,7 +80,7 @@ impl Removals {
         true
     }
 
-    /// Whether this start of `name` was removed.
+    /// Returns whether this incarnation of `name` was removed.
     pub(crate) fn covers(&self, name: &NodeName, incarnation: u64) -> bool {
         self.0.get(name).is_some_and(|removal| incarnation <= removal.incarnation)
     }
@@ -97,16 +92,16 @@ impl Removals {
 
     /// Forgets removals of members that no node reports any more.
     pub(crate) fn expire(&mut self, now: Duration) {
-        self.0.retain(|_, removal| removal.age(now) < KEPT_FOR);
+        self.0.retain(|_, removal| removal.age(now) < TOMBSTONE_TTL);
     }
 
-    /// The removals to send at `now`: names, incarnations and ages.
+    /// Returns the removals to send at `now`: names, incarnations and ages.
     pub(crate) fn told(&self, now: Duration) -> impl Iterator<Item = (&NodeName, u64, Duration)> {
         let each = self.0.iter().map(move |(name, removal)| (name, removal.incarnation, removal.age(now)));
-        each.filter(|(.., age)| *age < TOLD_FOR)
+        each.filter(|(.., age)| *age < GOSSIP_TTL)
     }
 
-    /// Digest of the removals to send at `now`.
+    /// Returns the digest of the removals to send at `now`.
     pub(crate) fn digest(&self, now: Duration) -> u64 {
         let each = self.told(now).map(|(name, incarnation, _)| digest_of(REMOVED, name, incarnation));
         each.fold(0, |digest, hash| digest ^ hash)
@@ -167,7 +162,7 @@ mod tests {
             nodes[0].learn(clock(0, removed), &name(1), 7, Duration::ZERO);
             let mut asks: Vec<_> = asks;
             asks.sort_by_key(|ask| ask.2);
-            let end = removed + KEPT_FOR.as_secs() + slowest + 1;
+            let end = removed + TOMBSTONE_TTL.as_secs() + slowest + 1;
             for (from, to, time, takes) in asks {
                 let (from, to, arrives) = (from % nodes.len(), to % nodes.len(), time + takes.min(slowest));
                 let told: Vec<_> = nodes[from].told(clock(from, time)).map(|(n, i, age)| (n.clone(), i, age)).collect();

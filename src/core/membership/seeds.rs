@@ -1,4 +1,4 @@
-//! Which of the configured seeds answer, and what a node waits for before it has joined (pure).
+//! Tracks which seeds are reachable, and what a node needs before it has joined (pure).
 //!
 //! A node that reaches none of its seeds cannot tell whether the cluster is down or its own key,
 //! address or certificate is wrong. It serves what it has, but is not ready, and reports what it
@@ -6,7 +6,7 @@
 
 use serde::Serialize;
 
-/// The most seeds that the text of what a node waits for names; `status` has all of them.
+/// Seeds that are named in a message. `status` lists all.
 const NAMED_MAX: usize = 4;
 
 /// A configured seed, and the result of the last try.
@@ -15,9 +15,9 @@ const NAMED_MAX: usize = 4;
 pub struct SeedStatus {
     /// `host:port`, as it was configured.
     pub address: String,
-    /// Whether it answered and accepted this node.
+    /// Whether it responded and accepted this node.
     pub answers: bool,
-    /// Why it does not count, in words; `None` if it answers.
+    /// The error, unless it is reachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -27,27 +27,35 @@ pub struct SeedStatus {
 pub(crate) enum Unanswered {
     /// It leads back to this node.
     Itself,
-    /// Another reason, in words.
+    /// Another reason.
     Because(String),
 }
 
+/// The reason for a seed that leads back to this node.
+const SELF_SEED: &str = "it is this node itself";
+
 impl SeedStatus {
-    /// A seed that was not tried yet.
+    /// Returns whether the seed is this node, which is normal if all nodes share one list.
+    pub(crate) fn is_self(&self) -> bool {
+        self.reason.as_deref() == Some(SELF_SEED)
+    }
+
+    /// Returns a seed that was not tried yet.
     pub(crate) fn untried(address: &str) -> Self {
         Self { address: address.to_owned(), answers: false, reason: Some("not tried yet".to_owned()) }
     }
 
-    /// A seed whose name cannot be resolved.
+    /// Returns a seed whose name cannot be resolved.
     pub(crate) fn unresolved(address: &str, error: &str) -> Self {
         Self { address: address.to_owned(), answers: false, reason: Some(format!("cannot be resolved: {error}")) }
     }
 
-    /// A seed after all of its addresses were tried: one that answers is enough.
+    /// Returns a seed after all of its addresses were tried: one that answers is enough.
     pub(crate) fn tried(address: &str, outcomes: &[Result<(), Unanswered>]) -> Self {
         let reason = if outcomes.iter().any(Result::is_ok) {
             None
         } else if outcomes.contains(&Err(Unanswered::Itself)) {
-            Some("it is this node itself".to_owned())
+            Some(SELF_SEED.to_owned())
         } else {
             let first = outcomes.iter().find_map(|outcome| match outcome {
                 Err(Unanswered::Because(reason)) => Some(reason.clone()),
@@ -73,7 +81,7 @@ pub(crate) struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// What the node lacks, in words; empty if it is part of its cluster.
+    /// Describes what the node still needs. The list is empty once it has joined.
     pub(crate) fn lacking(&self) -> Vec<String> {
         let Self { seeds, alive, expected, .. } = *self;
         let mut lacking = Vec::new();
@@ -82,19 +90,19 @@ impl Joining<'_> {
         }
         if !seeds.is_empty() && alive <= 1 {
             lacking.push(match seeds.iter().any(|seed| seed.answers) {
-                true => "a word of the cluster from the seeds that answer".to_owned(),
-                false => format!("an answer of a seed; {}", unanswered(seeds)),
+                true => "gossip from the reachable seeds".to_owned(),
+                false => format!("a reachable seed; {}", unanswered(seeds)),
             });
         }
         if alive < expected {
-            lacking.push(format!("members: {alive} of the {expected} that are expected are alive"));
+            lacking.push(format!("more members: {alive} of {expected} expected members are alive"));
         }
         lacking
     }
 }
 
 fn unanswered(seeds: &[SeedStatus]) -> String {
-    let word = |seed: &SeedStatus| format!("{}: {}", seed.address, seed.reason.as_deref().unwrap_or("it answers"));
+    let word = |seed: &SeedStatus| format!("{}: {}", seed.address, seed.reason.as_deref().unwrap_or("reachable"));
     let mut words: Vec<String> = seeds.iter().take(NAMED_MAX).map(word).collect();
     let more = seeds.len().saturating_sub(NAMED_MAX);
     words.extend((more > 0).then(|| format!("and {more} more")));
@@ -143,7 +151,7 @@ mod tests {
             (0..9).map(|port| SeedStatus::tried(&format!("a:{port}"), &[because("no answer")])).collect();
         let said = lacking(&seeds, 1, 3);
         assert!(said.contains("a:0: no answer") && said.contains("and 5 more"), "{said}");
-        assert!(said.contains("1 of the 3 that are expected"), "{said}");
+        assert!(said.contains("1 of 3 expected members"), "{said}");
         let found = lacking(&[SeedStatus::tried("a:1", &[Ok(())])], 1, 0);
         assert!(!found.contains("a:1"), "a seed that answers is not listed: {found}");
     }

@@ -1,5 +1,4 @@
-//! What a node serves, in a text that members compare: nodes whose keys mean different things do
-//! not keep each other's keys (pure).
+//! A fingerprint of the kind of data that a node serves (pure). Nodes of different kinds share no keys.
 //!
 //! The text is a list of lines `PREFIX=DIGEST,DIGEST`: for the keys with the prefix, digests of the
 //! kinds of data that the node can hold. Today a node has one provider for all keys, so its text is
@@ -18,19 +17,19 @@ use siphasher::sip::SipHasher13;
 pub(crate) struct Serves(BTreeMap<String, BTreeSet<u64>>);
 
 impl Serves {
-    /// One `kind` for all keys.
+    /// Describes a node with one `kind` for all keys.
     pub(crate) fn everywhere(kind: &str) -> Self {
         let mut hash = SipHasher13::new_with_keys(0x7365_7276, 0);
         hash.write(kind.as_bytes());
         Self([(String::new(), [hash.finish()].into())].into())
     }
 
-    /// Whether both can hold the same data for all prefixes that both have.
+    /// Returns whether both can hold the same data for all prefixes that both have.
     pub(crate) fn agrees(&self, other: &Self) -> bool {
         self.0.iter().all(|(prefix, kinds)| other.0.get(prefix).is_none_or(|theirs| !kinds.is_disjoint(theirs)))
     }
 
-    /// The form that gossip carries.
+    /// Returns the form that gossip carries.
     pub(crate) fn to_text(&self) -> String {
         let digests =
             |kinds: &BTreeSet<u64>| kinds.iter().map(|kind| format!("{kind:016x}")).collect::<Vec<_>>().join(",");

@@ -1,4 +1,4 @@
-//! Settings that all members have to share, and which members have others (pure).
+//! Detects differences in settings that must be the same on all members (pure).
 //!
 //! They decide which nodes own a key and who asks its origin. Each member announces its own as text, so that an
 //! operator can be told both values. While members disagree about owners, none drops a copy that another one may count.
@@ -14,12 +14,12 @@ use crate::{
     key::NodeName,
 };
 
-/// The longest value that is announced as it is; of a longer one, the beginning and a digest.
+/// Longer values are announced as a prefix and a hash.
 const VALUE_BYTES_MAX: usize = 100;
 /// The setting that does not decide about owners.
 const REFRESH: &str = "refresh";
 
-/// A member that has another value of a setting that all have to share.
+/// A cluster-wide setting that has a different value on another member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SettingDifference {
@@ -34,7 +34,7 @@ pub struct SettingDifference {
 }
 
 impl SettingDifference {
-    /// Whether the two nodes may disagree about which nodes should keep a key.
+    /// Returns whether the two nodes may disagree about which nodes should keep a key.
     pub(crate) fn is_about_owners(&self) -> bool {
         self.setting != REFRESH
     }
@@ -45,7 +45,7 @@ impl SettingDifference {
 pub(crate) struct SharedSettings(BTreeMap<String, String>);
 
 impl SharedSettings {
-    /// Those of a node with these policies for refreshes, which may have changed since its start.
+    /// Collects the settings from `config` and the current refresh policies.
     pub(crate) fn of(config: &NodeConfig, refreshes: &BTreeMap<String, RefreshPolicy>) -> Self {
         let settings = [
             ("replicas", config.replicas.to_string()),
@@ -55,7 +55,7 @@ impl SharedSettings {
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
-    /// The form that gossip carries: lines `NAME=VALUE`.
+    /// Returns the form that gossip carries: lines `NAME=VALUE`.
     pub(crate) fn to_text(&self) -> String {
         self.0.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("\n")
     }
@@ -65,8 +65,8 @@ impl SharedSettings {
         Self(settings.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// What differs between this node and `node`, which has the settings `theirs`. A setting that only one of them
-    /// knows is one of another version.
+    /// Returns the differences from `node`. Settings that only one side knows belong to another release, and are
+    /// ignored.
     pub(crate) fn differences(&self, node: &NodeName, theirs: &Self) -> Vec<SettingDifference> {
         let difference = |(setting, here): (&String, &String)| {
             let there = theirs.0.get(setting).filter(|there| *there != here)?;
@@ -77,7 +77,8 @@ impl SharedSettings {
     }
 }
 
-/// The times of a policy. Each node adds a random part of its own.
+/// Formats a policy. The jitter and the idle interval may differ between nodes, and older releases have no idle
+/// interval.
 fn refresh(policy: &RefreshPolicy) -> String {
     let [shortest, interval, longest] = [policy.shortest(), policy.interval, policy.longest()].map(format_duration);
     if shortest.to_string() == longest.to_string() {
@@ -86,7 +87,7 @@ fn refresh(policy: &RefreshPolicy) -> String {
     format!("{interval} ({shortest} to {longest})")
 }
 
-/// A table by prefix, in one line.
+/// Formats a table by prefix in one line.
 fn table<T>(table: &BTreeMap<String, T>, show: impl Fn(&T) -> String) -> String {
     let mut text = String::new();
     for (prefix, value) in table {

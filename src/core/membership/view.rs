@@ -25,7 +25,7 @@ const ALIVE_SETTLES: u32 = 3;
 pub struct Member {
     /// Its name.
     pub name: NodeName,
-    /// The number of this start of the node.
+    /// Its incarnation, which increases with each start.
     pub incarnation: u64,
     /// The address of its QUIC endpoint.
     pub address: SocketAddr,
@@ -35,20 +35,20 @@ pub struct Member {
     pub state: MemberState,
     /// Its weight, to which its share of the keys is proportional; 100 is usual.
     pub weight: u32,
-    /// Whether it takes new keys. A member with a full disk does not, but keeps the keys that it
-    /// has, also as an owner.
+    /// Whether it accepts new keys. A member with a full disk does not, but keeps the keys that it has, also as an
+    /// owner.
     pub accepting: bool,
     /// Whether it only consumes: it has no provider and never owns a key.
     pub observer: bool,
     /// Whether it serves another kind of data than the reporting node: neither keeps keys of the
     /// other.
     pub serves_other: bool,
-    /// The version of its program; `None` for one that does not tell.
+    /// Its software version, if it announces one.
     pub version: Option<String>,
 }
 
 impl Member {
-    /// Whether it may own keys, if it is alive.
+    /// Returns whether it may own keys, if it is alive.
     pub(crate) fn is_eligible(&self) -> bool {
         self.weight > 0 && !self.observer && !self.serves_other
     }
@@ -61,24 +61,23 @@ impl Member {
 pub enum MemberState {
     /// Alive, but still learning what the others hold.
     Joining,
-    /// Alive and answering requests.
+    /// Alive and serving requests.
     Serving,
-    /// Alive and answering, but about to restart: it keeps its place and its keys, and takes no new
-    /// ones.
+    /// Serving, but about to restart. It keeps its place and its keys, and accepts no new ones.
     Leaving,
-    /// Not there now, and announced that it will be back soon: it keeps its place for a while.
+    /// Stopped gracefully and expected back. It keeps its place for a while.
     #[serde(rename = "leaving")]
     Away,
-    /// Alive and answering, but giving its keys away.
+    /// Serving, but handing over its keys in order to leave.
     Draining,
     /// Said goodbye for good.
     Left,
-    /// No sign of life for too long.
+    /// Declared dead by the failure detector.
     Dead,
 }
 
 impl MemberState {
-    /// Whether it answers.
+    /// Returns whether it answers.
     #[must_use]
     pub fn is_alive(self) -> bool {
         matches!(self, Self::Joining | Self::Serving | Self::Leaving | Self::Draining)
@@ -91,7 +90,7 @@ pub struct View {
     me: NodeName,
     members: BTreeMap<NodeName, Member>,
     ring: Arc<Ring>,
-    /// Whether a member on the ring takes no new keys.
+    /// Whether a member on the ring accepts no new keys.
     some_full: bool,
     since: Duration,
     /// When the set of live members that keep keys last changed.
@@ -102,8 +101,8 @@ pub struct View {
 }
 
 impl View {
-    /// `since`: when the set of live members that keep keys, the ring or the set of full nodes on
-    /// it last changed, on the node's monotonic clock.
+    /// Creates a view. `since` is the uptime at which the live storage members, the ring or its full nodes last
+    /// changed.
     pub(crate) fn new(me: NodeName, members: BTreeMap<NodeName, Member>, ring: Arc<Ring>, since: Duration) -> Self {
         let is_full = |name: &NodeName| members.get(name).is_some_and(|member| !member.accepting);
         let some_full = ring.nodes().iter().any(is_full);
@@ -120,112 +119,110 @@ impl View {
         }
     }
 
-    /// The same view, with lost members keeping their place on the ring.
+    /// Returns the same view, with lost members keeping their place on the ring.
     pub(crate) fn with_brake(self, brake: Option<MassFailure>) -> Self {
         Self { brake, ..self }
     }
 
-    /// The same view, whose live members have been the same since an earlier time than the ring.
+    /// Returns the same view, whose live members have been the same since an earlier time than the ring.
     pub(crate) fn with_alive_since(self, alive_since: Duration) -> Self {
         Self { alive_since, ..self }
     }
 
-    /// The same view, with these extra replicas of hot keys.
+    /// Returns the same view, with these extra replicas of hot keys.
     pub(crate) fn with_extras(self, extra_replicas: Arc<BTreeMap<Key, u8>>) -> Self {
         Self { extra_replicas, ..self }
     }
 
-    /// The same view, with these nodes reported dead.
+    /// Returns the same view, with these nodes reported dead.
     pub(crate) fn with_reported_dead(self, reported_dead: BTreeSet<NodeName>) -> Self {
         Self { reported_dead, ..self }
     }
 
-    /// Nodes that others remember as dead and that are no members here yet, because their signs of
-    /// life may just not have arrived. A ledger of such a node is worth knowing while others have
-    /// it.
+    /// Returns nodes that others remember as dead and that are no members here yet, because their heartbeats may just
+    /// not have arrived. A ledger of such a node is worth knowing while others have it.
     pub(crate) fn reported_dead(&self) -> &BTreeSet<NodeName> {
         &self.reported_dead
     }
 
-    /// The number of extra replicas of `key` because it is hot.
+    /// Returns the number of extra replicas of `key` because it is hot.
     pub(crate) fn extra(&self, key: &Key) -> usize {
         if self.extra_replicas.is_empty() { 0 } else { self.extra_replicas.get(key).copied().unwrap_or(0).into() }
     }
 
-    /// Hot keys, with the number of their extra replicas.
+    /// Returns hot keys, with the number of their extra replicas.
     pub(crate) fn extra_replicas(&self) -> &Arc<BTreeMap<Key, u8>> {
         &self.extra_replicas
     }
 
-    /// The mass failure that keeps lost members on the ring, if there is one.
+    /// Returns the mass failure that keeps lost members on the ring, if there is one.
     pub(crate) fn brake(&self) -> Option<MassFailure> {
         self.brake
     }
 
-    /// When the set of live members, the ring or the set of full nodes on it last changed. A node
-    /// that is about to move data because of the ring waits until that is a few rounds of gossip
-    /// ago: nodes discover members one by one, and plans made on half of them are undone a moment
-    /// later.
+    /// Returns when the set of live members, the ring or the set of full nodes on it last changed. A node that is about
+    /// to move data because of the ring waits until that is a few rounds of gossip ago: nodes discover members one by
+    /// one, and plans made on half of them are undone a moment later.
     pub(crate) fn since(&self) -> Duration {
         self.since
     }
 
-    /// When a joining node assumes that it knows all members: once the view has been the same for `settle`, or the live
-    /// members for longer. Each node that begins to serve changes the ring, so without that limit nodes that start
-    /// together keep each other waiting.
+    /// Returns when a joining node assumes that it knows all members: once the view has been the same for `settle`, or
+    /// the live members for longer. Each node that begins to serve changes the ring, so without that limit nodes that
+    /// start together keep each other waiting.
     pub(crate) fn complete_at(&self, settle: Duration) -> Duration {
         (self.since + settle).min(self.alive_since + settle * ALIVE_SETTLES)
     }
 
-    /// The node whose view this is.
+    /// Returns the node whose view this is.
     #[must_use]
     pub fn me(&self) -> &NodeName {
         &self.me
     }
 
-    /// All members that are known, dead ones too, by name.
+    /// Returns all members that are known, dead ones too, by name.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
-    /// The member of that name.
+    /// Returns the member of that name.
     #[must_use]
     pub fn member(&self, name: &NodeName) -> Option<&Member> {
         self.members.get(name)
     }
 
-    /// Members that are alive, this node among them.
+    /// Returns members that are alive, this node among them.
     pub fn alive(&self) -> impl Iterator<Item = &Member> {
         self.members().filter(|member| member.state.is_alive())
     }
 
-    /// Whether that node is alive.
+    /// Returns whether that node is alive.
     #[must_use]
     pub fn is_alive(&self, name: &NodeName) -> bool {
         self.member(name).is_some_and(|member| member.state.is_alive())
     }
 
-    /// Whether that node is alive and not leaving.
+    /// Returns whether that node is alive and not leaving.
     pub(crate) fn is_staying(&self, name: &NodeName) -> bool {
         let stays = |state| matches!(state, MemberState::Joining | MemberState::Serving);
         self.member(name).is_some_and(|member| stays(member.state))
     }
 
-    /// Whether this node is off the ring because it drains, or has drained.
+    /// Returns whether this node is off the ring because it drains, or has drained.
     pub(crate) fn is_draining(&self) -> bool {
         self.member(self.me()).is_some_and(|me| matches!(me.state, MemberState::Draining | MemberState::Left))
     }
 
-    /// The ring: members that keep keys, including those that are full, about to restart, or dead
-    /// for less than the repair delay or together with too many others.
+    /// Returns the ring: members that keep keys, including those that are full, about to restart, or dead for less than
+    /// the repair delay or together with too many others.
     #[must_use]
     pub fn ring(&self) -> &Arc<Ring> {
         &self.ring
     }
 
-    /// The nodes that should keep `key`, best first: the first `replicas` distinct ones clockwise,
-    /// skipping full ones unless they have the key, which `has` tells. While no member is full,
-    /// this is the ring's order, `has` is not called, and nothing is allocated.
+    /// Returns the nodes that should keep `key`, best first: the first `replicas` distinct ones clockwise, skipping
+    /// full ones unless they have the key, which `has` tells. While no member is full, this is the ring's order, `has`
+    /// is not called, and nothing is allocated.
     pub fn owners<'a>(
         &'a self,
         key: &Key,
@@ -235,7 +232,7 @@ impl View {
         self.eligible(key, has).take(replicas)
     }
 
-    /// Whether a key may have other owners than in `other`, for the same claims and intents.
+    /// Returns whether a key may have other owners than in `other`, for the same claims and intents.
     pub(crate) fn may_own_otherwise(&self, other: &Self) -> bool {
         let full = |view: &Self| -> Vec<NodeName> {
             view.ring.nodes().iter().filter(|name| view.is_full(name)).cloned().collect()
@@ -245,14 +242,14 @@ impl View {
             || full(self) != full(other)
     }
 
-    /// Whether a member is joining that will have a place on the ring.
+    /// Returns whether a member is joining that will have a place on the ring.
     pub(crate) fn is_a_member_arriving(&self) -> bool {
         let on_ring = |name: &NodeName| self.ring.nodes().binary_search(name).is_ok();
         let mut joining = self.members().filter(|member| member.state == MemberState::Joining);
         joining.any(|member| member.is_eligible() && !on_ring(&member.name))
     }
 
-    /// As [`View::owners`], of the members that are alive and not leaving.
+    /// Like [`View::owners`], of the members that are alive and not leaving.
     pub(crate) fn live_owners<'a>(
         &'a self,
         key: &Key,
@@ -262,18 +259,18 @@ impl View {
         self.eligible(key, has).filter(|name| self.is_staying(name)).take(replicas)
     }
 
-    /// Whether this member takes no new keys.
+    /// Returns whether this member accepts no new keys.
     pub(crate) fn is_full(&self, name: &NodeName) -> bool {
         self.member(name).is_some_and(|member| !member.accepting)
     }
 
-    /// Live members on the ring that take new keys.
+    /// Returns live members on the ring that accept new keys.
     pub(crate) fn accepting(&self) -> impl Iterator<Item = &NodeName> {
         self.ring.nodes().iter().filter(|name| self.is_staying(name) && !self.is_full(name))
     }
 
-    /// Whether no member on the ring takes new keys by its last announcement, including members
-    /// that are away or died recently.
+    /// Returns whether no member on the ring accepts new keys by its last announcement, including members that are away
+    /// or died recently.
     pub(crate) fn are_all_full(&self) -> bool {
         self.ring.nodes().iter().all(|name| self.is_full(name))
     }

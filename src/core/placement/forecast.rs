@@ -1,5 +1,4 @@
-//! What a change of the members would move, without moving anything: both rings are built, and
-//! every key is looked up on each. Pure; the keys are fed in parts.
+//! Forecasts what a membership change would move, by looking every key up on both rings (pure).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +36,7 @@ pub struct Forecast {
     /// The number of keys that would move and whose size is known. They are drawn at random, and
     /// all estimates of bytes follow from them; with none, there is no estimate.
     pub sampled: u64,
-    /// Bytes of all copies together, about.
+    /// The estimated total size of the copies, in bytes.
     pub bytes: Option<u64>,
     /// Every member of either ring.
     pub nodes: Vec<NodeForecast>,
@@ -55,7 +54,7 @@ pub struct NodeForecast {
     pub owned_then: u64,
     /// Keys that it would copy from others.
     pub gained: u64,
-    /// Bytes of these keys, about.
+    /// The estimated size of these keys, in bytes.
     pub bytes_gained: Option<u64>,
     /// Keys that it would drop, or take away with it.
     pub lost: u64,
@@ -119,12 +118,12 @@ impl Forecaster {
         }
     }
 
-    /// Some of the keys that would move, drawn without regard to their names.
+    /// Returns a uniform sample of the keys that would move.
     pub(crate) fn sample(&self) -> impl Iterator<Item = &Key> {
         self.sample.iter().map(|(_, key)| key)
     }
 
-    /// The result, with estimates from these sizes of keys in the sample, in bytes.
+    /// Returns the result, with estimates from these sizes of keys in the sample, in bytes.
     pub(crate) fn finish(self, sizes: impl IntoIterator<Item = u64>) -> Forecast {
         let Self { mut nodes, keys, keys_moved, copies, .. } = self;
         let (sampled, sum) = sizes.into_iter().fold((0u64, 0u64), |(count, sum), size| (count + 1, sum + size));

@@ -57,7 +57,7 @@ pub const OWNERS_MAX: usize = 16;
 /// is left out, which is the same on every node.
 const NODES_MAX: usize = u16::MAX as usize;
 
-/// Keys of the hash. Arbitrary, public and for ever: they only have to be the same everywhere.
+/// Keys of the hash. Arbitrary, public and forever: they only have to be the same everywhere.
 const HASH_KEYS: (u64, u64) = (0x6461_7461_642d_676f, 0x7373_6970_2d72_696e);
 
 /// How a ring is built. All nodes of a cluster must use the same values, so they are part of
@@ -122,8 +122,7 @@ impl Ring {
         Self::build(members, self.options)
     }
 
-    /// The nodes `key` belongs on, best first: all distinct, as many as the ring's depth or members
-    /// allow.
+    /// Returns the nodes `key` belongs on, best first: all distinct, as many as the ring's depth or members allow.
     #[must_use]
     pub fn preference(&self, key: &Key) -> Preference<'_> {
         let row = match self.ring.get(&KeyBytes(key.as_str().as_bytes())) {
@@ -133,8 +132,7 @@ impl Ring {
         Preference { nodes: &self.nodes, row: row.iter() }
     }
 
-    /// The owners of `key`: the first `replicas` nodes of its preference list, or all if there are
-    /// fewer.
+    /// Returns the owners of `key`: the first `replicas` nodes of its preference list, or all if there are fewer.
     #[must_use]
     pub fn owners(&self, key: &Key, replicas: usize) -> Preference<'_> {
         let Preference { nodes, row } = self.preference(key);
@@ -142,36 +140,34 @@ impl Ring {
         Preference { nodes, row: row[..replicas.min(row.len())].iter() }
     }
 
-    /// All nodes in the order of preference for `key`: its preference list, and after its end the
-    /// further nodes around the circle. Nothing is allocated before that end.
+    /// Returns all nodes in the order of preference for `key`: its preference list, and after its end the further nodes
+    /// around the circle. Nothing is allocated before that end.
     #[must_use]
     pub fn walk(&self, key: &Key) -> Walk<'_> {
         let row = self.ring.get(&KeyBytes(key.as_str().as_bytes())).map_or(0, |point| point.row);
         Walk { ring: self, row, listed: self.preference(key), beyond: None }
     }
 
-    /// Whether `node` is among the first `replicas` owners of `key`.
+    /// Returns whether `node` is among the first `replicas` owners of `key`.
     #[must_use]
     pub fn owns(&self, node: &NodeName, key: &Key, replicas: usize) -> bool {
         let Ok(wanted) = self.nodes.binary_search(node) else { return false };
         self.owners(key, replicas).row.any(|&index| usize::from(index) == wanted)
     }
 
-    /// The members on the ring, ordered by name. Members of weight 0 are not among them.
+    /// Returns the members on the ring, ordered by name. Members of weight 0 are not among them.
     #[must_use]
     pub fn nodes(&self) -> &[NodeName] {
         &self.nodes
     }
 
-    /// Length of every preference list: the most owners this ring can name.
+    /// Returns the length of the preference lists, which limits the owners of a key.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.depth
     }
 
-    /// A hash of everything the ring was built from. Equal members and options give equal
-    /// fingerprints on every node, whatever order they were given in; calls carry it as "the view
-    /// this was planned on".
+    /// Returns a hash of the members and options, independent of their order. Calls carry it to detect differing views.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
@@ -257,8 +253,8 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// The members on the ring and the number of their virtual nodes: a member of any weight above 0
-/// has at least one.
+/// Returns the members on the ring and the number of their virtual nodes: a member of any weight above 0 has at least
+/// one.
 fn virtual_nodes_by_name(
     members: impl IntoIterator<Item = (NodeName, u32)>,
     options: RingOptions,
@@ -296,7 +292,7 @@ fn points(shares: &BTreeMap<NodeName, u32>) -> Vec<Point> {
     points
 }
 
-/// The preference list of every point, flat.
+/// Returns the preference list of every point, flat.
 ///
 /// The list of a point is its own node followed by the list of the next point without that node,
 /// cut to `depth`. So the table fills from the last row to the first, each row from the one after

@@ -1,5 +1,4 @@
-//! The pure core: which key is due when, and how the interval of each follows how often it really
-//! changes.
+//! Schedules refreshes, and adapts each key's interval to how often it changes.
 //!
 //! Invariants: a key is due once at a time; after an update it is not due before its interval is
 //! over; the interval stays between the policy's `min` and `max`. A key that is no longer held is
@@ -14,15 +13,15 @@ use crate::{config::RefreshPolicy, key::Key, util::expiry_map::ExpiryMap};
 pub(crate) struct Schedule {
     due: ExpiryMap,
     intervals: BTreeMap<Key, Duration>,
-    /// Since when the origin has keys no more.
+    /// When each key was first found missing at its origin.
     deleted: BTreeMap<Key, Duration>,
     /// When keys have to be refreshed even if they are idle. Only policies with an idle interval have entries.
     idle_due: BTreeMap<Key, Duration>,
 }
 
 impl Schedule {
-    /// Adds a key of unknown age. If it is new, or its policy is, it is due at some time within its interval:
-    /// `chance`, in `0.0..1.0`, sets when, so that not all are due at once after a restart.
+    /// Adds a key of unknown age, or applies a changed policy. `chance`, in `0.0..1.0`, picks the due time within the
+    /// interval, which spreads out the refreshes after a restart.
     pub(crate) fn learn(&mut self, now: Duration, key: &Key, policy: &RefreshPolicy, chance: f64) {
         if let Some(idle) = policy.idle {
             let due = self.idle_due.entry(key.clone()).or_insert(now + idle.mul_f64(chance));
@@ -55,8 +54,7 @@ impl Schedule {
         self.set(key, now + interval + interval.mul_f64(policy.jitter * chance), interval);
     }
 
-    /// The key that has been due for longest, if one is. Unless another call changes that, it is
-    /// due again an interval later.
+    /// Returns the most overdue key, and reschedules it one interval later.
     pub(crate) fn take_due(&mut self, now: Duration) -> Option<Key> {
         let key = self.due.due(now).next()?.clone();
         let interval = self.intervals[&key];
@@ -64,14 +62,14 @@ impl Schedule {
         Some(key)
     }
 
-    /// Puts `key` off until this time, if it would be due earlier.
-    pub(crate) fn put_off(&mut self, key: &Key, until: Duration) {
+    /// Postpones `key` to at least `until`.
+    pub(crate) fn postpone(&mut self, key: &Key, until: Duration) {
         if self.due.get(key).is_some_and(|due| due < until) {
             self.due.set(key, until);
         }
     }
 
-    /// Records that the origin has `key` no more. Returns since when.
+    /// Records that the origin lacks `key`, and returns when that was first seen.
     pub(crate) fn deleted(&mut self, now: Duration, key: &Key) -> Duration {
         *self.deleted.entry(key.clone()).or_insert(now)
     }
@@ -87,13 +85,13 @@ impl Schedule {
     }
 
     /// Makes `key` due at this time, if it would be due later.
-    pub(crate) fn hasten(&mut self, key: &Key, at: Duration) {
+    pub(crate) fn advance_to(&mut self, key: &Key, at: Duration) {
         if self.due.get(key).is_some_and(|due| at < due) {
             self.due.set(key, at);
         }
     }
 
-    /// How long until `key` is due.
+    /// Returns the time until `key` is due.
     pub(crate) fn due_in(&self, now: Duration, key: &Key) -> Option<Duration> {
         self.due.get(key).map(|due| due.saturating_sub(now))
     }
@@ -181,9 +179,9 @@ mod tests {
     fn a_key_whose_origin_asks_for_patience_is_due_later_and_a_forgotten_one_never() {
         let mut schedule = Schedule::default();
         schedule.learn(NOW, &key("k"), &policy(1, 1), 0.5);
-        schedule.put_off(&key("k"), NOW + 9 * MINUTE);
-        schedule.put_off(&key("k"), NOW);
-        schedule.put_off(&key("forgotten"), NOW);
+        schedule.postpone(&key("k"), NOW + 9 * MINUTE);
+        schedule.postpone(&key("k"), NOW);
+        schedule.postpone(&key("forgotten"), NOW);
         assert_eq!(schedule.take_due(NOW + 8 * MINUTE), None);
         assert_eq!(schedule.take_due(NOW + 9 * MINUTE), Some(key("k")));
     }
@@ -194,8 +192,8 @@ mod tests {
         schedule.learn(NOW, &k, &policy, 1.0);
         assert_eq!(schedule.deleted(NOW, &k), NOW);
         assert_eq!(schedule.deleted(NOW + MINUTE, &k), NOW, "the first time counts");
-        schedule.hasten(&k, NOW + MINUTE / 2);
-        schedule.hasten(&k, NOW + MINUTE);
+        schedule.advance_to(&k, NOW + MINUTE / 2);
+        schedule.advance_to(&k, NOW + MINUTE);
         assert_eq!(schedule.due_in(NOW, &k), Some(MINUTE / 2));
         schedule.refreshed(NOW + MINUTE, &k, &policy, None, 0.0);
         assert_eq!(schedule.deleted(NOW + 2 * MINUTE, &k), NOW + 2 * MINUTE, "it had come back");

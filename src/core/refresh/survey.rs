@@ -1,7 +1,8 @@
 //! Tells a deletion from a loss of access.
 //!
-//! Forges respond with 404 to a token that has lost its access. If at least three keys of an origin, and more than half of those
-//! checked, are missing together, that is the likelier explanation, and dropping the copies would empty the cache.
+//! Forges respond with 404 to a token that has lost its access. If at least three keys of an origin, and more than half
+//! of those checked, are missing together, that is the likelier explanation, and dropping the copies would empty the
+//! cache.
 
 const VANISHED_MIN: usize = 3;
 

@@ -13,8 +13,7 @@ use crate::provider::DataVersion;
 /// Longest reason of a failed claim, in bytes of UTF-8: a line of text.
 pub const REASON_BYTES_MAX: usize = 256;
 
-/// A number that grows with every start of a node of some name. 0 is before the first start: no
-/// node writes under it.
+/// A number that increases with each start of a node. 0 means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -23,7 +22,7 @@ pub struct Incarnation(pub u64);
 pub struct Version(pub u64);
 
 impl Version {
-    /// The version of the next change.
+    /// Returns the version of the next change.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -50,18 +49,16 @@ pub enum ClaimState {
     Fetching,
     /// This version of it is durable on that node and can be served.
     Ready(DataVersion),
-    /// It could not be fetched. Behind a pointer because it is rare and every claim would have its
-    /// size.
+    /// The fetch failed. The details are boxed to keep all other claims small.
     Failed(Arc<Failure>),
 }
 
 impl ClaimState {
-    /// Ready, in a version of which nothing is known.
+    /// Ready, with an unknown version.
     pub const READY: Self = Self::Ready(DataVersion::UNKNOWN);
 
-    /// A failed claim; the reason is cut at a character boundary to [`REASON_BYTES_MAX`] bytes.
-    /// `retry_at_ms` is the earliest time of another attempt, in milliseconds since the Unix epoch
-    /// on the clock of the claiming node.
+    /// Creates a failed claim, truncating the reason to [`REASON_BYTES_MAX`] bytes. `retry_at_ms` is the earliest
+    /// retry, in milliseconds since the Unix epoch on the claiming node's clock.
     #[must_use]
     pub fn failed(reason: &str, retry_at_ms: u64) -> Self {
         let fits = |end: &usize| reason.is_char_boundary(*end);
@@ -69,7 +66,7 @@ impl ClaimState {
         Self::Failed(Arc::new(Failure { reason: reason[..end].into(), retry_at_ms }))
     }
 
-    /// The state without its details.
+    /// Returns the state without its details.
     #[must_use]
     pub fn tag(&self) -> HolderState {
         match self {
@@ -79,7 +76,7 @@ impl ClaimState {
         }
     }
 
-    /// The version of the data that the node has, if it has any.
+    /// Returns the version of the data that the node has, if it has any.
     #[must_use]
     pub fn version(&self) -> Option<DataVersion> {
         match self {
@@ -88,14 +85,14 @@ impl ClaimState {
         }
     }
 
-    /// The claim as nodes understand it that know no versions of data.
+    /// Strips the data version, for peers that predate versions.
     pub(crate) fn without_version(self) -> Self {
         if let Self::Ready(_) = self { Self::Ready(DataVersion::UNKNOWN) } else { self }
     }
 }
 
-/// A claim as it travels. A later version of the protocol adds to a claim, or adds claims, as `More`:
-/// a reader that does not know the rest of `more` skips it, and takes the claim for what it is `like`.
+/// The wire form of a claim. Later revisions extend it through `More`: a reader skips the unknown part of `more`, and
+/// treats the claim as `like`.
 #[derive(Serialize, Deserialize)]
 enum RawClaim {
     Fetching,
@@ -104,7 +101,7 @@ enum RawClaim {
     More { like: Like, more: Vec<u8> },
 }
 
-/// What a claim is like that has more to it.
+/// The base state of an extended claim.
 #[derive(Serialize, Deserialize)]
 enum Like {
     Fetching,
@@ -143,12 +140,11 @@ impl From<RawClaim> for ClaimState {
 pub enum HoldingState {
     /// Being fetched.
     Fetching,
-    /// There, and served; also presumed of a restarted node that had it and has not claimed
-    /// otherwise.
+    /// Held and served. A restarted node is presumed to still hold its keys until it claims otherwise.
     Ready,
     /// Could not be fetched; will be tried again.
     Failed,
-    /// There, but another live node has a newer version; it is copied from there.
+    /// Held, but outdated. The newer version is copied from another node.
     Stale,
 }
 
@@ -172,14 +168,13 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// What went wrong, in words; at most [`REASON_BYTES_MAX`] bytes.
+    /// Returns what went wrong; at most [`REASON_BYTES_MAX`] bytes.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason
     }
 
-    /// Earliest time of another attempt, in milliseconds since the Unix epoch on the clock of the
-    /// claiming node.
+    /// Returns the earliest retry, in milliseconds since the Unix epoch on the claiming node's clock.
     #[must_use]
     pub fn retry_at_ms(&self) -> u64 {
         self.retry_at_ms
@@ -193,8 +188,7 @@ struct RawFailure {
     retry_at_ms: u64,
 }
 
-/// A reason longer than [`REASON_BYTES_MAX`] arrived: the sender does not keep the protocol.
-/// Retrying does not help.
+/// A peer violated the protocol by sending a reason longer than [`REASON_BYTES_MAX`]. Retrying does not help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the reason of a failed claim has {bytes} bytes, more than {REASON_BYTES_MAX}")]
 pub struct FailureTooLong {
@@ -223,7 +217,7 @@ pub enum HolderState {
     Ready = 1,
     /// Its claim is [`ClaimState::Failed`].
     Failed = 2,
-    /// It was ready before the node restarted, and the node has not yet looked at its disk again.
+    /// It was ready before the node restarted, and the disk scan has not reached it yet.
     Presumed = 3,
     /// Its claim is [`ClaimState::Ready`], or it is presumed, and another live node has a newer version.
     Stale = 4,
@@ -233,12 +227,12 @@ impl HolderState {
     /// All states, by their number.
     pub(crate) const ALL: [Self; 5] = [Self::Fetching, Self::Ready, Self::Failed, Self::Presumed, Self::Stale];
 
-    /// Whether the node has the key in some version, or had it by its last known claim.
+    /// Returns whether the node has the key in some version, or had it by its last known claim.
     pub(crate) fn has_it(self) -> bool {
         matches!(self, Self::Ready | Self::Presumed | Self::Stale)
     }
 
-    /// Whether the node can serve the key in some version.
+    /// Returns whether the node can serve the key in some version.
     pub(crate) fn is_there(self) -> bool {
         matches!(self, Self::Ready | Self::Stale)
     }

@@ -40,7 +40,7 @@ enum Step {
     Remove(u8),
     Scanned,
     Restart,
-    /// `to` asks `from` (a replica, or the writer) and the answer is in flight.
+    /// `to` asks `from` (a replica, or the writer) and the reply is in flight.
     Ask {
         from: usize,
         to: usize,

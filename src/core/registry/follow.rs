@@ -1,12 +1,10 @@
 //! What to do about the ledgers of others, by their gossiped marks and by the copies here. Pure.
 //!
 //! - The ledger of every live member that can hold keys is followed ([`to_follow`]).
-//! - A copy that stays behind the gossiped mark, round after round, is pulled from another member:
-//!   its own node may be unreachable from here. A copy that differs at the same version is read
-//!   anew.
-//! - The ledgers of gone members, and of nodes that are only reported dead, are pulled in turn, one
-//!   a round. The last changes of such a member may have reached only some members, and a node that
-//!   came later knows nothing of it.
+//! - A copy that stays behind the gossiped mark, round after round, is pulled from another member: its own node may be
+//!   unreachable from here. A copy that differs at the same version is read again.
+//! - The ledgers of departed members, and of nodes that are only reported dead, are pulled in turn, one a round. The
+//!   last changes of such a member may have reached only some members, and a node that came later knows nothing of it.
 //! - A node that joins serves once it knows what the others hold ([`Arrival`]).
 
 use std::collections::BTreeMap;
@@ -23,14 +21,14 @@ const ROUNDS_BEFORE_PULL: u32 = 5;
 /// A joining node that has seeds and sees no other member serves alone after more checks than this.
 const ALONE_LOOKS: u32 = 15;
 
-/// The members whose ledgers are followed, with their incarnations: all that are alive and can hold
-/// keys, without this node.
+/// Returns the members whose ledgers are followed, with their incarnations: all that are alive and can hold keys,
+/// without this node.
 pub(crate) fn to_follow(view: &View) -> BTreeMap<&NodeName, u64> {
     let others = view.alive().filter(|member| member.name != *view.me() && !member.observer);
     others.map(|member| (&member.name, member.incarnation)).collect()
 }
 
-/// The members that may be asked for the ledger of `name`, apart from its own node.
+/// Returns the members that may be asked for the ledger of `name`, apart from its own node.
 pub(crate) fn relays(view: &View, name: &NodeName) -> Vec<NodeName> {
     let others = view.alive().filter(|member| member.name != *name && member.name != *view.me());
     others.map(|member| member.name.clone()).collect()
@@ -46,7 +44,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// The state of this copy, if there is one.
+    /// Returns the state of this copy, if there is one.
     pub(crate) fn of(copy: Option<&Ledger>) -> Self {
         let Some(ledger) = copy else { return Self::default() };
         let position = ledger.position();
@@ -62,8 +60,8 @@ impl Known {
 pub(crate) struct Steps {
     /// Ledgers to pull from another member. Call [`Following::pull_ended`] at the end of each.
     pub(crate) pull: Vec<NodeName>,
-    /// Ledgers whose copies have to be dropped and read anew: same version, other content, which is
-    /// a defect somewhere.
+    /// Ledgers whose copies have to be dropped and read again: same version, other content, which is a defect
+    /// somewhere.
     pub(crate) start_over: Vec<NodeName>,
 }
 
@@ -73,7 +71,7 @@ pub(crate) struct Following {
     /// The incarnations and marks from gossip.
     marks: BTreeMap<NodeName, (u64, LedgerDigest)>,
     behind: BTreeMap<NodeName, Behind>,
-    /// The gone member whose ledger was pulled last.
+    /// The departed member whose ledger was pulled last.
     asked_about: Option<NodeName>,
 }
 
@@ -120,7 +118,7 @@ impl Following {
         steps
     }
 
-    /// The gone member whose ledger is pulled this time, unless a pull still runs.
+    /// Returns the departed member whose ledger is pulled this time, unless a pull still runs.
     fn next_gone(&mut self, view: &View) -> Option<NodeName> {
         let gone = view.members().filter(|member| !member.state.is_alive() && !member.observer);
         let gone = gone.map(|member| &member.name).chain(view.reported_dead());
@@ -140,12 +138,12 @@ impl Following {
         }
     }
 
-    /// Whether every ledger is known up to its gossiped mark.
+    /// Returns whether every ledger is known up to its gossiped mark.
     pub(crate) fn is_caught_up(&self, known: impl Fn(&NodeName) -> Known) -> bool {
         self.lag(known) == 0
     }
 
-    /// How many changes of ledgers are announced and not known here.
+    /// Returns how many changes of ledgers are announced and not known here.
     pub(crate) fn lag(&self, known: impl Fn(&NodeName) -> Known) -> u64 {
         let lag = |(name, (incarnation, mark)): (&NodeName, &(u64, LedgerDigest))| match known(name).position {
             position if position >= (*incarnation, mark.version) => 0,
@@ -175,8 +173,8 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Whether the node should announce now that it serves; each call is a check. After the
-    /// announcement, `company` is not called.
+    /// Returns whether the node should announce now that it serves; each call is a check. After the announcement,
+    /// `company` is not called.
     pub(crate) fn is_due(&mut self, company: impl FnOnce() -> Company) -> bool {
         if self.serves {
             return false;

@@ -33,7 +33,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// The versions of `holders`, given what each of them has. Any of `peers` may be copied from.
+    /// Returns the versions of `holders`, given what each of them has. Any of `peers` may be copied from.
     pub(crate) fn of(
         holders: &[(NodeName, HolderState)],
         peers: &[NodeName],
@@ -50,7 +50,7 @@ impl Versions {
     }
 }
 
-/// Whether all copies have the same data, as far as that is known. For nearly all keys they have.
+/// Returns whether all copies have the same data, as far as that is known. For nearly all keys they have.
 fn are_the_same<'h>(
     holders: impl ExactSizeIterator<Item = (&'h NodeName, HolderState)>,
     copy_of: impl Fn(&NodeName) -> Option<Copied>,
@@ -70,8 +70,8 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Judges the holders of `key` anew, and writes into the index which of them are stale. Returns
-    /// whether that changed. `copy_of` is what a node has of the key by its last known claim.
+    /// Judges the holders of `key` again, and writes into the index which of them are stale. Returns whether that
+    /// changed. `copy_of` is what a node has of the key by its last known claim.
     pub(crate) fn judge(
         &mut self,
         index: &mut IndexWriter,
@@ -125,20 +125,20 @@ impl Freshness {
         changed
     }
 
-    /// The claim to make for `claim`, given what this node claims now: that the data is still the same is
-    /// no news, unless another node has different data.
+    /// Returns the claim to make for `claim`, given what this node claims now: that the data is still the same is no
+    /// news, unless another node has different data.
     pub(crate) fn news(&self, key: &Key, claim: ClaimState, known: Option<&ClaimState>) -> ClaimState {
         let known = known.and_then(ClaimState::version).filter(|_| !self.differing.contains(key));
         let is_same = known.zip(claim.version()).is_some_and(|(known, version)| version.is_same_data(known));
         known.filter(|_| is_same).map_or(claim, ClaimState::Ready)
     }
 
-    /// The keys whose holders have different versions, the dead included.
+    /// Returns the keys whose holders have different versions, the dead included.
     pub(crate) fn differing(&self) -> Vec<Key> {
         self.differing.iter().cloned().collect()
     }
 
-    /// How many keys have a live holder that is stale.
+    /// Returns how many keys have a live holder that is stale.
     pub(crate) fn stale(&self, index: &Index, is_alive: impl Fn(&NodeName) -> bool) -> usize {
         let is_stale = |(name, state): (&NodeName, HolderState)| state == HolderState::Stale && is_alive(name);
         self.differing.iter().filter(|key| index.lookup(key, |mut holders| holders.any(is_stale))).count()

@@ -1,12 +1,11 @@
 //! The hash of keys inside this process: fast, seeded, and never seen outside.
 //!
-//! Lookups by key are the most frequent operation of a node, so this is foldhash (a multiply and a
-//! fold per 16 bytes) and not SipHash. The names of keys may come from strangers, who could try to
-//! make thousands that collide: the seed, drawn once per process and given in, keeps them from
-//! computing such names, and a key enters a table only once a provider fetches or holds it, so a
-//! probe costs its author a fetch. Nothing that is hashed with this is ever iterated, sent or
-//! written down, so the seed cannot reach a decision; placement and digests use SipHash with fixed
-//! keys instead.
+//! Lookups by key are the most frequent operation of a node, so this is foldhash (a multiply and a fold per 16 bytes)
+//! and not SipHash. The names of keys may come from strangers, who could try to make thousands that collide: the seed,
+//! drawn once per process and given in, keeps them from computing such names, and a key enters a table only once a
+//! provider fetches or holds it, so a probe costs its author a fetch. Nothing that is hashed with this is ever
+//! iterated, sent or recorded, so the seed cannot reach a decision; placement and digests use SipHash with fixed keys
+//! instead.
 
 use std::hash::{BuildHasher, Hash};
 
@@ -26,7 +25,7 @@ impl KeyHasher {
         Self(FixedState::with_seed(seed))
     }
 
-    /// The hash of a key.
+    /// Returns the hash of a key.
     pub(crate) fn hash(&self, key: &Key) -> u64 {
         let mut state = self.0.build_hasher();
         key.hash(&mut state);

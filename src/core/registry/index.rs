@@ -95,7 +95,7 @@ impl Shared {
     }
 }
 
-/// The readers' end. Cheap to clone; all clones see the same.
+/// A read handle to the index. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Index(Arc<Shared>);
 
@@ -109,24 +109,24 @@ impl Index {
         read(Holders { entry, names: &names })
     }
 
-    /// The state of `node` for `key`.
+    /// Returns the state of `node` for `key`.
     #[must_use]
     pub fn state(&self, key: &Key, node: &NodeName) -> Option<HolderState> {
         self.lookup(key, |mut holders| holders.find(|(name, _)| *name == node).map(|(_, state)| state))
     }
 
-    /// A number that grows with each claim about `key` of which the writer is told, and with some others.
+    /// Returns a counter that increases with each change of `key`, and of other keys in its shard.
     #[must_use]
     pub fn changes(&self, key: &Key) -> u64 {
         self.0.mark(key).load(Ordering::Acquire)
     }
 
-    /// Counts a change that no claim tells of.
+    /// Counts a change that has no claim.
     pub fn count_change(&self, key: &Key) {
         self.0.mark(key).fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Whether any node has a state for `key`.
+    /// Returns whether any node has a state for `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         self.0.table(key).pin().contains_key(key)
@@ -138,7 +138,7 @@ impl Index {
         self.0.tables.iter().map(HashMap::len).sum()
     }
 
-    /// Whether the index has no keys.
+    /// Returns whether the index has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.tables.iter().all(HashMap::is_empty)
@@ -169,16 +169,16 @@ impl<'a> Iterator for Holders<'a> {
 
 impl ExactSizeIterator for Holders<'_> {}
 
-/// Is told of each key that has other holders than before, or another state at one of them.
+/// A listener for changes to the holders of keys.
 pub trait Changes: fmt::Debug + Send + Sync {
-    /// The index has the new state already.
+    /// Reports a change that is already visible in the index.
     fn changed(&self, key: &Key);
 
-    /// Any key may have changed.
+    /// Reports that any key may have changed.
     fn all_changed(&self);
 }
 
-/// The writer's end. There is one for an index.
+/// The single write handle of an index.
 #[derive(Debug)]
 pub struct IndexWriter {
     shared: Arc<Shared>,
@@ -208,8 +208,7 @@ impl IndexWriter {
         }
     }
 
-    /// A writer for an index whose former writer was dropped. The index is emptied; readers keep
-    /// their end.
+    /// Replaces a dropped writer and empties the index. Read handles stay valid.
     #[must_use]
     pub fn take_over(index: &Index) -> Self {
         index.0.tables.iter().for_each(|table| table.pin().clear());
@@ -220,13 +219,13 @@ impl IndexWriter {
         Self { shared: Arc::clone(&index.0), changes: None, slots, ordered, unready }
     }
 
-    /// Tells `changes` of what is written from now on.
+    /// Reports all further writes to `changes`.
     #[must_use]
     pub fn telling(self, changes: Arc<dyn Changes>) -> Self {
         Self { changes: Some(changes), ..self }
     }
 
-    /// The readers' end of this index.
+    /// Returns a read handle.
     #[must_use]
     pub fn index(&self) -> Index {
         Index(Arc::clone(&self.shared))
@@ -250,21 +249,20 @@ impl IndexWriter {
         }
     }
 
-    /// At most `limit` keys (at least one) that begin with `prefix`, in order, those up to `after`
-    /// left out.
+    /// Returns at most `limit` keys (at least one) that begin with `prefix`, in order, those up to `after` left out.
     #[must_use]
     pub fn keys_after(&self, after: Option<&Key>, prefix: &str, limit: usize) -> Vec<Key> {
         slice(&self.ordered, after, prefix, limit)
     }
 
-    /// The same of the keys that some node is fetching, could not fetch, or has in an old version.
+    /// Like [`Self::keys_after`], for keys with a fetching, failed or stale holder.
     #[must_use]
     pub fn unready_after(&self, after: Option<&Key>, prefix: &str, limit: usize) -> Vec<Key> {
         slice(&self.unready, after, prefix, limit)
     }
 
-    /// The allocation of `key` that the index already has, if it has one: pass incoming keys
-    /// through here before they are stored, so that a key on three nodes is in memory once.
+    /// Returns the allocation of `key` that the index already has, if it has one: pass incoming keys through here
+    /// before they are stored, so that a key on three nodes is in memory once.
     #[must_use]
     pub fn interned(&self, key: Key) -> Key {
         match self.shared.table(&key).pin().get_key_value(&key) {

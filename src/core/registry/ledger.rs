@@ -77,8 +77,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// No claim at this position was removed by the writer at or below this version. Never goes
-    /// back.
+    /// Returns the version up to which this position reflects all removals. It never decreases.
     #[must_use]
     pub fn reach(&self) -> Version {
         self.version.max(self.base)
@@ -126,14 +125,14 @@ pub struct Delta {
 pub enum ApplyError {
     /// Deltas in between are missing, were reordered, or start from tombstones that this copy
     /// lacks. Ask again from [`Ledger::position`].
-    #[error("the delta continues version {from} of incarnation {incarnation}, which is not what we have")]
+    #[error("the delta continues version {from} of incarnation {incarnation}, which does not match the local replica")]
     Gap {
         /// Its incarnation.
         incarnation: Incarnation,
         /// The version at which it starts.
         from: Version,
     },
-    /// The sender does not keep the protocol; retrying does not help.
+    /// The sender violated the protocol. Retrying does not help.
     #[error("the delta is malformed: {0}")]
     Malformed(&'static str),
 }
@@ -174,8 +173,7 @@ pub struct Applied {
     pub changed: Vec<Changed>,
 }
 
-/// A copy of all claims of one node, and the numbers that tell how complete it is: see the head of
-/// this file.
+/// A replica of one node's claims, with the versions that describe how complete it is.
 #[derive(Debug, Clone)]
 pub struct Ledger {
     pub(crate) incarnation: Incarnation,
@@ -198,7 +196,7 @@ impl Default for Ledger {
 }
 
 impl Ledger {
-    /// An empty copy: its first delta is one from 0, of any incarnation.
+    /// Creates an empty replica, which accepts a delta from version 0 of any incarnation.
     #[must_use]
     pub fn new(options: LedgerOptions) -> Self {
         let LedgerOptions { tombstones_kept_min, hasher } = options;
@@ -217,33 +215,32 @@ impl Ledger {
         }
     }
 
-    /// The incarnation of the copied ledger; 0 for an empty copy.
+    /// Returns the incarnation of the copied ledger; 0 for an empty copy.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// All changes up to here were seen.
+    /// Returns the version up to which all changes have been applied.
     #[must_use]
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// The position to send when asking for more.
+    /// Returns the position to send when asking for more.
     #[must_use]
     pub fn position(&self) -> Position {
         Position { incarnation: self.incarnation, version: self.version, base: self.base }
     }
 
-    /// Whether the copy is equal to the ledger as written at this version. While it catches up, it
-    /// is not.
+    /// Returns whether the copy is equal to the ledger as written at this version. While it catches up, it is not.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.incarnation != Incarnation(0) && self.version == self.head
     }
 
-    /// Whether the copy is complete and the writer had scanned its whole disk by then: a key that
-    /// is not claimed is not held.
+    /// Returns whether the copy is complete and the writer had scanned its whole disk by then: a key that is not
+    /// claimed is not held.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.is_complete() && self.scanned.is_some()
@@ -256,13 +253,13 @@ impl Ledger {
         self.digest
     }
 
-    /// The claim on `key` and the version that made it.
+    /// Returns the claim on `key` and the version that made it.
     #[must_use]
     pub fn claim(&self, key: &Key) -> Option<(Version, ClaimState)> {
         self.log.find(key).and_then(|entry| Some((entry.version, entry.state?)))
     }
 
-    /// All claims, in the order they were made.
+    /// Returns all claims, in the order they were made.
     pub fn claims(&self) -> impl Iterator<Item = (&Key, Version, ClaimState)> {
         self.log.after(Version(0)).filter_map(|entry| Some((entry.key, entry.version, entry.state?)))
     }
@@ -273,7 +270,7 @@ impl Ledger {
         self.log.len() - self.tombstones.len()
     }
 
-    /// Whether there is no claim.
+    /// Returns whether there is no claim.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -285,8 +282,8 @@ impl Ledger {
         self.counts.get(state as usize).copied().unwrap_or(0)
     }
 
-    /// The next step for a follower that is at `position`, with at most `limit` changes (at least
-    /// one). `None` if the follower has all of this, or more. Repeat until then.
+    /// Returns the next step for a follower that is at `position`, with at most `limit` changes (at least one). `None`
+    /// if the follower has all of this, or more. Repeat until then.
     #[must_use]
     pub fn delta_since(&self, position: &Position, limit: usize) -> Option<Delta> {
         let from = self.start_for(position)?;
@@ -305,7 +302,7 @@ impl Ledger {
         Some(Delta { incarnation: self.incarnation, from, to, reach, head, floor, scanned: self.scanned, changes })
     }
 
-    /// The version from which a follower at `position` can be served, if it can and needs to be.
+    /// Returns the version from which a follower at `position` can be served, if it can and needs to be.
     fn start_for(&self, position: &Position) -> Option<Version> {
         if self.incarnation == Incarnation(0) || self.incarnation < position.incarnation {
             return None;
@@ -434,7 +431,7 @@ impl Ledger {
 }
 
 impl Delta {
-    /// The delta as nodes understand it that know no versions of data.
+    /// Returns the delta as nodes understand it that know no versions of data.
     pub(crate) fn without_versions(mut self) -> Self {
         for change in &mut self.changes {
             change.state = change.state.take().map(ClaimState::without_version);
@@ -461,7 +458,7 @@ impl Delta {
     }
 }
 
-/// The part of one claim in the digest: the same bytes, so the same number, on every node.
+/// Returns the part of one claim in the digest: the same bytes, so the same number, on every node.
 fn claim_hash(key: &Key, version: Version, tag: HolderState) -> u64 {
     let mut state = SipHasher13::new();
     state.write(key.as_str().as_bytes());

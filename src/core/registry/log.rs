@@ -158,7 +158,7 @@ impl ClaimLog {
         version.0 << STATE_BITS | code
     }
 
-    /// The state in the slot at this position.
+    /// Returns the state in the slot at this position.
     fn state(&self, at: usize) -> Option<ClaimState> {
         let slot = &self.slots[at];
         match slot.packed & FAILED {
@@ -192,7 +192,7 @@ impl ClaimLog {
         self.mark_gone();
     }
 
-    /// The entries above `version`, in the order of versions.
+    /// Returns the entries above `version`, in the order of versions.
     pub(crate) fn after(&self, version: Version) -> impl Iterator<Item = LogEntry<'_>> {
         let start = self.slots.partition_point(|slot| slot.version() <= version);
         (start..self.slots.len()).filter_map(|at| self.entry(at))
@@ -233,8 +233,7 @@ impl Default for ClaimLog {
     }
 }
 
-/// The table for keys with this hash: by bits that the table itself does not use before it is very
-/// large.
+/// Returns the table for keys with this hash: by bits that the table itself does not use before it is very large.
 fn table_of(hash: u64) -> usize {
     (hash >> 40) as usize % TABLES
 }

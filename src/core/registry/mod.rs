@@ -7,10 +7,10 @@
 //!                              only this node                    other nodes                    Index: lock-free reads
 //! ```
 //!
-//! One file per concept, all pure: `claim` is a node's statement about one key, `ledger` is all
-//! claims of one node and how they travel, `writer` is the only way to change it, `replica` is a
-//! copy on another node across restarts, `replicas` are all copies here, `index` is the sum over all nodes, inverted to key ->
-//! holders, `follow` decides whose ledgers to follow or pull, and `freshness` which copies are old. `log` and `hash` are their building blocks.
+//! One file per concept, all pure: `claim` is a node's statement about one key, `ledger` is all claims of one node and
+//! how they travel, `writer` is the only way to change it, `replica` is a copy on another node across restarts,
+//! `replicas` are all copies here, `index` is the sum over all nodes, inverted to key -> holders, `follow` decides
+//! whose ledgers to follow or pull, and `freshness` which copies are old. `log` and `hash` are their building blocks.
 
 mod claim;
 #[cfg(test)]

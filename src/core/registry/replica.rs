@@ -7,8 +7,9 @@
 //! ended): a key that it does not claim by then is gone. The same applies to a copy that has to
 //! start over in the middle of an incarnation, because its tombstones were dropped meanwhile.
 //!
-//! A node that dies before its new ledger is settled leaves presumed keys for good, and a node that came later has never
-//! seen them. So copies at the same position pass them on ([`Presumption`]): otherwise no owner may know to fetch them.
+//! A node that dies before its new ledger is settled leaves presumed keys for good, and a node that came later has
+//! never seen them. So copies at the same position pass them on ([`Presumption`]): otherwise no owner may know to fetch
+//! them.
 //!
 //! A relay of an earlier revision drops the versions of data from claims. So the writer's feed repeats the claims that
 //! were relayed without one.
@@ -48,8 +49,8 @@ pub(crate) enum Sender {
     Relay,
 }
 
-/// How much a copy presumes, and at which point of the ledger. Copies at other points know of other claims and withdrawals,
-/// so their presumed keys do not fit.
+/// How much a copy presumes, and at which point of the ledger. Copies at other points know of other claims and
+/// withdrawals, so their presumed keys do not fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Presumption {
     pub(crate) at: (Incarnation, Version),
@@ -70,19 +71,19 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A replica that knows nothing yet.
+    /// Creates an empty replica.
     #[must_use]
     pub fn new(options: LedgerOptions) -> Self {
         Self { ledger: Ledger::new(options), presumed: BTreeMap::new(), repeat_from: None }
     }
 
-    /// The copy of the ledger, to read and to relay.
+    /// Returns the copy of the ledger, to read and to relay.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// The position from which to ask `sender` for more.
+    /// Returns the position from which to ask `sender` for more.
     pub(crate) fn position_for(&self, sender: Sender) -> Position {
         let position = self.ledger.position();
         match (sender, self.repeat_from) {
@@ -152,13 +153,13 @@ impl Replica {
         changes
     }
 
-    /// What this copy presumes; `None` if it is settled.
+    /// Returns what this copy presumes; `None` if it is settled.
     pub(crate) fn presumption(&self) -> Option<Presumption> {
         let at = (self.ledger.incarnation(), self.ledger.version());
         (!self.ledger.is_settled()).then_some(Presumption { at, keys: self.presumed.len() as u64 })
     }
 
-    /// At most `limit` presumed keys after `after`, for a copy that presumes fewer at the same point.
+    /// Returns at most `limit` presumed keys after `after`, for a copy that presumes fewer at the same point.
     pub(crate) fn presumed_for(&self, other: Presumption, after: Option<&Key>, limit: usize) -> Presumed {
         if !self.presumption().is_some_and(|own| own.at == other.at && own.keys > other.keys) {
             return Vec::new();
@@ -175,7 +176,7 @@ impl Replica {
         keys.into_iter().map(|(key, _)| IndexChange { key, after: Some(HolderState::Presumed) }).collect()
     }
 
-    /// The state of the node for `key`.
+    /// Returns the state of the node for `key`.
     #[must_use]
     pub fn state(&self, key: &Key) -> Option<HolderState> {
         match self.ledger.claim(key) {
@@ -184,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// What the node has of `key` by its claim, or had before it started again.
+    /// Returns what the node has of `key` by its claim, or had before it started again.
     pub(crate) fn copy(&self, key: &Key) -> Option<Copied> {
         match self.ledger.claim(key) {
             Some((_, state)) => state.version().map(|version| (HolderState::Ready, version)),
@@ -192,14 +193,13 @@ impl Replica {
         }
     }
 
-    /// All keys with a state: the claims in the order they were made, then the presumed keys, by
-    /// key.
+    /// Returns all keys with a state: the claims in the order they were made, then the presumed keys, by key.
     pub fn states(&self) -> impl Iterator<Item = (&Key, HolderState)> {
         let claims = self.ledger.claims().map(|(key, _, state)| (key, state.tag()));
         claims.chain(self.presumed.keys().map(|key| (key, HolderState::Presumed)))
     }
 
-    /// Number of keys in this state.
+    /// Returns the number of keys in this state.
     #[must_use]
     pub fn count(&self, state: HolderState) -> usize {
         if state == HolderState::Presumed { self.presumed.len() } else { self.ledger.count(state) }
@@ -220,8 +220,8 @@ mod tests {
         true
     }
 
-    /// A node had `a`, `b` and `c`, restarted, and has claimed `a` again. Returns its ledger, a copy that has followed it all
-    /// the time, and one that came after the restart.
+    /// A node had `a`, `b` and `c`, restarted, and has claimed `a` again. Returns its ledger, a copy that has followed
+    /// it all the time, and one that came after the restart.
     fn restarted() -> (LedgerWriter, Replica, Replica) {
         let (mut early, mut late) = (Replica::default(), Replica::default());
         let mut writer = LedgerWriter::new(Incarnation(1), LedgerOptions::default());

@@ -31,17 +31,17 @@ impl Replicas {
         Self { options, of_members: BTreeMap::new(), of_reported: BTreeMap::new() }
     }
 
-    /// The copies that the index contains.
+    /// Returns the copies that the index contains.
     pub(crate) fn of_members(&self) -> impl Iterator<Item = (&NodeName, &Replica)> {
         self.of_members.iter()
     }
 
-    /// The copy of the ledger of `name`, to read and to relay.
+    /// Returns the copy of the ledger of `name`, to read and to relay.
     pub(crate) fn get(&self, name: &NodeName) -> Option<&Replica> {
         self.of_members.get(name).or_else(|| self.of_reported.get(name))
     }
 
-    /// What the member has of `key`.
+    /// Returns what the member has of `key`.
     pub(crate) fn copy(&self, name: &NodeName, key: &Key) -> Option<Copied> {
         self.of_members.get(name)?.copy(key)
     }
@@ -94,7 +94,7 @@ impl Replicas {
         listed
     }
 
-    /// The nodes in the index that membership no longer remembers.
+    /// Returns the nodes in the index that membership no longer remembers.
     pub(crate) fn strangers(&self, view: &View) -> Vec<NodeName> {
         self.of_members.keys().filter(|name| view.member(name).is_none()).cloned().collect()
     }
@@ -120,7 +120,7 @@ mod tests {
         NodeName::new(who).unwrap()
     }
 
-    /// The view of a node `a`, in which `b` is a member or not.
+    /// Returns the view of a node `a`, in which `b` is a member or not.
     fn view(lists_b: bool) -> View {
         let b = Member {
             name: name("b"),

@@ -26,7 +26,7 @@ impl LedgerWriter {
         Self(ledger)
     }
 
-    /// The ledger, to read and to send.
+    /// Returns the ledger, to read and to send.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.0

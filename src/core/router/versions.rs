@@ -8,30 +8,30 @@ use std::{
 
 use crate::{key::Key, provider::DataVersion};
 
-/// Keys of which the last version is remembered, twice at most, in each part.
+/// Keys per generation. Each shard has two generations.
 const SEEN_MAX: usize = 512;
-/// Parts with a lock each.
-const PARTS: usize = 16;
+/// Shards, with a lock each.
+const SHARDS: usize = 16;
 
-/// The version of each key in the last response that this node passed on, so that the next one is not
-/// older while a holder has a newer one. Keys that were not requested for long are forgotten.
+/// The last served version of each recently requested key. The next response must not be older while a holder has a
+/// newer one.
 #[derive(Debug, Default)]
-pub(crate) struct SeenVersions([Mutex<[BTreeMap<Key, DataVersion>; 2]>; PARTS]);
+pub(crate) struct SeenVersions([Mutex<[BTreeMap<Key, DataVersion>; 2]>; SHARDS]);
 
 impl SeenVersions {
-    /// Whether `version` is older than the last one.
+    /// Returns whether `version` is older than the last served one.
     pub(crate) fn is_older(&self, key: &Key, version: DataVersion) -> bool {
-        let [recent, before] = &*self.part(key);
+        let [recent, before] = &*self.shard(key);
         recent.get(key).or_else(|| before.get(key)).is_some_and(|seen| version.is_older_than(*seen))
     }
 
-    /// Records that a client gets this version. `was_sought`: other holders were asked for a newer one if it is older
-    /// than the last one. Otherwise the next client is to get that.
+    /// Records a served version. An older one replaces the entry only if `was_sought`: the other holders had nothing
+    /// newer.
     pub(crate) fn note(&self, key: &Key, version: DataVersion, was_sought: bool) {
         if !was_sought && self.is_older(key, version) {
             return;
         }
-        let [recent, before] = &mut *self.part(key);
+        let [recent, before] = &mut *self.shard(key);
         match recent.get_mut(key) {
             Some(seen) => *seen = version,
             None => _ = recent.insert(key.clone(), version),
@@ -41,10 +41,10 @@ impl SeenVersions {
         }
     }
 
-    fn part(&self, key: &Key) -> MutexGuard<'_, [BTreeMap<Key, DataVersion>; 2]> {
+    fn shard(&self, key: &Key) -> MutexGuard<'_, [BTreeMap<Key, DataVersion>; 2]> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
-        self.0[hasher.finish() as usize % PARTS].lock().expect("no panic under this lock")
+        self.0[hasher.finish() as usize % SHARDS].lock().expect("no panic under this lock")
     }
 }
 
@@ -75,10 +75,10 @@ mod tests {
             seen.note(&key(number), version(1), true);
         }
         assert!(seen.is_older(&key(0), version(1)));
-        for number in 1..=4 * PARTS * SEEN_MAX {
+        for number in 1..=4 * SHARDS * SEEN_MAX {
             seen.note(&key(number), version(1), true);
         }
         assert!(!seen.is_older(&key(0), version(1)));
-        assert!(seen.0.iter().all(|part| part.lock().unwrap().iter().all(|seen| seen.len() <= SEEN_MAX)));
+        assert!(seen.0.iter().all(|shard| shard.lock().unwrap().iter().all(|seen| seen.len() <= SEEN_MAX)));
     }
 }

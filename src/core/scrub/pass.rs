@@ -9,7 +9,7 @@ use crate::key::Key;
 /// How far the walk has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pass {
-    /// When it began, in milliseconds since 1970.
+    /// When it began, in milliseconds since the Unix epoch.
     pub(crate) began_ms: u64,
     /// The number of keys that were checked.
     pub(crate) checked: u64,
@@ -28,7 +28,7 @@ impl Pass {
         self.began_ms = self.began_ms.min(now_ms);
     }
 
-    /// How long until the next key is due, if this node holds `held` keys and all have to be checked within
+    /// Returns how long until the next key is due, if this node holds `held` keys and all have to be checked within
     /// `interval`. A pass that is late, for instance after an absence, does not pause.
     pub(crate) fn due_in(&self, now_ms: u64, held: usize, interval: Duration) -> Duration {
         let keys = (held as u64).max(self.checked + 1);

@@ -36,7 +36,7 @@ pub(crate) struct Suspects {
 }
 
 impl Suspects {
-    /// Adds `key`, unless it was checked lately. Returns whether it was added.
+    /// Adds `key`, unless it was checked recently. Returns whether it was added.
     pub(crate) fn add(&mut self, now: Duration, key: &Key, why: Why) -> bool {
         let (checked, calm) = match why {
             Why::Failed => (&self.failed, FAILED_CALM),
@@ -58,7 +58,7 @@ impl Suspects {
         adds
     }
 
-    /// The next key to check.
+    /// Returns the next key to check.
     pub(crate) fn next(&mut self) -> Option<(Key, Why)> {
         self.waiting.pop_front()
     }

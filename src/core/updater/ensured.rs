@@ -1,4 +1,4 @@
-//! The outcome of asking a node to have a key. Plain data that is its own wire form.
+//! The result of a request to fetch or refresh a key. It is also a wire type.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(crate) enum Ensured {
     Forbidden(String),
     /// The fetch failed on `node`.
     Failed { node: NodeName, reason: String, retry_after_ms: u32 },
-    /// Not done within the caller's patience; the fetch goes on.
+    /// The caller's timeout has passed; the fetch continues.
     Pending,
     /// Nothing is wrong with the key, but `node` or the origin is overloaded: try again after that
     /// time.

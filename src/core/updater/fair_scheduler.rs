@@ -1,47 +1,42 @@
-//! The pure core of fairness: which of the keys that wait for an updater is next, so that an origin
-//! that hangs does not take all updaters.
+//! Fair scheduling of updates across origins (pure), so that a hanging origin cannot occupy all updaters.
 //!
-//! Keys wait in a line for each origin; work that uses no origin (copies from peers, removals) has
-//! a line of its own. The most urgent key goes first, of those the one whose origin has the fewest
-//! updaters, then the one whose origin had none for the longest time, then the one that arrived
-//! first. The *fair share* of a line is the number of updaters divided by the number of lines, and
-//! at least one.
+//! Each origin has a queue, and copies and removals share another. The most urgent key goes first. Ties go to the
+//! origin with the fewest updaters, then to the one that has waited longest, then to the earliest arrival. A queue's
+//! *fair share* is the number of updaters divided by the number of queues, and at least one.
 //!
 //! Invariants:
 //! - While another origin waits with less than its fair share, no origin gets more than its own.
 //! - While a key waits, some key may start.
-//! - An update loses its updater only if it makes no progress, its origin has more than its fair
-//!   share, and a line with less than its share waits. With more lines than updaters, a line
-//!   without an updater waits at most as long as the others may stand still.
-//! - That updater goes to a line that waited, however urgent the keys of the slow origin are:
-//!   otherwise updates would be given up for nothing, again and again.
+//! - An update is preempted only if it is stalled, its origin exceeds its fair share, and a queue below its share is
+//!   waiting. With more queues than updaters, a queue waits at most for the stall timeout.
+//! - The freed updater goes to a waiting queue regardless of urgency. Otherwise the slow origin would take it back at
+//!   once.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{key::Key, provider::UpdateReason};
 
-/// How long an update stands still before its origin counts as slow: longer than most origins take
-/// before they send, and a small part of the time for which a request waits.
+/// The stall after which an origin counts as slow: above most origins' time to first byte, and well below the request
+/// timeout.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 
 /// `None` for work that uses no origin.
 type Origin = Option<String>;
 
-/// A place in a line: the most urgent first, then in the order of arrival.
-type Place = (UpdateReason, u64);
+/// A position in a queue: by urgency, then by arrival.
+type Position = (UpdateReason, u64);
 
 #[derive(Debug, Default)]
-struct Line {
-    waiting: BTreeMap<Place, Key>,
+struct OriginQueue {
+    waiting: BTreeMap<Position, Key>,
     running: BTreeMap<Key, Run>,
-    /// When one of its keys started last, or the line began, in half starts: a new line comes
-    /// before the one that was served last.
+    /// When the queue was last served or created, in half steps, so that a new queue precedes the one served last.
     served: u64,
-    /// Whether the update that ended last stood still for long.
+    /// Whether its last update stalled.
     was_slow: bool,
 }
 
-/// An update that has an updater.
+/// A running update.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     began: Duration,
@@ -53,13 +48,12 @@ struct Run {
 #[derive(Debug)]
 pub(crate) struct FairScheduler {
     updaters: usize,
-    /// An update that stood still for this long may have to give way even if there are more lines
-    /// than updaters.
-    patience: Duration,
-    /// All lines; none is empty.
-    lines: BTreeMap<Origin, Line>,
-    /// The line of each key, and its place while it waits.
-    keys: BTreeMap<Key, (Origin, Option<Place>)>,
+    /// The stall after which an update may be preempted even with more queues than updaters.
+    stall_timeout: Duration,
+    /// The non-empty queues.
+    queues: BTreeMap<Origin, OriginQueue>,
+    /// The queue of each key, and its position while it waits.
+    keys: BTreeMap<Key, (Origin, Option<Position>)>,
     arrivals: u64,
     starts: u64,
     waiting: usize,
@@ -67,15 +61,14 @@ pub(crate) struct FairScheduler {
 }
 
 impl FairScheduler {
-    pub(crate) fn new(updaters: usize, patience: Duration) -> Self {
-        let (lines, keys) = (BTreeMap::new(), BTreeMap::new());
-        Self { updaters, patience, lines, keys, arrivals: 0, starts: 0, waiting: 0, running: 0 }
+    pub(crate) fn new(updaters: usize, stall_timeout: Duration) -> Self {
+        let (queues, keys) = (BTreeMap::new(), BTreeMap::new());
+        Self { updaters, stall_timeout, queues, keys, arrivals: 0, starts: 0, waiting: 0, running: 0 }
     }
 
-    /// Makes `key` wait for an updater. A key that waits already keeps its turn and takes the more
-    /// urgent reason; a key with an updater keeps it.
+    /// Queues `key`. A queued key keeps its position and takes the more urgent reason; a running key is unaffected.
     pub(crate) fn queue(&mut self, key: &Key, origin: Origin, reason: UpdateReason) {
-        let place = match self.keys.get(key) {
+        let position = match self.keys.get(key) {
             Some((_, None)) => return,
             Some((_, Some((known, turn)))) => ((*known).min(reason), *turn),
             None => {
@@ -84,32 +77,33 @@ impl FairScheduler {
             }
         };
         self.take_out(key);
-        let fresh = Line { served: 2 * self.starts, ..Line::default() };
-        self.lines.entry(origin.clone()).or_insert(fresh).waiting.insert(place, key.clone());
-        self.keys.insert(key.clone(), (origin, Some(place)));
+        let fresh = OriginQueue { served: 2 * self.starts, ..OriginQueue::default() };
+        self.queues.entry(origin.clone()).or_insert(fresh).waiting.insert(position, key.clone());
+        self.keys.insert(key.clone(), (origin, Some(position)));
         self.waiting += 1;
     }
 
-    /// The key that a free updater should take.
+    /// Returns the key that a free updater should take.
     pub(crate) fn next(&self, now: Duration) -> Option<&Key> {
-        let lines = self.lines.iter().filter(|(origin, line)| !line.waiting.is_empty() && self.may_start(now, origin));
-        let first = lines.filter_map(|(_, line)| {
-            let ((reason, turn), key) = line.waiting.first_key_value()?;
-            Some(((reason, line.running.len(), line.served, turn), key))
+        let queues =
+            self.queues.iter().filter(|(origin, queue)| !queue.waiting.is_empty() && self.may_start(now, origin));
+        let first = queues.filter_map(|(_, queue)| {
+            let ((reason, turn), key) = queue.waiting.first_key_value()?;
+            Some(((reason, queue.running.len(), queue.served, turn), key))
         });
         first.min_by_key(|(order, _)| *order).map(|(_, key)| key)
     }
 
     /// Gives `key` an updater.
     pub(crate) fn start(&mut self, now: Duration, key: &Key) {
-        let Some((origin, place)) = self.keys.get_mut(key) else { return };
-        let Some(place) = place.take() else { return };
-        let line = self.lines.entry(origin.clone()).or_default();
-        line.waiting.remove(&place);
+        let Some((origin, position)) = self.keys.get_mut(key) else { return };
+        let Some(position) = position.take() else { return };
+        let queue = self.queues.entry(origin.clone()).or_default();
+        queue.waiting.remove(&position);
         self.starts += 1;
-        line.served = 2 * self.starts + 1;
+        queue.served = 2 * self.starts + 1;
         (self.waiting, self.running) = (self.waiting - 1, self.running + 1);
-        line.running.insert(key.clone(), Run { began: now, moved: now });
+        queue.running.insert(key.clone(), Run { began: now, moved: now });
     }
 
     /// Records progress of the update of `key`.
@@ -119,96 +113,95 @@ impl FairScheduler {
         }
     }
 
-    /// How long the update of `key` has stood still; zero if it has no updater.
+    /// Returns how long the update of `key` has been stalled, or zero if it is not running.
     pub(crate) fn stalled_for(&self, now: Duration, key: &Key) -> Duration {
-        let line = self.keys.get(key).and_then(|(origin, _)| self.lines.get(origin));
-        line.and_then(|line| line.running.get(key)).map_or(Duration::ZERO, |run| now.saturating_sub(run.moved))
+        let queue = self.keys.get(key).and_then(|(origin, _)| self.queues.get(origin));
+        queue.and_then(|queue| queue.running.get(key)).map_or(Duration::ZERO, |run| now.saturating_sub(run.moved))
     }
 
-    /// The update of `key` gives its updater to another line, and waits again.
+    /// Requeues a preempted update.
     pub(crate) fn put_back(&mut self, key: &Key, reason: UpdateReason) {
-        let Some((origin, place @ None)) = self.keys.get_mut(key) else { return };
-        let Some(line) = self.lines.get_mut(origin) else { return };
+        let Some((origin, position @ None)) = self.keys.get_mut(key) else { return };
+        let Some(queue) = self.queues.get_mut(origin) else { return };
         self.arrivals += 1;
-        *place = Some((reason, self.arrivals));
-        line.running.remove(key);
-        line.waiting.insert((reason, self.arrivals), key.clone());
+        *position = Some((reason, self.arrivals));
+        queue.running.remove(key);
+        queue.waiting.insert((reason, self.arrivals), key.clone());
         // It has had its turn.
         self.starts += 1;
-        (line.was_slow, line.served) = (true, 2 * self.starts + 1);
+        (queue.was_slow, queue.served) = (true, 2 * self.starts + 1);
         (self.waiting, self.running) = (self.waiting + 1, self.running - 1);
     }
 
-    /// `key` does not wait any more, or its update has ended.
+    /// Removes a queued or finished key.
     pub(crate) fn leave(&mut self, now: Duration, key: &Key) {
         let was_slow = self.stalled_for(now, key) >= SLOW_AFTER;
         if let Some((origin, None)) = self.keys.get(key)
-            && let Some(line) = self.lines.get_mut(origin)
+            && let Some(queue) = self.queues.get_mut(origin)
         {
-            line.was_slow = was_slow;
+            queue.was_slow = was_slow;
         }
         self.take_out(key);
     }
 
     fn take_out(&mut self, key: &Key) {
-        let Some((origin, place)) = self.keys.remove(key) else { return };
-        let Some(line) = self.lines.get_mut(&origin) else { return };
-        if let Some(place) = place {
-            line.waiting.remove(&place);
+        let Some((origin, position)) = self.keys.remove(key) else { return };
+        let Some(queue) = self.queues.get_mut(&origin) else { return };
+        if let Some(position) = position {
+            queue.waiting.remove(&position);
             self.waiting -= 1;
         } else {
-            line.running.remove(key);
+            queue.running.remove(key);
             self.running -= 1;
         }
-        if line.waiting.is_empty() && line.running.is_empty() {
-            self.lines.remove(&origin);
+        if queue.waiting.is_empty() && queue.running.is_empty() {
+            self.queues.remove(&origin);
         }
     }
 
-    /// How many updaters could start work now.
+    /// Returns how many updaters could start work now.
     pub(crate) fn vacancies(&self) -> usize {
         self.updaters.saturating_sub(self.running).min(self.waiting)
     }
 
-    /// An update that should give its updater to another line.
+    /// Returns the update to preempt, if any.
     pub(crate) fn to_preempt(&self, now: Duration) -> Option<&Key> {
         if self.running < self.updaters {
             return None;
         }
-        let (fair, crowded) = (self.fair(), self.lines.len() > self.updaters);
-        let waits = |line: &Line| !line.waiting.is_empty() && line.running.len() < fair;
-        self.lines.values().any(waits).then_some(())?;
-        let too_long = |line: &Line, run: &Run| {
+        let (fair, crowded) = (self.fair(), self.queues.len() > self.updaters);
+        let waits = |queue: &OriginQueue| !queue.waiting.is_empty() && queue.running.len() < fair;
+        self.queues.values().any(waits).then_some(())?;
+        let too_long = |queue: &OriginQueue, run: &Run| {
             let still = now.saturating_sub(run.moved);
-            (line.running.len() > fair && still >= SLOW_AFTER) || (crowded && still >= self.patience)
+            (queue.running.len() > fair && still >= SLOW_AFTER) || (crowded && still >= self.stall_timeout)
         };
-        let candidates = self.lines.values().filter(|line| !waits(line)).flat_map(|line| {
-            let slow = line.running.iter().filter(move |(_, run)| too_long(line, run));
-            slow.map(move |(key, run)| ((line.running.len(), run.began), key))
+        let candidates = self.queues.values().filter(|queue| !waits(queue)).flat_map(|queue| {
+            let slow = queue.running.iter().filter(move |(_, run)| too_long(queue, run));
+            slow.map(move |(key, run)| ((queue.running.len(), run.began), key))
         });
-        // Of the origin with the most updaters, the update that loses the least.
+        // Pick the origin with the most updaters, and its update that loses the least.
         candidates.max_by_key(|(order, _)| *order).map(|(_, key)| key)
     }
 
     fn fair(&self) -> usize {
-        (self.updaters / self.lines.len().max(1)).max(1)
+        (self.updaters / self.queues.len().max(1)).max(1)
     }
 
     fn may_start(&self, now: Duration, origin: &Origin) -> bool {
-        let Some(line) = self.lines.get(origin) else { return true };
-        let is_slow = line.was_slow || line.running.values().any(|run| now.saturating_sub(run.moved) >= SLOW_AFTER);
+        let Some(queue) = self.queues.get(origin) else { return true };
+        let is_slow = queue.was_slow || queue.running.values().any(|run| now.saturating_sub(run.moved) >= SLOW_AFTER);
         if origin.is_none() && !is_slow {
             return true;
         }
         let fair = self.fair();
-        // Copies and removals are less urgent than requests, and give way to them unless the origin
-        // is slow.
+        // Copies and removals yield to requests, unless the origin is slow.
         let counts = |other: &Origin| other != origin && (other.is_some() || is_slow);
-        let waits = |line: &Line| !line.waiting.is_empty() && line.running.len() < fair;
-        let mut others = self.lines.iter().filter(|(other, line)| counts(other) && waits(line));
-        if line.running.len() < fair {
+        let waits = |queue: &OriginQueue| !queue.waiting.is_empty() && queue.running.len() < fair;
+        let mut others = self.queues.iter().filter(|(other, queue)| counts(other) && waits(queue));
+        if queue.running.len() < fair {
             // A slow origin takes turns with the others.
-            !is_slow || others.all(|(_, other)| other.served > line.served)
+            !is_slow || others.all(|(_, other)| other.served > queue.served)
         } else {
             others.next().is_none()
         }
@@ -216,7 +209,7 @@ impl FairScheduler {
 
     fn run_mut(&mut self, key: &Key) -> Option<&mut Run> {
         let (origin, _) = self.keys.get(key)?;
-        self.lines.get_mut(origin)?.running.get_mut(key)
+        self.queues.get_mut(origin)?.running.get_mut(key)
     }
 }
 
@@ -255,7 +248,7 @@ mod tests {
     }
 
     fn running(scheduler: &FairScheduler, origin: u8) -> usize {
-        scheduler.lines.get(&name(origin)).map_or(0, |line| line.running.len())
+        scheduler.queues.get(&name(origin)).map_or(0, |queue| queue.running.len())
     }
 
     #[test]
@@ -360,8 +353,8 @@ mod tests {
                 }
                 while scheduler.running < updaters {
                     let fair = scheduler.fair();
-                    let waits: Vec<u8> = (0..4).filter(|origin| scheduler.lines.get(&name(*origin)).is_some_and(|line| {
-                        !line.waiting.is_empty() && line.running.len() < fair
+                    let waits: Vec<u8> = (0..4).filter(|origin| scheduler.queues.get(&name(*origin)).is_some_and(|queue| {
+                        !queue.waiting.is_empty() && queue.running.len() < fair
                     })).collect();
                     let Some(next) = scheduler.next(now).cloned() else { break };
                     let origin: u8 = next.components().next().unwrap().parse().unwrap();
@@ -381,9 +374,9 @@ mod tests {
             }
             // Everything hangs from now on, and each line still gets an updater.
             let mut seen = std::collections::BTreeSet::new();
-            let all: Vec<Origin> = scheduler.lines.keys().cloned().collect();
+            let all: Vec<Origin> = scheduler.queues.keys().cloned().collect();
             for _ in 0..40 {
-                seen.extend(scheduler.lines.iter().filter(|(_, line)| !line.running.is_empty()).map(|(name, _)| name.clone()));
+                seen.extend(scheduler.queues.iter().filter(|(_, queue)| !queue.running.is_empty()).map(|(name, _)| name.clone()));
                 now += TIMEOUT;
                 if let Some(key) = scheduler.to_preempt(now).cloned() {
                     scheduler.put_back(&key, UpdateReason::Request);

@@ -1,5 +1,5 @@
-//! Where a node gets a key from: a peer or the origin, at once or after other nodes. Pure. This
-//! plan keeps the promise that the origin is asked once, however many nodes want the key.
+//! Decides whether a key comes from a peer or the origin, and whom to wait for (pure). The origin gets one request,
+//! however many nodes want the key.
 //!
 //! ```text
 //!   no space --> stop    others fetch it --> wait     claim Fetching
@@ -8,10 +8,8 @@
 //!   none is         --> the origin <------------------------------------------------------/ else
 //! ```
 //!
-//! Three rules make it one fetch. A node that is not the leader of the key gives the leader a moment to begin.
-//! A node without a claim of `Fetching` waits for every node with one.
-//! Nodes that claim it at the same time are ordered by age: the younger waits, the eldest goes on,
-//! so no two wait for each other and no two go on.
+//! Three rules ensure that. A node that is not the key's leader gives the leader time to start. A node without a
+//! `Fetching` claim waits for every node that has one. Among concurrent claims, only the oldest node proceeds.
 
 use crate::{
     core::{
@@ -23,18 +21,18 @@ use crate::{
     provider::UpdateReason,
 };
 
-/// What a job may do to have a key.
+/// The parameters of a job.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wish {
+pub(crate) struct FetchRequest {
     /// Whether the origin may be asked; otherwise only peers.
     pub(crate) from_origin: bool,
     pub(crate) reason: UpdateReason,
 }
 
-/// The present state of this node, and the claims of others for the key.
+/// The current state of this node, and the claims of others for the key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
-    /// Whether this node takes new keys.
+    /// Whether this node accepts new keys.
     pub(crate) accepts: bool,
     pub(crate) room: DiskPressure,
     /// Whether another node may consider itself the one that asks the origin: members come and go, a forget of the key
@@ -72,13 +70,13 @@ pub(crate) enum Did {
     LetOthersFinish,
     /// It claimed that it fetches the key.
     Claimed,
-    /// `waited`: there was an elder to wait for.
-    GaveWay(Try, WaitedForElder),
+    /// The job checked for an older node to yield to.
+    Yielded(Try, WaitedForElder),
     Copied(Try, Ended),
     AskedOrigin(Ended),
 }
 
-/// Whether there was an elder that a node gave way to.
+/// Whether the job yielded to an older node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitedForElder {
     Yes,
@@ -94,8 +92,8 @@ pub(crate) enum Step {
     LetOthersFinish,
     /// Claim that this node fetches it.
     Claim,
-    /// Wait while elders fetch it.
-    GiveWay(Try),
+    /// Wait while older nodes fetch the key.
+    Yield(Try),
     /// Copy it from one of these.
     Copy(Try, Vec<NodeName>),
     AskOrigin,
@@ -109,7 +107,7 @@ pub(crate) enum Step {
 pub(crate) enum Stop {
     /// The key need not be here, and there is little space.
     Declined,
-    /// This node takes no new keys. Another one leads now.
+    /// This node accepts no new keys. Another one leads now.
     NoRoom,
     /// The node had to copy the key, and there is no node left to copy it from.
     NowhereReady,
@@ -119,9 +117,9 @@ pub(crate) enum Stop {
     Failed,
 }
 
-/// The next step of a job that has just done `did`. `ready`: the other nodes that have the key, the one to ask first in
-/// front. It is called only where they matter, because to rank them has a price.
-pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<NodeName>) -> Step {
+/// Returns the step that follows `did`. `ready` lists the other holders, best first. It is called lazily, because
+/// ranking them is costly.
+pub(crate) fn next(wish: FetchRequest, did: Did, seen: Seen, ready: impl Fn() -> Vec<NodeName>) -> Step {
     match did {
         Did::Nothing => match refusal(wish, seen) {
             Some(stop) => Step::Stop(stop),
@@ -131,10 +129,10 @@ pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<Nod
         },
         Did::LetLeaderBegin => Step::LetOthersFinish,
         Did::LetOthersFinish => Step::Claim,
-        Did::Claimed | Did::GaveWay(Try::First, _) => {
+        Did::Claimed | Did::Yielded(Try::First, _) => {
             let (ready, has_rivals) = (ready(), seen.in_doubt || !seen.leads);
             match did {
-                Did::Claimed if wish.from_origin && ready.is_empty() && has_rivals => Step::GiveWay(Try::First),
+                Did::Claimed if wish.from_origin && ready.is_empty() && has_rivals => Step::Yield(Try::First),
                 // It may have filled up while this waited for others.
                 _ if !seen.accepts => Step::Stop(Stop::NoRoom),
                 _ if !ready.is_empty() => Step::Copy(Try::First, ready),
@@ -142,16 +140,16 @@ pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<Nod
                 _ => Step::Stop(Stop::NowhereReady),
             }
         }
-        Did::GaveWay(Try::Again, _) if !seen.accepts => Step::Stop(Stop::NoRoom),
-        Did::GaveWay(Try::Again, WaitedForElder::No) => Step::AskOrigin,
-        Did::GaveWay(Try::Again, WaitedForElder::Yes) => match ready() {
+        Did::Yielded(Try::Again, _) if !seen.accepts => Step::Stop(Stop::NoRoom),
+        Did::Yielded(Try::Again, WaitedForElder::No) => Step::AskOrigin,
+        Did::Yielded(Try::Again, WaitedForElder::Yes) => match ready() {
             ready if ready.is_empty() => Step::AskOrigin,
             ready => Step::Copy(Try::Again, ready),
         },
         Did::Copied(_, Ended::Well) | Did::AskedOrigin(Ended::Well) => Step::Publish,
         Did::Copied(_, Ended::NoRoom) | Did::AskedOrigin(_) => Step::Stop(Stop::Failed),
         Did::Copied(Try::First, _) if wish.from_origin && wish.reason == UpdateReason::Request => {
-            Step::GiveWay(Try::Again)
+            Step::Yield(Try::Again)
         }
         Did::Copied(Try::Again, _) => Step::AskOrigin,
         // The peers with the key have dropped it meanwhile.
@@ -163,10 +161,9 @@ pub(crate) fn next(wish: Wish, did: Did, seen: Seen, ready: impl Fn() -> Vec<Nod
     }
 }
 
-/// The reason not to begin the job, if there is one. Refuses jobs that were queued before the disk
-/// filled up, and jobs of nodes that do not know yet that it is full. Jobs that no request waits
-/// for are refused sooner.
-fn refusal(wish: Wish, seen: Seen) -> Option<Stop> {
+/// Returns the reason not to begin the job, if there is one. Refuses jobs that were queued before the disk filled up,
+/// and jobs of nodes that do not know yet that it is full. Jobs that no request waits for are refused sooner.
+fn refusal(wish: FetchRequest, seen: Seen) -> Option<Stop> {
     let moves_only = wish.reason == UpdateReason::Rebalance;
     match seen.room {
         DiskPressure::Full if wish.reason != UpdateReason::Request => Some(Stop::Declined),
@@ -175,7 +172,7 @@ fn refusal(wish: Wish, seen: Seen) -> Option<Stop> {
     }
 }
 
-/// For which nodes that fetch a key to wait.
+/// Which fetching nodes to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Others {
     All,
@@ -184,8 +181,8 @@ pub(crate) enum Others {
     Elders,
 }
 
-/// Whether `others` fetch a key with these claims of live members. False once a node has it: then
-/// there is nothing to wait for.
+/// Returns whether `others` fetch a key with these claims of live members. False once a node has it: then there is
+/// nothing to wait for.
 pub(crate) fn is_fetched(view: &View, holders: &[(NodeName, HolderState)], others: Others) -> bool {
     let age = |member: &Member| (member.incarnation, member.name.clone());
     let mine = view.member(view.me()).map(age);
@@ -213,7 +210,7 @@ mod tests {
         NodeName::new(format!("n{number}")).unwrap()
     }
 
-    /// The view of node `me`: live members, each with this incarnation.
+    /// Returns the view of node `me`: live members, each with this incarnation.
     fn view(me: usize, incarnations: &[u64]) -> View {
         let member = |(number, incarnation): (usize, &u64)| Member {
             name: name(number),
@@ -233,9 +230,9 @@ mod tests {
     }
 
     const CALM: Seen = Seen { accepts: true, room: DiskPressure::Low, in_doubt: false, leads: true };
-    const REQUEST: Wish = Wish { from_origin: true, reason: UpdateReason::Request };
+    const REQUEST: FetchRequest = FetchRequest { from_origin: true, reason: UpdateReason::Request };
 
-    /// The next step of a request's job while these nodes are ready.
+    /// Returns the next step of a request's job while these nodes are ready.
     fn step(did: Did, seen: Seen, ready: &[usize]) -> Step {
         next(REQUEST, did, seen, || ready.iter().map(|number| name(*number)).collect())
     }
@@ -244,7 +241,9 @@ mod tests {
     fn a_job_that_no_request_waits_for_needs_more_space() {
         let first = |reason, room, accepts| {
             let seen = Seen { accepts, room, ..CALM };
-            next(Wish { from_origin: false, reason }, Did::Nothing, seen, || unreachable!("nothing is copied yet"))
+            next(FetchRequest { from_origin: false, reason }, Did::Nothing, seen, || {
+                unreachable!("nothing is copied yet")
+            })
         };
         let declined = Step::Stop(Stop::Declined);
         assert_eq!(first(UpdateReason::Repair, DiskPressure::Full, false), declined);
@@ -257,8 +256,8 @@ mod tests {
     #[test]
     fn after_failed_copies_a_request_goes_to_the_origin_unless_an_elder_has_the_key() {
         let failed = Did::Copied(Try::First, Ended::Unavailable);
-        assert_eq!(step(failed, CALM, &[1]), Step::GiveWay(Try::Again));
-        let gave_way = |waited| Did::GaveWay(Try::Again, waited);
+        assert_eq!(step(failed, CALM, &[1]), Step::Yield(Try::Again));
+        let gave_way = |waited| Did::Yielded(Try::Again, waited);
         assert_eq!(step(gave_way(WaitedForElder::No), CALM, &[1]), Step::AskOrigin);
         assert_eq!(step(gave_way(WaitedForElder::Yes), CALM, &[]), Step::AskOrigin);
         let copies = Step::Copy(Try::Again, vec![name(1)]);
@@ -268,11 +267,11 @@ mod tests {
 
     #[test]
     fn the_claim_of_a_peer_that_has_forgotten_the_key_fails_no_repair_and_stops_no_request() {
-        let repair = Wish { from_origin: false, reason: UpdateReason::Repair };
+        let repair = FetchRequest { from_origin: false, reason: UpdateReason::Repair };
         let after = |wish, ended| next(wish, Did::Copied(Try::First, ended), CALM, || vec![name(1)]);
         assert_eq!(after(repair, Ended::Unavailable), Step::Stop(Stop::Failed));
         assert_eq!(after(repair, Ended::Forgotten), Step::Stop(Stop::Forgotten));
-        assert_eq!(after(REQUEST, Ended::Forgotten), Step::GiveWay(Try::Again));
+        assert_eq!(after(REQUEST, Ended::Forgotten), Step::Yield(Try::Again));
     }
 
     #[test]
@@ -280,7 +279,7 @@ mod tests {
         let other = Seen { leads: false, ..CALM };
         let steps = |seen, ready| [Did::Nothing, Did::Claimed].map(|did| step(did, seen, ready));
         assert_eq!(steps(CALM, &[]), [Step::LetOthersFinish, Step::AskOrigin]);
-        assert_eq!(steps(other, &[]), [Step::LetLeaderBegin, Step::GiveWay(Try::First)]);
+        assert_eq!(steps(other, &[]), [Step::LetLeaderBegin, Step::Yield(Try::First)]);
         assert_eq!(steps(other, &[1]), steps(CALM, &[1]), "a copy waits for no leader");
     }
 
@@ -324,7 +323,7 @@ mod tests {
             reason in any_reason(),
             seen in proptest::collection::vec((any_seen(), any_ended(), any::<bool>()), 11),
         ) {
-            let wish = Wish { from_origin, reason };
+            let wish = FetchRequest { from_origin, reason };
             let (mut did, mut claimed, mut has_ended) = (Did::Nothing, false, false);
             for ((seen, ready), ended, elder) in seen {
                 did = match next(wish, did, seen, || ready.clone()) {
@@ -337,9 +336,9 @@ mod tests {
                         claimed = true;
                         Did::Claimed
                     }
-                    Step::GiveWay(which) => {
+                    Step::Yield(which) => {
                         prop_assert!(claimed && from_origin);
-                        Did::GaveWay(which, if elder { WaitedForElder::Yes } else { WaitedForElder::No })
+                        Did::Yielded(which, if elder { WaitedForElder::Yes } else { WaitedForElder::No })
                     }
                     Step::Copy(which, peers) => {
                         prop_assert!(claimed && seen.accepts);
@@ -404,10 +403,10 @@ mod tests {
                         claims[node] = Some(HolderState::Fetching);
                         did[node] = Some(Did::Claimed);
                     }
-                    Step::GiveWay(which) => {
+                    Step::Yield(which) => {
                         let moment_has_passed = !did.contains(&Some(Did::LetOthersFinish));
                         if moment_has_passed && !is_fetched(&view, &holders, Others::Elders) {
-                            did[node] = Some(Did::GaveWay(which, WaitedForElder::Yes));
+                            did[node] = Some(Did::Yielded(which, WaitedForElder::Yes));
                         }
                     }
                     Step::Copy(which, _) => did[node] = Some(Did::Copied(which, Ended::Well)),

@@ -1,9 +1,7 @@
 //! The pure core of the updater pool: single flight and admission.
 //!
-//! Invariants: at most one flight a key, and at most one more to follow it; at most `bound` flights
-//! that have not started, apart from those that gave their updater to others; every accepted waiter
-//! is handed back exactly once, by [`Flights::finish_flight`], unless it has left; only a running
-//! flight has another one to follow it.
+//! Invariants: each key has at most one flight, and a running flight at most one successor; at most `bound` flights are
+//! queued, apart from preempted ones; [`Flights::finish_flight`] returns every remaining waiter exactly once.
 //!
 //! A refresh that is requested while one runs is a flight of its own, which follows: the running
 //! one may have read the origin before the change that the caller knows of. All callers that ask
@@ -17,8 +15,8 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{ensured::Ensured, origin_backoff::Source};
 use crate::{key::Key, provider::UpdateReason};
 
-/// How long an update may take although it makes progress: an origin that sends a byte now and then
-/// would never end.
+/// The time limit for an update that keeps making progress. Without it, a trickling origin could hold an updater
+/// forever.
 pub(crate) const FETCH_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Requests that may wait for one key. Further ones are refused as overload.
 const WAITERS_PER_KEY_MAX: usize = 16_384;
@@ -40,14 +38,14 @@ pub(crate) enum Work {
 pub(crate) enum OriginAccess {
     /// No: the key is only copied.
     PeersOnly,
-    /// Yes, unless its answer is remembered.
+    /// Yes, unless a backoff applies.
     Cached,
-    /// Yes, whatever is remembered: the caller may know that the key exists now.
+    /// Yes, regardless of any backoff: the caller may know that the key exists now.
     Bypass,
 }
 
 impl Work {
-    /// Whether the work may ask the origin.
+    /// Returns whether the work may ask the origin.
     pub(crate) fn may_ask_origin(&self) -> bool {
         match self {
             Self::Ensure { origin } => *origin != OriginAccess::PeersOnly,
@@ -61,7 +59,7 @@ impl Work {
         if self.may_ask_origin() { Source::Origin } else { Source::Peers }
     }
 
-    /// The work that also does what was `planned` and has not begun: the most demanding caller decides.
+    /// Merges this work with `planned` work that has not started. The more demanding one wins.
     fn and(self, planned: Self) -> Self {
         match (planned, self) {
             (Self::Ensure { origin: a }, Self::Ensure { origin: b }) => Self::Ensure { origin: a.max(b) },
@@ -69,7 +67,7 @@ impl Work {
             (afresh @ Self::Ensure { origin: OriginAccess::Bypass }, _)
             | (_, afresh @ Self::Ensure { origin: OriginAccess::Bypass }) => afresh,
             (Self::Ensure { .. }, wanted @ Self::Refresh { .. }) | (Self::Remove, wanted) => wanted,
-            // Each caller names a node that was brought up to date a moment before, the later one after the earlier one.
+            // The later caller names the more recently refreshed source.
             (Self::Refresh { from: planned }, Self::Refresh { from }) if !planned.is_empty() => Self::Refresh { from },
             (planned, _) => planned,
         }
@@ -85,7 +83,7 @@ pub(crate) enum Admission {
     Reprioritize,
     /// A job exists.
     Joined,
-    /// The answer is remembered.
+    /// A backoff applies; this is the cached reply.
     Known(Ensured),
     /// The queue is full.
     Full,
@@ -106,7 +104,7 @@ struct Flight<W> {
     next: Option<Box<Self>>,
 }
 
-/// Keys for which there is work.
+/// A count of queued or running work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
     pub(crate) keys: usize,
@@ -127,8 +125,8 @@ impl<W> Flights<W> {
         Self { bound, queued: 0, flights: BTreeMap::new() }
     }
 
-    /// Like [`Self::admit`], for work whose source is in backoff. The caller gets `reply` unless it can join a flight. Joining
-    /// never makes a planned copy or removal contact the origin.
+    /// Like [`Self::admit`], for work whose source is in backoff. The caller gets `reply` unless it can join a flight.
+    /// Joining never makes a planned copy or removal contact the origin.
     pub(crate) fn admit_in_backoff(
         &mut self,
         key: &Key,
@@ -175,12 +173,12 @@ impl<W> Flights<W> {
         (Admission::Start, None)
     }
 
-    /// The work for `key`, if no worker has taken it yet.
+    /// Returns the work for `key`, if no worker has taken it yet.
     pub(crate) fn waiting(&self, key: &Key) -> Option<(&Work, UpdateReason)> {
         self.flights.get(key).filter(|flight| !flight.running).map(|flight| (&flight.work, flight.reason))
     }
 
-    /// The callers that wait for `key`.
+    /// Returns the callers that wait for `key`.
     pub(crate) fn waiters(&self, key: &Key) -> &[W] {
         self.flights.get(key).map_or(&[], |flight| &flight.waiters)
     }
@@ -193,8 +191,7 @@ impl<W> Flights<W> {
         Some((flight.work.clone(), flight.reason))
     }
 
-    /// Records that the flight gives its updater to others, and waits again. It also does the work
-    /// of the flight that was to follow it.
+    /// Requeues a preempted flight, merged with its successor.
     pub(crate) fn put_back(&mut self, key: &Key) {
         let Some(flight) = self.flights.get_mut(key).filter(|flight| flight.running) else { return };
         flight.running = false;
@@ -239,7 +236,7 @@ impl<W> Flights<W> {
         (flight.waiters, follows)
     }
 
-    /// The work that waits for an updater, and the work that has one.
+    /// Returns the queued and the running work.
     pub(crate) fn backlog(&self, now: Duration) -> [Backlog; 2] {
         [false, true].map(|running| {
             let ages = self
@@ -251,7 +248,7 @@ impl<W> Flights<W> {
         })
     }
 
-    /// The numbers of waiting and of running flights.
+    /// Returns the numbers of waiting and of running flights.
     #[cfg(test)]
     fn counts(&self) -> (usize, usize) {
         (self.queued, self.flights.values().filter(|flight| flight.running).count())
@@ -264,13 +261,13 @@ impl<W> Flight<W> {
         Self { work, reason, since: now, running: false, waiters: waiter.into_iter().collect(), kept, next: None }
     }
 
-    /// Whether the work goes on even if the caller that requested it leaves.
+    /// Returns whether the work continues even if the caller that requested it leaves.
     fn is_kept(work: &Work, reason: UpdateReason, has_waiter: bool) -> bool {
         !(has_waiter && reason == UpdateReason::Request && matches!(work, Work::Ensure { .. }))
     }
 
-    /// Whether this flight began too early for `work`. One that fetches does not remove what it finds if
-    /// it fails. Those who wait for a removal get any copy afterwards, which is not enough for an update.
+    /// Returns whether this flight started too early to satisfy `work`. A failed fetch does not remove the old copy,
+    /// and the waiters of a removal get any copy afterwards, which is not enough for an update.
     fn has_missed(&self, work: &Work) -> bool {
         let joins = match work {
             Work::Ensure { origin } => *origin != OriginAccess::Bypass,

@@ -11,7 +11,8 @@
 //! | an inconclusive or negative probe | probes of the key | an hour |
 //! | three failed probes in a row | probes of the origin | a minute |
 //!
-//! A *probe* asks whether the origin still has a key before its last copy is evicted. Explicit updates ignore all of this.
+//! A *probe* asks whether the origin still has a key before its last copy is evicted. Explicit updates ignore all of
+//! this.
 
 #[cfg(test)]
 mod tests;

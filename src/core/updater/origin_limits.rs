@@ -1,10 +1,8 @@
-//! The pure core of limits: how many updates use the origin of keys with one prefix at once, and
-//! how quickly they follow each other. An update beyond a limit waits here and not in a worker, and
-//! is called when the limit allows it.
+//! The operator's concurrency and rate limits for origins, by key prefix (pure). An update over a limit waits here
+//! rather than in an updater.
 //!
-//! Invariants: never more running than `concurrency`; starts are never closer than a `per_second`-th
-//! of a second; no update enters before a more urgent one that waits for the same limit; an update
-//! that waits was not admitted to a worker, so the bound of the update queue bounds this too.
+//! Invariants: at most `concurrency` updates run; starts are spaced by `per_second`; no update overtakes a more urgent
+//! one under the same limit; the capacity of the update queue also bounds the waiting updates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    config::{UpstreamLimit, of_prefix},
+    config::{OriginLimit, of_prefix},
     key::Key,
     provider::UpdateReason,
     util::rate_limiter::Gcra,
@@ -42,8 +40,8 @@ struct PrefixLimit {
 }
 
 impl OriginLimits {
-    pub(crate) fn new(limits: &BTreeMap<String, UpstreamLimit>) -> Self {
-        let lane = |limit: &UpstreamLimit| PrefixLimit {
+    pub(crate) fn new(limits: &BTreeMap<String, OriginLimit>) -> Self {
+        let lane = |limit: &OriginLimit| PrefixLimit {
             concurrency: limit.concurrency.unwrap_or(usize::MAX),
             spacing: limit.per_second.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(rate.recip())),
             ..PrefixLimit::default()
@@ -51,14 +49,14 @@ impl OriginLimits {
         Self { lanes: limits.iter().map(|(prefix, limit)| (prefix.clone(), lane(limit))).collect(), arrivals: 0 }
     }
 
-    /// From now on these limits hold, also for what waits. What is running stays running.
+    /// Replaces the limits, also for waiting updates. Running updates continue.
     ///
-    /// Returns the waiting updates that no limit holds any more.
-    pub(crate) fn replace(&mut self, now: Duration, limits: &BTreeMap<String, UpstreamLimit>) -> Vec<Key> {
+    /// Returns the waiting updates that no longer have a limit.
+    pub(crate) fn replace(&mut self, now: Duration, limits: &BTreeMap<String, OriginLimit>) -> Vec<Key> {
         let before = std::mem::replace(&mut self.lanes, Self::new(limits).lanes);
         let mut free = Vec::new();
         for (prefix, old) in before {
-            // The pace of the new limit counts from the last start under the old one.
+            // Charge the last start at the new rate.
             let delay = old.rate.delay(now);
             if let Some(lane) = self.lanes.get_mut(&prefix).filter(|_| !delay.is_zero()) {
                 lane.rate.acquire((delay + lane.spacing).saturating_sub(old.spacing), now);
@@ -76,8 +74,7 @@ impl OriginLimits {
         free
     }
 
-    /// Whether the update of `key` may use the origin now. If so, it is running until it leaves. If
-    /// not, it waits to be called.
+    /// Returns whether the update of `key` may start now. If not, it waits for [`Self::dispatch`].
     pub(crate) fn enter(&mut self, now: Duration, key: &Key, reason: UpdateReason) -> bool {
         let arrival = self.arrivals;
         self.arrivals += 1;
@@ -93,8 +90,8 @@ impl OriginLimits {
         false
     }
 
-    /// Reserves a request outside the updater pool, such as a validation. It counts against the rate but not the concurrency.
-    /// Returns the delay before it may start, or `None`, without reserving, if that exceeds `max_wait`.
+    /// Reserves a request outside the updater pool, such as a validation. It counts against the rate but not the
+    /// concurrency. Returns the delay before it may start, or `None`, without reserving, if that exceeds `max_wait`.
     pub(crate) fn reserve(&mut self, now: Duration, key: &Key, max_wait: Duration) -> Option<Duration> {
         let Some(lane) = self.lane(key) else { return Some(Duration::ZERO) };
         // A waiting update goes first, or a steady stream of reservations would starve it.
@@ -107,7 +104,7 @@ impl OriginLimits {
         Some(delay)
     }
 
-    /// The update of `key` has ended, or does not wait any more.
+    /// Removes a finished or abandoned update.
     pub(crate) fn leave(&mut self, key: &Key) {
         if let Some(lane) = self.lane(key) {
             lane.running.remove(key);
@@ -117,7 +114,7 @@ impl OriginLimits {
         }
     }
 
-    /// Admits the waiting updates that may go on now.
+    /// Admits the waiting updates that may start now.
     pub(crate) fn dispatch(&mut self, now: Duration) -> Vec<(Key, UpdateReason)> {
         let mut called = Vec::new();
         for lane in self.lanes.values_mut() {
@@ -131,7 +128,7 @@ impl OriginLimits {
         called
     }
 
-    /// When to call an update although no other update leaves.
+    /// Returns when the rate next allows a waiting update to start.
     pub(crate) fn next_dispatch(&self, now: Duration) -> Option<Duration> {
         self.lanes.values().filter(|lane| lane.waits_for_rate()).map(|lane| lane.next_start(now)).min()
     }
@@ -162,7 +159,7 @@ impl PrefixLimit {
         }
     }
 
-    /// A key that waits already keeps its turn and takes the more urgent reason.
+    /// Queues `key`. A queued key keeps its position and takes the more urgent reason.
     fn wait(&mut self, key: &Key, reason: UpdateReason, arrival: u64) {
         let position = match self.positions.get(key) {
             Some(&(known, turn)) => (known.min(reason), turn),
@@ -187,13 +184,13 @@ mod tests {
         Key::new(text).unwrap()
     }
 
-    fn limit(concurrency: Option<usize>, per_second: Option<f64>) -> UpstreamLimit {
-        let mut limit = UpstreamLimit::default();
+    fn limit(concurrency: Option<usize>, per_second: Option<f64>) -> OriginLimit {
+        let mut limit = OriginLimit::default();
         (limit.concurrency, limit.per_second) = (concurrency, per_second);
         limit
     }
 
-    fn limiter<const N: usize>(limits: [(&str, UpstreamLimit); N]) -> OriginLimits {
+    fn limiter<const N: usize>(limits: [(&str, OriginLimit); N]) -> OriginLimits {
         OriginLimits::new(&limits.map(|(prefix, limit)| (prefix.to_owned(), limit)).into())
     }
 

@@ -29,7 +29,7 @@ use crate::{
         problem::Problem,
         state::{Closing, State},
     },
-    operations::events::Heard,
+    operations::events::EventItem,
 };
 
 /// How often an idle stream sends a comment, so that proxies keep it open.
@@ -69,10 +69,10 @@ pub(super) async fn events(
     let client = state.client.clone();
     let is_allowed = |principal: &Principal| principal.require_any_access().is_ok();
     stream(state, session, is_allowed, closing, heard, move |principal, heard| match heard {
-        Heard::Event(event) => principal
+        EventItem::Event(event) => principal
             .visible_event(&client, &event)
             .map(|event| Event::default().id(format!("{}-{}", event.id, event.node)).data(event.to_json())),
-        Heard::Missed => Some(missed()),
+        EventItem::Missed => Some(missed()),
     })
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn requests(
     session: Session,
     Extension(Closing(closing)): Extension<Closing>,
 ) -> Result<Response, Problem> {
-    let settings = once(ready(Event::default().json_data(state.client.nameless_settings()).ok()));
+    let settings = once(ready(Event::default().json_data(state.client.anonymized_config()).ok()));
     let request_feed = state.request_feed.subscribe().map(|answered| match answered {
         Some(answered) => Event::default().json_data(answered).ok(),
         None => Some(missed()),

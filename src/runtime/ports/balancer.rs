@@ -33,20 +33,20 @@ pub(crate) enum Request {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Summary {
     pub(crate) under_replicated: usize,
-    /// The largest number of nodes that should keep one of these keys; 0 if there is none.
-    pub(crate) most_asked: usize,
+    /// The highest replica count of an under-replicated key, or 0.
+    pub(crate) max_replicas: usize,
     pub(crate) idle: bool,
     pub(crate) waiting: usize,
     pub(crate) running: usize,
 }
 
 impl Mailbox<Request> {
-    /// Has these keys checked.
+    /// Schedules a check of these keys.
     pub(crate) fn keys_changed(&self, keys: Vec<Key>) {
         let _ = self.send(Request::KeysChanged(keys));
     }
 
-    /// Has all keys checked.
+    /// Schedules a check of all keys.
     pub(crate) fn sweep(&self) {
         let _ = self.send(Request::Sweep);
     }
@@ -61,23 +61,22 @@ impl Mailbox<Request> {
         let _ = self.send(Request::Pause(key, pause));
     }
 
-    /// Whether this node is a ready owner of each of these keys. If so, it keeps the key for a
-    /// while.
+    /// Returns whether this node is a ready owner of each key. If so, it promises to keep the key for a while.
     pub(crate) async fn vouch(&self, keys: Vec<Key>) -> Result<Vec<bool>, Gone> {
         self.ask(|reply| Request::Vouch { keys, reply }).await
     }
 
-    /// What this node is about to do with `key`, and what that waits for.
+    /// Returns the planned action for `key` and its blocker.
     pub(crate) async fn explain(&self, key: Key) -> Result<PlannedAction, Gone> {
         self.ask(|reply| Request::Explain { key, reply }).await
     }
 
-    /// The first `limit` known keys with too few replicas that begin with `prefix`, in order.
+    /// Returns the first `limit` under-replicated keys with `prefix`, in order.
     pub(crate) async fn shortages(&self, prefix: String, limit: usize) -> Result<Vec<(Key, Short)>, Gone> {
         self.ask(|reply| Request::Shortages { prefix, limit, reply }).await
     }
 
-    /// Counts for `status`.
+    /// Returns the counts for `status`.
     pub(crate) async fn summarize(&self) -> Result<Summary, Gone> {
         self.ask(Request::Summarize).await
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(crate) enum Request {
-    /// Stamp an intent and, unless this node is an observer, record it.
+    /// Stamp an intent for each key and, unless this node is an observer, record them.
     Write {
         keys: Vec<Key>,
         intent: Intent,
@@ -28,12 +28,12 @@ pub(crate) enum Request {
     Executed { key: Key, stamp: Stamp, reply: oneshot::Sender<()> },
     /// Asks for the last forget of this key.
     ForgetOf { key: Key, reply: oneshot::Sender<Option<Record>> },
-    /// All pins in order.
+    /// Returns all pins, in order.
     Pins(oneshot::Sender<Vec<Pin>>),
 }
 
 impl Mailbox<Request> {
-    /// Stamps an intent with a time later than `after`, and returns when it is durable here.
+    /// Stamps an intent for each key with a time later than `after`, and returns when they are durable here.
     pub(crate) async fn write(
         &self,
         keys: Vec<Key>,
@@ -49,7 +49,7 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::Take { records, reply }).await
     }
 
-    /// This node's records of the keys after `after`, as many as fit one message.
+    /// Returns one page of records for the keys after `after`.
     pub(crate) async fn page_after(&self, after: Option<Key>) -> Result<Page, Gone> {
         self.ask(|reply| Request::PageAfter { after, reply }).await
     }
@@ -59,7 +59,7 @@ impl Mailbox<Request> {
         let _ = self.send(Request::DigestsSeen(digests));
     }
 
-    /// The pending forget of this node's copy of `key`, if there is one.
+    /// Returns the forget that this node has yet to apply to `key`, if any.
     pub(crate) async fn pending_of(&self, key: Key) -> Result<Option<Stamp>, Gone> {
         self.ask(|reply| Request::PendingOf { key, reply }).await
     }
@@ -69,12 +69,12 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::Executed { key, stamp, reply }).await
     }
 
-    /// The last recorded forget of `key`, if there is one.
+    /// Returns the latest forget of `key`, if any.
     pub(crate) async fn forget_of(&self, key: Key) -> Result<Option<Record>, Gone> {
         self.ask(|reply| Request::ForgetOf { key, reply }).await
     }
 
-    /// All pins in order.
+    /// Returns all pins in order.
     pub(crate) async fn pins(&self) -> Result<Vec<Pin>, Gone> {
         self.ask(Request::Pins).await
     }

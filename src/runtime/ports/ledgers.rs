@@ -1,5 +1,4 @@
-//! Requests of gossip and of the streams between nodes to the registry: the exchange of ledgers.
-//! With etcd there are no ledgers, and no actor serves this port.
+//! Requests to the registry for ledger replication. With etcd there are no ledgers, and no actor serves this port.
 
 use tokio::sync::oneshot;
 
@@ -15,7 +14,7 @@ use crate::{
 pub(crate) enum Request {
     /// Marks of the others' ledgers arrived by gossip.
     MarksSeen(Vec<(NodeName, u64, LedgerDigest)>),
-    /// A part of a ledger arrived. The reply tells whether it fits.
+    /// A delta arrived. The reply says whether it could be applied.
     Received { node: NodeName, delta: Box<Delta>, sender: Sender, reply: oneshot::Sender<bool> },
     /// Asks for the claims of a ledger beyond a position; without a name, of this node's own
     /// ledger.
@@ -36,28 +35,27 @@ impl Mailbox<Request> {
         let _ = self.send(Request::MarksSeen(marks));
     }
 
-    /// Passes on a part of the ledger of `node`. Returns whether it continues the known part.
+    /// Applies a delta of the ledger of `node`. Returns whether it continues the local replica.
     pub(crate) async fn received(&self, node: NodeName, delta: Box<Delta>, sender: Sender) -> Result<bool, Gone> {
         self.ask(|reply| Request::Received { node, delta, sender, reply }).await
     }
 
-    /// The known part of the ledger of `node` beyond `position`, or of this node's own; `None` if
-    /// there is none.
+    /// Returns the changes after `position` in the ledger of `node`, or in this node's own.
     pub(crate) async fn delta_since(&self, node: Option<NodeName>, position: Position) -> Result<Option<Delta>, Gone> {
         self.ask(|reply| Request::DeltaSince { node, position, reply }).await
     }
 
-    /// The position from which `sender` is to send the ledger of `node`.
+    /// Returns the position from which `sender` should send the ledger of `node`.
     pub(crate) async fn position_of(&self, node: NodeName, sender: Sender) -> Result<Position, Gone> {
         self.ask(|reply| Request::PositionOf { node, sender, reply }).await
     }
 
-    /// What the copy of the ledger of `node` presumes; `None` if it is settled, or there is none.
+    /// Returns what the ledger replica of `node` presumes, unless it is settled or absent.
     pub(crate) async fn presumption_of(&self, node: NodeName) -> Result<Option<Presumption>, Gone> {
         self.ask(|reply| Request::PresumptionOf { node, reply }).await
     }
 
-    /// The next keys after `after` that this node presumes of `node`, if they can be news to the `other` copy.
+    /// Returns the next presumed keys of `node` after `after`, if the `other` replica may lack them.
     pub(crate) async fn presumed_for(
         &self,
         node: NodeName,

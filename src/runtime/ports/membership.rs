@@ -11,14 +11,13 @@ use crate::{
 pub(crate) enum Request {
     /// Announce a state of this node.
     Announce(AdvertisedState),
-    /// Whether this node takes new keys, or which keys are hot here, may have changed.
+    /// Whether this node accepts new keys, or which keys are hot here, may have changed.
     LoadChanged,
-    /// Asks which gone members this node remembers.
+    /// Asks which departed members this node remembers.
     TellGone(oneshot::Sender<GoneMembers>),
-    /// Remove a gone member from the list, here and everywhere.
+    /// Remove a departed member from the list, here and everywhere.
     Remove { name: NodeName, reply: oneshot::Sender<Result<(), RemoveError>> },
-    /// Announce the end of this node, for good or for a while. The reply comes when others had time
-    /// to learn it.
+    /// Announce a permanent or temporary departure. The reply comes once it has had time to spread.
     Leave { goodbye: AdvertisedState, reply: oneshot::Sender<()> },
 }
 
@@ -31,22 +30,22 @@ impl Mailbox<Request> {
         self.send(Request::Announce(state))
     }
 
-    /// Reports that whether this node takes new keys, or which keys are hot here, may have changed.
+    /// Reports that whether this node accepts new keys, or which keys are hot here, may have changed.
     pub(crate) fn load_changed(&self) {
         let _ = self.send(Request::LoadChanged);
     }
 
-    /// The gone members that this node remembers.
+    /// Returns the departed members that this node remembers.
     pub(crate) async fn gone_list(&self) -> Result<GoneMembers, Gone> {
         self.ask(Request::TellGone).await
     }
 
-    /// Removes a gone member from the list, here and, through gossip, everywhere.
+    /// Removes a departed member from the list, here and, through gossip, everywhere.
     pub(crate) async fn remove(&self, name: NodeName) -> Result<Result<(), RemoveError>, Gone> {
         self.ask(|reply| Request::Remove { name, reply }).await
     }
 
-    /// Announces the end of this node, and returns when others had time to learn it.
+    /// Announces this node's departure, and waits for that to spread.
     pub(crate) async fn leave(&self, goodbye: AdvertisedState) -> Result<(), Gone> {
         self.ask(|reply| Request::Leave { goodbye, reply }).await
     }

@@ -1,14 +1,12 @@
 //! The requests to each actor.
 //!
-//! A port is an enum of requests in plain types and the methods that send them. Only these methods
-//! build a request, so a caller does not depend on an actor: it knows the requests, and the
-//! supervisor decides which actor answers. With etcd, other actors serve the ports of membership
-//! and the registry, and none serves [`ledgers`].
+//! A port is an enum of requests with the methods that send them. Callers depend on the port, and the supervisor
+//! decides which actor serves it. With etcd, different actors serve membership and the registry, and none serves
+//! [`ledgers`].
 //!
-//! A method without a reply drops its request if the actor does not run: such requests come again,
-//! or the replacement actor finds out their content by itself. A method with a reply then returns
-//! [`Gone`](super::mailbox::Gone), and is cancel safe: the actor may still act on a request whose
-//! caller has gone.
+//! If the actor is not running, a method without a reply drops its request: it is either repeated or rediscovered by
+//! the restarted actor. A method with a reply returns [`Gone`](super::mailbox::Gone). All are cancel safe, but the
+//! actor may still process the request.
 
 pub(crate) mod balancer;
 pub(crate) mod catalog;

@@ -24,7 +24,7 @@ impl Mailbox<Request> {
         let _ = self.send(Request::Refreshed { key, changed });
     }
 
-    /// How long until `key` is due, if it has a policy.
+    /// Returns the time until `key` is due, if it has a policy.
     pub(crate) async fn due(&self, key: Key) -> Result<Option<Duration>, Gone> {
         self.ask(|reply| Request::Due { key, reply }).await
     }

@@ -43,7 +43,7 @@ pub(crate) enum Which {
 }
 
 impl Which {
-    /// The first `limit` of them after `after` that begin with `prefix`, in order.
+    /// Returns the first `limit` such keys with `prefix` after `after`, in order.
     pub(crate) fn of(self, index: &IndexWriter, after: Option<&Key>, prefix: &str, limit: usize) -> Vec<Key> {
         match self {
             Self::All => index.keys_after(after, prefix, limit),
@@ -55,12 +55,12 @@ impl Which {
 /// Whether a claim counts.
 pub(crate) type ClaimReply = oneshot::Sender<Result<(), NotRecorded>>;
 
-/// A node cannot publish what it is about to do, so it does not do it. A later retry may help.
+/// A claim could not be published, so the work must not start. A retry may help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct NotRecorded(pub(crate) String);
 
-/// Counts over all ledgers.
+/// Returns counts over all ledgers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Summary {
     /// Ready keys by node.
@@ -71,11 +71,11 @@ pub(crate) struct Summary {
     pub(crate) stale: usize,
     /// Whether every ledger of a live member is known up to its gossiped mark.
     pub(crate) caught_up: bool,
-    /// How many changes of the ledgers of live members are announced and not known here.
+    /// Ledger changes that live members have announced but that have not arrived yet.
     pub(crate) lag: u64,
     /// Whether all claims of this node are published.
     pub(crate) published: bool,
-    /// How many copies of ledgers differed from the ledger and were read anew.
+    /// Ledger replicas that failed their digest check and were pulled again.
     pub(crate) mismatches: u64,
 }
 
@@ -86,7 +86,7 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::Claim { key, state, why, reply: Some(reply) }).await
     }
 
-    /// Claims `key`, which needs no confirmation.
+    /// Claims `key` without waiting.
     pub(crate) fn note_claim(&self, key: Key, state: ClaimState, why: Why) {
         let _ = self.send(Request::Claim { key, state, why, reply: None });
     }
@@ -99,18 +99,17 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::Release { key, why, reply: Some(reply) }).await
     }
 
-    /// Withdraws the claim of `key`, which needs no confirmation.
+    /// Withdraws the claim on `key` without waiting.
     pub(crate) fn note_release(&self, key: Key, why: Why) {
         let _ = self.send(Request::Release { key, why, reply: None });
     }
 
-    /// Reports that no update runs, so that no claim of `Fetching` stays.
+    /// Withdraws all `Fetching` claims.
     pub(crate) fn withdraw_fetching(&self) {
         let _ = self.send(Request::WithdrawFetching(None));
     }
 
-    /// Reports that no update of `key` runs, so that no claim of `Fetching` stays, not even one that
-    /// is on its way to the registry.
+    /// Withdraws the `Fetching` claim on `key`, including one that is still in the mailbox.
     pub(crate) fn withdraw_fetching_of(&self, key: Key) {
         let _ = self.send(Request::WithdrawFetching(Some(key)));
     }
@@ -120,7 +119,7 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::Found { keys, reply }).await
     }
 
-    /// The known versions of `key`, which is copied from one of `peers`, if there are any.
+    /// Returns the known versions of `key`, for a copy from `peers` or a fetch.
     pub(crate) async fn versions(&self, key: Key, peers: Vec<NodeName>) -> Result<Versions, Gone> {
         self.ask(|reply| Request::Versions { key, peers, reply }).await
     }
@@ -135,7 +134,7 @@ impl Mailbox<Request> {
         let _ = self.send(Request::MembersChanged);
     }
 
-    /// The first `limit` of these keys after `after` that begin with `prefix`, in order.
+    /// Returns the first `limit` selected keys with `prefix` after `after`, in order.
     pub(crate) async fn keys(
         &self,
         which: Which,

@@ -12,9 +12,9 @@ use crate::{
 };
 
 pub(crate) enum Request {
-    /// Have this node hold the key. The reply comes when it does, or has the reason why not.
+    /// Fetch or copy the key unless it is held, and reply with the result.
     Ensure { key: Key, origin: OriginAccess, reason: UpdateReason, reply: Option<Waiter> },
-    /// Bring a held key up to date. The reply comes when it is, or has the reason why not.
+    /// Refresh a held key, and reply with the result.
     Refresh { key: Key, from: Vec<NodeName>, reason: UpdateReason, reply: Option<Waiter> },
     /// Refresh a held key from its origin for a waiting client, regardless of any backoff.
     RefreshChanged { key: Key, reply: Waiter },
@@ -24,7 +24,7 @@ pub(crate) enum Request {
     Remove { key: Key },
     /// The limits for origins have changed.
     LimitsChanged,
-    /// Asks for the work that waits, and the work that goes on.
+    /// Asks for the queued and the running work.
     Backlog(oneshot::Sender<[Backlog; 2]>),
 }
 
@@ -43,21 +43,19 @@ impl Waiter {
 }
 
 impl Mailbox<Request> {
-    /// Has this node hold `key`, and returns when it does. The fetch goes on for a while without
-    /// its caller.
+    /// Fetches or copies `key` unless it is held. If the caller gives up, the fetch continues for a while.
     pub(crate) async fn ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> Result<Ensured, Gone> {
         self.ask(|reply| Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) }).await
     }
 
-    /// As [`ensure`](Self::ensure), and returns at once. The caller counts as waiting until it
-    /// drops the receiver.
+    /// Like [`ensure`](Self::ensure), and returns at once. The caller counts as waiting until it drops the receiver.
     pub(crate) fn join(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> oneshot::Receiver<Ensured> {
         let (reply, waiter) = oneshot::channel();
         let _ = self.send(Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) });
         waiter
     }
 
-    /// Has this node hold `key` when an updater is free; the caller does not wait.
+    /// Like [`ensure`](Self::ensure), without waiting.
     pub(crate) fn note_ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) {
         let _ = self.send(Request::Ensure { key, origin, reason, reply: None });
     }
@@ -74,8 +72,7 @@ impl Mailbox<Request> {
             .await
     }
 
-    /// Brings a held key up to date from its origin because a client needs that, unless the origin wants to be
-    /// left alone with it.
+    /// Refreshes a held key from its origin for a waiting client, unless a backoff applies.
     pub(crate) async fn renew(&self, key: Key) -> Result<Ensured, Gone> {
         self.ask(|reply| Request::Refresh {
             key,
@@ -86,13 +83,12 @@ impl Mailbox<Request> {
         .await
     }
 
-    /// As [`refresh`](Self::refresh) when an updater is free; the caller does not wait.
+    /// Like [`refresh`](Self::refresh), without waiting.
     pub(crate) fn note_refresh(&self, key: Key, from: Vec<NodeName>) {
         let _ = self.send(Request::Refresh { key, from, reason: UpdateReason::Refresh, reply: None });
     }
 
-    /// As [`refresh`](Self::refresh), and returns at once. The caller counts as waiting until it
-    /// drops the receiver.
+    /// Like [`refresh`](Self::refresh), and returns at once. The caller counts as waiting until it drops the receiver.
     #[cfg(feature = "etcd-coordination")]
     pub(crate) fn join_refresh(&self, key: Key, from: Vec<NodeName>) -> oneshot::Receiver<Ensured> {
         let (reply, waiter) = oneshot::channel();
@@ -116,7 +112,7 @@ impl Mailbox<Request> {
         let _ = self.send(Request::Pinned(pin));
     }
 
-    /// The work that waits for an updater, and the work that has one.
+    /// Returns the queued and the running work.
     pub(crate) async fn backlog(&self) -> Result<[Backlog; 2], Gone> {
         self.ask(Request::Backlog).await
     }

@@ -37,7 +37,7 @@ async fn an_update_that_makes_progress_may_take_long_and_one_that_stands_still_m
         }
         Instant::now()
     };
-    let (moved, ()) = tokio::join!(moves, standstill(&progress, limit));
+    let (moved, ()) = tokio::join!(moves, stall_timeout(&progress, limit));
     assert!(moved.elapsed() >= limit && moved.elapsed() <= limit + limit / 4, "{:?}", moved.elapsed());
 }
 
@@ -51,7 +51,7 @@ async fn a_very_slow_update_ends_after_a_day() {
         }
     };
     tokio::select! {
-        () = standstill(&progress, Duration::from_secs(600)) => {}
+        () = stall_timeout(&progress, Duration::from_secs(600)) => {}
         () = crawls => {}
     }
     assert!(begun.elapsed() >= FETCH_MAX && begun.elapsed() < FETCH_MAX + Duration::from_secs(600));

@@ -34,12 +34,12 @@ impl Entry {
         }
     }
 
-    /// How long it has been gone, if it is.
+    /// Returns how long it has been gone, if it is.
     pub(crate) fn gone_for(&self, now: Duration) -> Option<Duration> {
         Some(self.gone_before.saturating_add(now.saturating_sub(self.gone_at?)))
     }
 
-    /// Whether it is gone without having announced that it leaves for good.
+    /// Returns whether it is gone without having announced that it leaves for good.
     pub(crate) fn is_missed(&self) -> bool {
         matches!(self.member.state, MemberState::Dead | MemberState::Away)
     }

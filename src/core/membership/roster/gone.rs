@@ -1,4 +1,4 @@
-//! The half of the roster about gone members: reports of others, removals, and reports to others.
+//! The half of the roster about departed members: reports of others, removals, and reports to others.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 const DEAD: u64 = 0x676f_6e65;
 
 impl Roster {
-    /// Learns at `now` which gone members another member remembers.
+    /// Learns at `now` which departed members another member remembers.
     pub(crate) fn learn_gone(&mut self, now: Duration, gone: Vec<Departed>) {
         for departed in gone {
             let seen = &departed.seen;
@@ -71,8 +71,8 @@ impl Roster {
         }
     }
 
-    /// Removes a gone member from the list, here at once and at the others as they learn of it. It
-    /// returns by itself when it starts again.
+    /// Removes a departed member from the list, here at once and at the others as they learn of it. It returns by
+    /// itself when it starts again.
     ///
     /// # Errors
     /// See [`RemoveError`]; nothing was changed.
@@ -86,8 +86,8 @@ impl Roster {
         Ok(())
     }
 
-    /// Forgets the members that have been gone for longer than `age` and are not among the `remembered` of another member,
-    /// provided that all live members remember the same. For observers: members do not learn from them.
+    /// Forgets the members that have been gone for longer than `age` and are not among the `remembered` of another
+    /// member, provided that all live members remember the same. For observers: members do not learn from them.
     pub(crate) fn forget_unremembered(&mut self, now: Duration, age: Duration, remembered: &[GoneMember]) {
         let live = self.entries.values().filter(|entry| entry.member.state.is_alive() && !entry.member.observer);
         if live.map(|entry| entry.gone).collect::<BTreeSet<_>>().len() > 1 {
@@ -105,15 +105,15 @@ impl Roster {
         self.is_stale |= was_known;
     }
 
-    /// Members that have been dead for this long and have no place on the ring any more.
+    /// Returns members that have been dead for this long and have no place on the ring any more.
     pub(crate) fn dead_for(&self, now: Duration, age: Duration) -> BTreeSet<NodeName> {
         let dead = self.entries.values().filter(|entry| entry.member.state == MemberState::Dead && !entry.is_on_ring());
         let long = dead.filter(|entry| entry.gone_for(now).is_some_and(|gone| gone >= age));
         long.map(|entry| entry.member.name.clone()).collect()
     }
 
-    /// The members that are gone, as far as this node remembers or was told, without observers,
-    /// which had nothing; and the removals.
+    /// Returns the members that are gone, as far as this node remembers or was told, without observers, which had
+    /// nothing; and the removals.
     pub(crate) fn departed(&self, now: Duration) -> GoneMembers {
         let gone = self.entries.values().filter(|entry| !entry.member.observer);
         let gone = gone.filter_map(|entry| {
@@ -137,8 +137,7 @@ impl Roster {
         GoneMembers { gone: gone.take(GONE_MAX).collect(), removed: removed.collect() }
     }
 
-    /// A member that others remember as dead is dead here as well, if it shows no sign of life for
-    /// `repair_delay`.
+    /// A member that others remember as dead is dead here as well, if it shows no heartbeat for `repair_delay`.
     pub(crate) fn believe_unconfirmed(&mut self, now: Duration) {
         let delay = self.repair_delay;
         let before = self.unconfirmed.len();
@@ -163,8 +162,7 @@ impl Roster {
         self.entries.values().filter(|entry| entry.gone_at.is_some()).count()
     }
 
-    /// Digest of the dead that are remembered here at `now`, unconfirmed ones included, and of the
-    /// removals: names with incarnations.
+    /// Returns the digest of the dead members, including unconfirmed ones, and of the removals.
     pub(crate) fn gone_digest(&self, now: Duration) -> u64 {
         let dead = self.entries.values().filter(|entry| entry.is_missed() && !entry.member.observer);
         let dead = dead.map(|entry| (&entry.member.name, entry.member.incarnation));
@@ -173,7 +171,7 @@ impl Roster {
         each.fold(self.removals.digest(now), |digest, hash| digest ^ hash)
     }
 
-    /// Live members that remember other dead members than this node.
+    /// Returns live members that remember other dead members than this node.
     pub(crate) fn remembering_others(&self, now: Duration) -> Vec<NodeName> {
         let own = self.gone_digest(now);
         let others = self.entries.values().filter(|entry| entry.member.name != self.me && !entry.member.observer);

@@ -9,15 +9,13 @@
 //!    [`super::mass_failure`]). A member that said goodbye leaves the ring at once.
 //! 3. A member that is joining is put on the ring when it serves, unless it still has its place.
 //! 4. The ring depends on the set of members on it alone, never on the order of events.
-//! 5. A member that was dead before this node came is listed only after `repair_delay`: until then,
-//!    its signs of life may just not have arrived. It has no place on the ring, but its keys are
-//!    worth knowing.
+//! 5. A member that was dead before this node came is listed only after `repair_delay`: until then, its heartbeats may
+//!    just not have arrived. It has no place on the ring, but its keys are worth knowing.
 //! 6. Reports about the dead carry the age of the death, so that it is as old here as where it was
 //!    seen.
-//! 7. A removed dead member is not a member, whichever node still reports it, until it shows a sign
-//!    of life (see [`super::removals`]).
-//! 8. A member that takes no new keys stays on the ring: it keeps its keys, and the view skips it
-//!    for others.
+//! 7. A removed dead member is not a member, whichever node still reports it, until it shows a heartbeat (see
+//!    [`super::removals`]).
+//! 8. A member that accepts no new keys stays on the ring: it keeps its keys, and the view skips it for others.
 
 mod entry;
 mod gone;
@@ -62,15 +60,14 @@ pub(crate) struct Roster {
     brake: Option<MassFailure>,
     braked_at: Option<Duration>,
     entries: BTreeMap<NodeName, Entry>,
-    /// Members that others remember and that never showed a sign of life here, and since when this
-    /// node knows them.
+    /// Members that others remember and that never showed a heartbeat here, and since when this node knows them.
     unconfirmed: BTreeMap<NodeName, (Duration, Departed)>,
     removals: Removals,
     /// Whether there is a change that the last view does not show.
     is_stale: bool,
     ring: Arc<Ring>,
     on_ring: Vec<(NodeName, u32)>,
-    /// The members on the ring that take no new keys.
+    /// The members on the ring that accept no new keys.
     full: Vec<NodeName>,
     /// The extra replicas of hot keys: the largest number that a live member announces.
     extra_replicas: Arc<BTreeMap<Key, u8>>,
@@ -79,8 +76,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// A roster without members, with the settings of `config`. Its rings have the usual number of points,
-    /// or `virtual_nodes` for each member.
+    /// Creates an empty roster. `virtual_nodes` overrides the ring points per member.
     pub(crate) fn of(me: &NodeName, config: &NodeConfig, virtual_nodes: Option<u32>) -> Self {
         let usual = RingOptions::default();
         let options = RingOptions { virtual_nodes: virtual_nodes.unwrap_or(usual.virtual_nodes), ..usual };
@@ -109,8 +105,7 @@ impl Roster {
         }
     }
 
-    /// With what this node serves: members that serve something else neither keep its keys nor give
-    /// it theirs.
+    /// Sets the kind of data that this node serves. No keys are shared with members of a different kind.
     pub(crate) fn serving(self, serves: Option<Serves>) -> Self {
         Self { serves, ..self }
     }
@@ -172,8 +167,8 @@ impl Roster {
         changed.then(|| self.view())
     }
 
-    /// The ledger marks of the other live members, as gossiped. Observers keep no keys, so no node
-    /// follows their ledgers.
+    /// Returns the ledger marks of the other live members, as gossiped. Observers keep no keys, so no node follows
+    /// their ledgers.
     pub(crate) fn ledger_marks(&self) -> impl Iterator<Item = (&NodeName, u64, LedgerDigest)> {
         self.entries
             .values()
@@ -181,8 +176,8 @@ impl Roster {
             .map(|entry| (&entry.member.name, entry.member.incarnation, entry.ledger))
     }
 
-    /// Digests of the catalogs of the other live members, as gossiped. Excludes observers, because
-    /// nodes may not ask them for a catalog.
+    /// Returns digests of the catalogs of the other live members, as gossiped. Excludes observers, because nodes may
+    /// not ask them for a catalog.
     pub(crate) fn catalog_digests(&self) -> impl Iterator<Item = (&NodeName, u64)> {
         let others = self.entries.values().filter(|entry| entry.member.name != self.me && !entry.member.observer);
         let live = others.filter(|entry| entry.member.state.is_alive());
@@ -203,7 +198,7 @@ impl Roster {
         let state = match (seen.facts.state, seen.alive) {
             (AdvertisedState::Left, _) => MemberState::Left,
             (AdvertisedState::Away, _) => self.away_or_dead(now, &seen.name),
-            // Its next start counts as alive only after several signs of life.
+            // Its next start counts as alive only after several heartbeats.
             (_, false) if was_away => self.away_or_dead(now, &seen.name),
             (_, false) => MemberState::Dead,
             (AdvertisedState::Leaving, true) => MemberState::Leaving,
@@ -217,7 +212,7 @@ impl Roster {
         self.removals.lift(&seen.name);
         let known = self.entries.get(&seen.name);
         if known.is_none() && !state.is_alive() {
-            // Its signs of life may just not have arrived yet.
+            // Its heartbeats may just not have arrived yet.
             if seen.facts.role != Role::Observer && state == MemberState::Dead && self.unconfirmed.len() < GONE_MAX {
                 let (name, age) = (seen.name.clone(), Duration::ZERO);
                 self.is_stale |= !self.unconfirmed.contains_key(&name);
@@ -280,7 +275,7 @@ impl Roster {
         );
     }
 
-    /// Observers first: they had nothing.
+    /// Drops the oldest departed members, observers first.
     fn forget_oldest(&mut self) {
         let age = |entry: &Entry| Some((!entry.member.observer, entry.gone_at?, entry.member.name.clone()));
         let mut gone: Vec<_> = self.entries.values().filter_map(age).collect();

@@ -134,7 +134,7 @@ fn a_member_that_others_remember_as_dead_is_a_dead_member_here_after_the_repair_
     assert_eq!(view.member(&name("b")).map(|member| member.state), Some(MemberState::Dead));
     assert!(view.member(&name("c")).is_none(), "a goodbye of an unknown node has no effect");
     assert_eq!((view.brake(), roster.gone_digest(at(61))), (None, heard));
-    // A member that shows a sign of life meanwhile is alive.
+    // A member that shows a heartbeat meanwhile is alive.
     roster.learn_gone(at(62), vec![remembered("d", 1, false)]);
     let d = [a(), vec![seen("d", 1, true, AdvertisedState::Serving)]].concat();
     roster.observe(at(63), d.clone());
@@ -195,7 +195,7 @@ fn a_removed_member_is_not_listed_until_it_shows_a_sign_of_life() {
     assert!(view.member(&name("b")).is_none() && ring_of(&view) == ["a"], "although gossip still carries it");
     roster.learn_gone(at(5), vec![remembered("b", 5, false), remembered("b", 4, false)]);
     assert!(roster.observe(at(5 + 2 * DELAY.as_secs()), with(5, false)).is_none(), "nor if others remember it");
-    // A sign of life counts for more, even of the same start: the member was cut off.
+    // A heartbeat counts for more, even of the same start: the member was cut off.
     for incarnation in [5, 6] {
         assert!(roster.observe(at(300), with(incarnation, true)).unwrap().is_alive(&name("b")));
         roster.learn_removals(at(301), vec![(name("b"), incarnation, at(9))]);

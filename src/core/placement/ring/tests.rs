@@ -123,7 +123,7 @@ fn of_two_points_that_collide_the_smaller_name_stays() {
     assert_eq!(points.iter().map(|p| (p.hash, p.node, p.number)).collect::<Vec<_>>(), [(7, 1, 4), (9, 2, 1)]);
 }
 
-/// The slow form of the table: walk clockwise, take each node the first time it is met.
+/// Returns the slow form of the table: walk clockwise, take each node the first time it is met.
 fn walk(points: &[Point], from: usize, depth: usize) -> Vec<u16> {
     let mut list = Vec::new();
     for at in (from..points.len()).chain(0..from) {

@@ -1,9 +1,7 @@
-//! Looks up the configured seeds and tries them, again and again.
+//! Resolves and dials the seeds periodically.
 //!
-//! Both kinds of membership do this: a member to join separate parts of a cluster, an observer to
-//! find a member that it can follow. Names are looked up and addresses dialled in tasks of their
-//! own, which report back as messages: a name server or a seed that does not answer blocks no other
-//! work.
+//! A member does this to heal partitions, and an observer to find members to follow. Lookups and dials run in their own
+//! tasks, so an unresponsive DNS server or seed blocks nothing.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -20,24 +18,24 @@ use crate::{
 
 /// How often a node contacts seeds although it knows other members: this joins separate clusters.
 const SEED_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a lonely node contacts its seeds, in gossip intervals.
-const LONELY_SEED_TICKS: u32 = 2;
+/// How often an isolated node contacts its seeds, in gossip rounds.
+const ISOLATED_SEED_TICKS: u32 = 2;
 
 /// The tasks that are running.
 #[derive(Debug, Default)]
-pub(super) struct Seeking {
+pub(super) struct SeedDiscovery {
     /// Whether a task is resolving the seeds.
     resolving: bool,
-    /// Whether a task is trying the seeds, which takes longer if they do not answer.
+    /// Whether a task is trying the seeds, which takes longer if they do not respond.
     trying: bool,
 }
 
-impl Seeking {
+impl SeedDiscovery {
     /// Looks up the seeds if it is due at the tick of this number.
     pub(super) fn seek(&mut self, parts: &Parts, ticks: u32, myself: &ActorRef<Message>) {
         let profile = &parts.context.config.profile;
-        let every = if is_lonely(&parts.lookup) {
-            LONELY_SEED_TICKS
+        let every = if is_isolated(&parts.lookup) {
+            ISOLATED_SEED_TICKS
         } else {
             u32::try_from(SEED_INTERVAL.as_millis() / profile.gossip_interval.as_millis().max(1)).unwrap_or(1).max(1)
         };
@@ -48,8 +46,7 @@ impl Seeking {
         self.resolving = true;
         let myself = myself.clone();
         parts.context.spawn(async move {
-            // All at once: a name server that does not answer for one of them does not delay the
-            // others.
+            // Resolve concurrently, so that one slow lookup does not delay the others.
             let resolved = join_all(seeds.iter().map(|seed| async move {
                 let found = tokio::net::lookup_host(seed).await.map_err(|error| error.to_string())?;
                 Ok(found.collect())
@@ -88,14 +85,15 @@ impl Seeking {
         let before = parts.lifecycle.seeds.snapshot();
         let is_stopping = |member: &Member| matches!(member.state, MemberState::Leaving | MemberState::Away);
         let expected = parts.lookup.view.load().members().any(is_stopping);
-        for (seed, before) in seeds.iter().zip(before.iter()).filter(|(seed, before)| seed != before) {
+        for (seed, before) in seeds.iter().zip(before.iter()).filter(|(seed, before)| seed != before && !seed.is_self())
+        {
             match &seed.reason {
                 // A member has announced that it will be back.
                 Some(reason) if expected && before.answers => {
-                    info!(seed = %seed.address, %reason, "a seed does not answer")
+                    info!(seed = %seed.address, %reason, "seed is unreachable")
                 }
-                Some(reason) => warn!(seed = %seed.address, %reason, "a seed does not answer"),
-                None => info!(seed = %seed.address, was = before.reason, "a seed answers"),
+                Some(reason) => warn!(seed = %seed.address, %reason, "seed is unreachable"),
+                None => info!(seed = %seed.address, was = before.reason, "seed is reachable"),
             }
         }
         if *before != seeds {
@@ -104,8 +102,8 @@ impl Seeking {
     }
 }
 
-/// Whether no other member is known to be alive.
-pub(super) fn is_lonely(lookup: &Lookup) -> bool {
+/// Returns whether no other member is known to be alive.
+pub(super) fn is_isolated(lookup: &Lookup) -> bool {
     lookup.view.load().alive().count() <= 1
 }
 

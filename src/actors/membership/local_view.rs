@@ -19,8 +19,8 @@ use crate::{
     runtime::{gossip::SharedMark, lifecycle::ActorKind},
 };
 
-/// One start of this node among the others.
-pub(super) struct Outlook {
+/// This incarnation's announced state and its view of the cluster.
+pub(super) struct LocalView {
     pub(super) parts: Parts,
     pub(super) incarnation: u64,
     pub(super) facts: NodeInfo,
@@ -28,20 +28,20 @@ pub(super) struct Outlook {
     mark: Arc<SharedMark>,
     clocks: Clocks,
     /// When this node last announced its clock.
-    clock_told: Duration,
+    clock_announced: Duration,
 }
 
-impl Outlook {
+impl LocalView {
     pub(super) fn new(parts: Parts, incarnation: u64, facts: NodeInfo, mark: Arc<SharedMark>) -> Self {
         let roster = Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
             .serving(facts.serves.clone());
-        let (clocks, clock_told) = (Clocks::default(), Duration::ZERO);
-        Self { parts, incarnation, facts, roster, mark, clocks, clock_told }
+        let (clocks, clock_announced) = (Clocks::default(), Duration::ZERO);
+        Self { parts, incarnation, facts, roster, mark, clocks, clock_announced }
     }
 
     /// Updates the state that this node announces. Returns whether it has changed.
     pub(super) fn refresh_facts(&mut self) -> bool {
-        let (clock, load) = self.readings_to_tell();
+        let (clock, load) = self.readings_to_announce();
         let fresh = NodeInfo {
             ledger: self.mark.load(),
             catalog: Some(self.parts.gossip.catalog_digest.load(Ordering::Acquire)),
@@ -70,7 +70,7 @@ impl Outlook {
         news
     }
 
-    /// Applies the present observations of the others, adds this node, and publishes the result.
+    /// Applies the current observations of the others, adds this node, and publishes the result.
     pub(super) fn take_in(&mut self, mut observations: Vec<Observation>) {
         self.check_for_name_conflict(&observations);
         self.compare_clocks(&observations);
@@ -102,12 +102,12 @@ impl Outlook {
     }
 
     /// Returns the readings of clock and load to announce: the last announced ones, unless they are too old.
-    fn readings_to_tell(&mut self) -> (Option<u64>, Option<Load>) {
+    fn readings_to_announce(&mut self) -> (Option<u64>, Option<Load>) {
         let now = self.parts.context.uptime();
-        if self.facts.clock.is_some() && now < self.clock_told + clocks::TOLD_EVERY {
+        if self.facts.clock.is_some() && now < self.clock_announced + clocks::ANNOUNCE_INTERVAL {
             return (self.facts.clock, self.facts.load);
         }
-        self.clock_told = now;
+        self.clock_announced = now;
         (Some(self.parts.context.world.unix_ms()), Some(load(&self.parts.disk, &self.parts.traffic)))
     }
 
@@ -128,8 +128,7 @@ impl Outlook {
         publish_settings(lookup, gossip, events, balancer, differing.collect());
     }
 
-    /// Another node uses this node's name: it started when no member that knew both of them could
-    /// refuse it.
+    /// Detects another live node with this node's name, which can join while no member knows both.
     fn check_for_name_conflict(&self, observations: &[Observation]) {
         let name_conflict = observations.iter().find(|seen| {
             seen.name == self.parts.context.name && seen.alive && seen.address != self.parts.peers.net.advertise()

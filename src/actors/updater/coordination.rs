@@ -1,5 +1,4 @@
-//! What other nodes do and have: a node gives way to those that fetch the same key, so that its origin gets one request, and
-//! copies nothing older than its own data.
+//! Coordinates a job with other nodes, so that the origin gets one request and no copy replaces newer data.
 
 use futures::future::join_all;
 use tracing::debug;
@@ -15,11 +14,10 @@ use crate::{
     request::progress_at_peer,
 };
 
-/// Two nodes may each consider themselves the one that asks the origin: while members come and go,
-/// while a forget spreads, or when holders find out that they lack a key. Both have claimed
-/// `Fetching` by now, so after a moment the younger sees the other and lets it go first. An elder
-/// never gives way to a younger node, so no two nodes wait for each other.
-pub(super) async fn give_way(parts: &Parts, key: &Key) -> WaitedForElder {
+/// Yields to an older node that fetches the same key. Two nodes may both consider themselves the leader during a
+/// membership change, while a forget spreads, or after holders lose a key. Both have claimed `Fetching`, so the younger
+/// one soon sees the other. Only younger nodes yield, which rules out deadlock.
+pub(super) async fn yield_to_older(parts: &Parts, key: &Key) -> WaitedForElder {
     if parts.lookup.view.load().alive().count() <= 1 {
         return WaitedForElder::No;
     }
@@ -44,7 +42,7 @@ pub(super) async fn let_others_finish(parts: &Parts, key: &Key, others: Others) 
     while tokio::time::timeout(parts.context.config.request_patience, &mut ended).await.is_err() {
         let bytes = progress_elsewhere(parts, key).await;
         if bytes == seen {
-            debug!(%key, "another node has been fetching it for long without progress; not waiting any more");
+            debug!(%key, "another node's fetch has stalled; no longer waiting for it");
             break;
         }
         seen = bytes;
@@ -52,8 +50,8 @@ pub(super) async fn let_others_finish(parts: &Parts, key: &Key, others: Others) 
     true
 }
 
-/// How many bytes the other nodes that fetch `key` have received so far, as far as they answer.
-/// `None` if none does.
+/// Returns how many bytes the other nodes that fetch `key` have received so far, as far as they answer. `None` if none
+/// does.
 async fn progress_elsewhere(parts: &Parts, key: &Key) -> Option<u64> {
     let holders = parts.lookup.live_holders(key).into_iter();
     let others = holders.filter(|(name, state)| *state == HolderState::Fetching && *name != parts.context.name);
@@ -61,8 +59,8 @@ async fn progress_elsewhere(parts: &Parts, key: &Key) -> Option<u64> {
     join_all(asked).await.into_iter().flatten().reduce(u64::saturating_add)
 }
 
-/// Whether the copy that is about to be removed is needed after all: an owner has lost its own since the removal was
-/// planned, or has found it damaged. A full node keeps only the last copy, unless that may go.
+/// Returns whether the copy that is about to be removed is needed after all: an owner has lost its own since the
+/// removal was planned, or has found it damaged. A full node keeps only the last copy, unless that may go.
 pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
     if parts.disk.integrity.is_damaged(key) {
         return false;
@@ -72,16 +70,17 @@ pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
         return parts.lookup.ready_holders(key).len() < parts.lookup.live_owners(&view, key).len();
     }
     let is_last = !parts.lookup.live_holders(key).iter().any(|(_, state)| state.has_it());
-    is_last && !last_copy::may_go(&parts.context, &parts.lookup, &parts.disk, &parts.routing.origins, key).await
+    is_last && !last_copy::may_evict(&parts.context, &parts.lookup, &parts.disk, &parts.routing.origins, key).await
 }
 
-/// Whether the copy here is newer than those of all `peers`: another update may have brought it since a copy from them was
-/// planned. What this node knows of them may be older than the plan, so it reads their ledgers before it says yes.
+/// Returns whether the copy here is newer than those of all `peers`: another update may have brought it since a copy
+/// from them was planned. What this node knows of them may be older than the plan, so it reads their ledgers before it
+/// says yes.
 pub(super) async fn has_the_newest(parts: &Parts, key: &Key, peers: &[NodeName]) -> bool {
     let seems_newest = async || {
         let all = peers.iter().chain([&parts.context.name]).cloned().collect();
         let versions = parts.registry.versions(key.clone(), all).await;
-        // Nodes of earlier versions tell nothing of theirs.
+        // Older releases report no versions.
         let are_known = |versions: &Versions| versions.copied.is_known();
         versions.is_ok_and(|versions| are_known(&versions) && versions.peers.first() == Some(&parts.context.name))
     };

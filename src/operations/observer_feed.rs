@@ -1,10 +1,8 @@
-//! The news that a member sends to an observer about the members, and how the observer merges it
-//! (pure).
+//! The feed of membership updates from a member to an observer (pure).
 //!
-//! The member sends everything once, and then each change. Both sides keep a [`Told`]: applied in
-//! order, the news make the observer's equal to the member's. An observer that follows several
-//! members [merges](merge) their news: a node is alive if one of them sees it alive, so that a
-//! member that is cut off from the others does not make them look dead.
+//! The member sends a snapshot and then each change. Both sides keep a [`FeedState`], and applying the updates in order
+//! makes them equal. An observer [merges](merge) the feeds of several members: a node is alive if any of them says so,
+//! so one partitioned member cannot make the others look dead.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +17,10 @@ const NODES_MAX: usize = 8_192;
 
 /// What was sent so far, by name and incarnation.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Told(BTreeMap<(NodeName, u64), Observation>);
+pub(crate) struct FeedState(BTreeMap<(NodeName, u64), Observation>);
 
-impl Told {
-    /// The news that make the other side see `now`, without observers, with at most `seen_max` nodes in
-    /// each part. Empty if it does already.
+impl FeedState {
+    /// Returns the updates that bring the receiver to `now`, in batches of `seen_max` nodes. Observers are left out.
     pub(crate) fn news(&mut self, now: &[Observation], seen_max: usize) -> Vec<MemberNews> {
         let now = now.iter().filter(|seen| seen.facts.role == Role::Holder);
         let now: BTreeMap<_, _> = now.map(|seen| ((seen.name.clone(), seen.incarnation), seen.clone())).collect();
@@ -44,7 +41,7 @@ impl Told {
         parts
     }
 
-    /// Applies a part. It leaves out entries that are invalid or from a later version.
+    /// Applies a batch, skipping entries that are invalid or from a later release.
     pub(crate) fn apply(&mut self, news: MemberNews) {
         for id in &news.unseen {
             self.0.remove(id);
@@ -57,15 +54,15 @@ impl Told {
         }
     }
 
-    /// The same nodes, none of them alive.
+    /// Returns the same nodes, all marked dead.
     pub(crate) fn lost(mut self) -> Self {
         self.0.values_mut().for_each(|seen| seen.alive = false);
         self
     }
 }
 
-/// The merged view of several members.
-pub(crate) fn merge<'a>(told: impl IntoIterator<Item = &'a Told>) -> Told {
+/// Merges the feeds of several members.
+pub(crate) fn merge<'a>(told: impl IntoIterator<Item = &'a FeedState>) -> FeedState {
     let mut merged: BTreeMap<(NodeName, u64), Observation> = BTreeMap::new();
     for (id, seen) in told.into_iter().flat_map(|told| &told.0) {
         match merged.get(id) {
@@ -73,17 +70,16 @@ pub(crate) fn merge<'a>(told: impl IntoIterator<Item = &'a Told>) -> Told {
             _ => drop(merged.insert(id.clone(), seen.clone())),
         }
     }
-    Told(merged)
+    FeedState(merged)
 }
 
-/// Of two observations of one start of a node, the one with the higher freshness counts. States and
-/// versions only grow.
+/// Orders observations of one incarnation. States and versions only increase.
 fn freshness(seen: &Observation) -> (bool, crate::core::membership::AdvertisedState, u64, Option<u64>) {
     (seen.alive, seen.facts.state, seen.facts.ledger.version, seen.facts.clock)
 }
 
-impl From<Told> for Vec<Observation> {
-    fn from(told: Told) -> Self {
+impl From<FeedState> for Vec<Observation> {
+    fn from(told: FeedState) -> Self {
         told.0.into_values().collect()
     }
 }
@@ -133,15 +129,15 @@ mod tests {
         Observation { name, incarnation, address: SocketAddr::from(([127, 0, 0, 1], 1)), alive, facts }
     }
 
-    fn told(seen: Vec<Observation>) -> Told {
-        let mut told = Told::default();
+    fn told(seen: Vec<Observation>) -> FeedState {
+        let mut told = FeedState::default();
         told.news(&seen, SEEN_MAX);
         told
     }
 
     #[test]
     fn nothing_is_sent_twice() {
-        let mut told = Told::default();
+        let mut told = FeedState::default();
         assert_eq!(told.news(&[seen(1, 1, true, 1)], SEEN_MAX).len(), 1);
         assert_eq!(told.news(&[seen(1, 1, true, 1)], SEEN_MAX), []);
         assert_eq!(told.news(&[seen(1, 1, true, 2)], SEEN_MAX).len(), 1);
@@ -162,7 +158,7 @@ mod tests {
 
     #[test]
     fn an_observer_takes_no_more_nodes_than_its_bound() {
-        let mut told = Told::default();
+        let mut told = FeedState::default();
         for incarnation in 0..NODES_MAX as u64 + 10 {
             told.apply(MemberNews { seen: vec![to_wire(&seen(1, incarnation, true, 1))], unseen: vec![], more: false });
         }
@@ -177,7 +173,7 @@ mod tests {
             moments in proptest::collection::vec(
                 proptest::collection::vec((0..90u8, 1..3u64, any::<bool>(), 0..3u64), 0..120), 1..6),
         ) {
-            let (mut member, mut observer) = (Told::default(), Told::default());
+            let (mut member, mut observer) = (FeedState::default(), FeedState::default());
             for moment in moments {
                 let now: Vec<Observation> =
                     moment.into_iter().map(|(number, incarnation, alive, version)| seen(number, incarnation, alive, version)).collect();

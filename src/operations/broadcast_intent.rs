@@ -1,5 +1,4 @@
-//! The path of an intent through the cluster: written down here, then by every other member, then
-//! acknowledged.
+//! Broadcasts intents: they are persisted here, then on every other member, and then acknowledged.
 
 use std::time::Duration;
 
@@ -13,20 +12,18 @@ use crate::{
     runtime::{peers::Peers, shared::parts},
 };
 
-/// How long the other members have to write an intent down before the answer reports them as
-/// pending.
-const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Members that do not confirm within this time are reported as pending.
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
 
 parts! {
-    /// What writing an intent down uses of the node.
+    /// The parts of the node that a broadcast uses.
     pub(crate) struct Parts {
         takes: context, lookup, peers;
         asks: catalog;
     }
 }
 
-/// Makes `intent` hold everywhere, and returns when it is durable on every member that can be
-/// reached now. Cancelling does not undo it.
+/// Broadcasts `intent`, and returns when it is durable on all reachable members. Cancelling does not undo it.
 pub(crate) async fn write(parts: &Parts, key: Key, intent: Intent) -> Result<IntentAck, IntentError> {
     write_all(parts, &[key], intent).await
 }
@@ -35,8 +32,7 @@ pub(crate) async fn write(parts: &Parts, key: Key, intent: Intent) -> Result<Int
 pub(crate) async fn write_all(parts: &Parts, keys: &[Key], intent: Intent) -> Result<IntentAck, IntentError> {
     let (recorded, later) = write_after(parts, keys, intent, HlcTimestamp::default()).await?;
     let Some(time) = later else { return Ok(recorded) };
-    // A member whose clock is ahead recorded another intent before, which has not arrived here yet.
-    // The last intent has to hold.
+    // A member with a fast clock has an earlier intent with a later timestamp. Write again, so that this one wins.
     write_after(parts, keys, intent, time).await.map(|(recorded, _)| recorded)
 }
 
@@ -75,7 +71,7 @@ async fn write_after(
     Ok((recorded, latest))
 }
 
-/// Has every other member write `record` down, and returns each answer. Skips members that left.
+/// Sends `records` to all other members that have not left, and returns each result.
 async fn push(parts: &Parts, records: &[Record]) -> Vec<(NodeName, Result<Option<HlcTimestamp>, String>)> {
     let view = parts.lookup.view.snapshot();
     let others = view.members().filter(|member| {
@@ -87,15 +83,14 @@ async fn push(parts: &Parts, records: &[Record]) -> Vec<(NodeName, Result<Option
         let outcome = if member.state.is_alive() {
             push_to(&parts.peers, &member.name, records).await
         } else {
-            Err("it is dead; it gets it when it returns".to_owned())
+            Err("it is dead and will catch up when it returns".to_owned())
         };
         (member.name.clone(), outcome)
     });
     futures::future::join_all(pushes).await
 }
 
-/// Has `node` write `record` down. Returns the time of a later intent that it knows for the same
-/// key, if any.
+/// Persists `records` on `node`. Returns the time of a later intent that it has for the same keys, if any.
 pub(crate) async fn push_to(
     peers: &Peers,
     node: &NodeName,
@@ -104,8 +99,8 @@ pub(crate) async fn push_to(
     let pushed = async {
         let peer = peers.peer(node).await.map_err(|error| error.to_string())?;
         let request = Intend { records: records.to_vec() };
-        peer.call(request, SPREAD_TIMEOUT).await.map_err(|error| error.to_string())
+        peer.call(request, BROADCAST_TIMEOUT).await.map_err(|error| error.to_string())
     };
-    let answered = tokio::time::timeout(SPREAD_TIMEOUT, pushed).await;
-    answered.unwrap_or_else(|_| Err(format!("no answer within {SPREAD_TIMEOUT:?}")))
+    let result = tokio::time::timeout(BROADCAST_TIMEOUT, pushed).await;
+    result.unwrap_or_else(|_| Err(format!("timed out after {BROADCAST_TIMEOUT:?}")))
 }

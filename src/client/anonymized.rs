@@ -1,11 +1,11 @@
-//! What a recording tells of the settings.
+//! Anonymized settings for recordings.
 
 use super::Client;
 use crate::config::NodeConfig;
 
 impl Client {
-    /// The settings of this node, without names of machines, keys and origins.
-    pub(crate) fn nameless_settings(&self) -> NodeConfig {
+    /// Returns this node's settings without the names of machines, keys and origins.
+    pub(crate) fn anonymized_config(&self) -> NodeConfig {
         let usual = NodeConfig::default();
         NodeConfig {
             listen: usual.listen,
