@@ -32,6 +32,7 @@ mod endpoint;
 mod etcd;
 mod events;
 mod failure;
+mod git_options;
 mod hints;
 mod init;
 mod intents;

@@ -18,7 +18,7 @@ use datad_gossip::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{failure::Failure, limits, secret};
+use super::{failure::Failure, git_options::MirrorOptions, limits, secret};
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Data (--git, --files, both, or --exec)")]
@@ -57,6 +57,9 @@ pub(crate) struct ProviderOptions {
     /// With --git: how to handle pushes, LFS uploads and LFS locks [default: redirect]
     #[arg(long, env = "DATAD_GIT_PUSH", value_name = "MODE")]
     pub(crate) git_push: Option<PushMode>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) mirrors: MirrorOptions,
     /// With --git: other origins for keys that begin with PREFIX, such as `git.corp/=ssh://git@git.corp/{key}.git`, where
     /// `{key}` stands for what follows PREFIX
     #[arg(long, env = "DATAD_GIT_ORIGIN", value_name = "PREFIX=TEMPLATE", num_args = 1.., value_delimiter = ',')]
@@ -143,6 +146,7 @@ pub(crate) struct Upstream {
     /// Whether hosts that strangers chose may be in private networks.
     private: bool,
     push: PushPolicy,
+    mirrors: MirrorOptions,
     /// `None`: depends on the allow list.
     symlinks: Option<Symlinks>,
 }
@@ -233,6 +237,7 @@ impl ProviderOptions {
             credentials: self.credentials()?,
             private: self.private_origins.unwrap_or_default(),
             push,
+            mirrors: self.mirrors.clone(),
             symlinks,
         })
     }
@@ -321,7 +326,8 @@ pub(crate) fn open(
             config.serving_max = config.serving_max.min(limits::shares().exchanges);
             config.cache_bytes = cache_bytes.unwrap_or(config.cache_bytes);
             (config.ssh_config, config.supervisor) = (ssh_config, this_program());
-            Ok(Arc::new(Git::open(config).context("cannot serve git repositories")?.with_push(upstream.push)))
+            let git = Git::open(config).and_then(|git| upstream.mirrors.apply(git));
+            Ok(Arc::new(git.context("cannot serve git repositories")?.with_push(upstream.push)))
         }
         Origin::Files { source, key_depth, hidden } => {
             let mut config = FilesConfig::new(source, data.join("files"));
@@ -405,6 +411,10 @@ mod tests {
             files_hidden: Some(true),
             files_symlinks: Some(SymlinkScope::Source),
             git_push: Some(PushMode::Refuse),
+            mirrors: toml::from_str(
+                "git_max_age = '1s'\ngit_stale = 'refuse'\ngit_exclude_refs = ['refs/a']\ngit_fetch_by_id = false",
+            )
+            .unwrap(),
             origin_ca: Some("ca.pem".into()),
             private_origins: Some(true),
             origin_credentials: Some("host user password".into()),

@@ -56,6 +56,7 @@ pub struct UpdateContext {
     /// The peer that was copied from last, and how old its data is by its responses.
     copied: Arc<Mutex<Option<(NodeName, AskedAt)>>>,
     is_damaged: bool,
+    wanted_parts: Vec<String>,
 }
 
 /// How far an update has come. A handle; clones count together.
@@ -107,6 +108,7 @@ impl UpdateContext {
             asked_at,
             copied,
             is_damaged: false,
+            wanted_parts: Vec::new(),
         }
     }
 
@@ -185,6 +187,19 @@ impl UpdateContext {
 
     pub(crate) fn with_parent_holders(self, parent_holders: Vec<NodeName>) -> Self {
         Self { parent_holders, ..self }
+    }
+
+    /// Returns the [parts](super::Provider::has_part) that requests are waiting for. If an ordinary update does not include
+    /// them, a provider may ask the origin for them by name. The names come from clients, and may not exist.
+    #[must_use]
+    pub fn wanted_parts(&self) -> &[String] {
+        &self.wanted_parts
+    }
+
+    /// Sets the parts that requests are waiting for.
+    #[must_use]
+    pub fn with_wanted_parts(self, wanted_parts: Vec<String>) -> Self {
+        Self { wanted_parts, ..self }
     }
 
     pub(crate) fn with_progress(self, progress: Progress) -> Self {

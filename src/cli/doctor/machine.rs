@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use datad_gossip::providers::git::GitVersion;
 use rustix::{
     fs::{StatVfs, statvfs},
     process::{Resource, getrlimit},
@@ -24,8 +25,6 @@ const FILES_MIN: u64 = 1_024;
 const INODES_FREE_MIN: f64 = 0.02;
 /// Bytes that every Linux grants a socket unless it was told otherwise.
 const SOCKET_BYTES_USUAL: usize = 212_992;
-/// The oldest git that serves and fetches mirrors.
-const GIT_MIN: (u32, u32) = (2, 31);
 /// How long an origin may take to accept a connection.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -107,11 +106,16 @@ async fn git() -> Option<Finding> {
         return Some(Finding::new(format!("git has no http-backend in {path}, so it cannot answer clones"), install));
     }
     let output = tokio::process::Command::new("git").arg("--version").output().await.ok()?;
-    let version = String::from_utf8_lossy(&output.stdout).trim().trim_start_matches("git version ").to_owned();
-    let mut numbers = version.split('.').map_while(|part| part.parse().ok());
-    let is_old = (numbers.next()?, numbers.next()?) < GIT_MIN;
-    let wrong = || format!("git is {version}, but a node needs {}.{} or later", GIT_MIN.0, GIT_MIN.1);
-    is_old.then(|| Finding::new(wrong(), "install a newer git"))
+    let version = GitVersion::parse(&String::from_utf8_lossy(&output.stdout))?;
+    let upgrade = format!("install git {} or later", GitVersion::RECOMMENDED);
+    if version < GitVersion::MINIMUM {
+        return Some(Finding::new(
+            format!("git is {version}, but a node needs {} or later", GitVersion::MINIMUM),
+            upgrade,
+        ));
+    }
+    let missing = version.missing_features();
+    (!missing.is_empty()).then(|| Finding::new(format!("git {version} lacks {}", missing.join(", ")), upgrade))
 }
 
 /// Whether the origin accepts connections, if all keys come from one host.

@@ -2,6 +2,7 @@
 
 use std::{fmt, io, path::PathBuf, time::Duration};
 
+use super::process::version::GitVersion;
 use crate::providers::{AllowList, OriginCredentials, programs::programs_at_once};
 
 /// The default disk space for shared answers.
@@ -35,7 +36,7 @@ pub struct GitConfig {
     /// services there trust every client that reaches them. A host in the template may be anywhere.
     /// Against names whose addresses change from one moment to the next, this needs git 2.37.
     pub private_origins: bool,
-    /// The git program. `git` by default, looked up in `PATH`; 2.31 or later.
+    /// The git program. `git` by default, looked up in `PATH`; 2.32 or later.
     pub program: PathBuf,
     /// The program `datad-gossip`, called as `PROGRAM child LIFELINE -- git ...`: it ends git, and
     /// all that git has started, when this process is gone. `None`, the default: git is started
@@ -135,5 +136,22 @@ pub enum GitError {
         /// What happened.
         #[source]
         error: io::Error,
+    },
+    /// git is older than [`GitVersion::MINIMUM`].
+    #[error(
+        "git {found} is too old: it would ignore the node's security settings; install git {} or later",
+        GitVersion::MINIMUM
+    )]
+    TooOld {
+        /// The installed version.
+        found: GitVersion,
+    },
+    /// A prefix of excluded references is invalid.
+    #[error("cannot exclude the references {prefix:?}: {reason}")]
+    ExcludedRefs {
+        /// The prefix as given.
+        prefix: String,
+        /// The rule that it breaks.
+        reason: &'static str,
     },
 }

@@ -6,8 +6,11 @@ use super::{
     origin::templates::Origins,
     path::key_of,
     protocol::{
+        advertisement::AdvertisementParser,
         cgi,
+        listing::{ListingBuilder, Source},
         packets::{Command, first},
+        ref_filter::RefFilter,
         references::References,
     },
 };
@@ -17,6 +20,11 @@ pub(crate) fn read_answer(bytes: &[u8]) {
     if let Ok(Some((_, length))) = cgi::parse_head(bytes) {
         assert!(length <= bytes.len());
     }
+    let filter = RefFilter::default();
+    let mut listing = ListingBuilder::new(&filter, Source::Origin);
+    listing.push(bytes);
+    let advertisement = [b"001e# service=git-upload-pack\n0000", bytes].concat();
+    let _ = AdvertisementParser::default().push(&advertisement, |line| _ = listing.push(line));
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = References::parse(text);
     }
@@ -33,6 +41,7 @@ pub(crate) fn read_request(bytes: &[u8]) {
         let request =
             encoding.into_iter().fold(Request::builder(), |head, value| head.header("content-encoding", value));
         let (head, ()) = request.body(()).expect("a valid head").into_parts();
+        let _ = Command::name_in(&head, bytes);
         if let Some(command) = Command::read(&head, bytes) {
             let _ = (command.begins_with_pack(), command.values("want").count());
         }

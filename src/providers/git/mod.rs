@@ -8,7 +8,7 @@
 //! | `config`, `setup` | settings and construction |
 //! | `provider` | the `Provider` implementation |
 //! | `path` | maps a request to its key and its kind (pure) |
-//! | `fetch` | runs git against an origin, handling redirects and HTTP errors |
+//! | `freshness` | the maximum age of a request (pure) |
 //! | `protocol` | git's wire formats (pure) |
 //! | `origin`, `app` | origin URLs, credentials and HTTP requests |
 //! | `process` | git as a child process |
@@ -21,7 +21,7 @@
 
 mod app;
 mod config;
-mod fetch;
+mod freshness;
 mod lfs;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod malformed;
@@ -41,7 +41,10 @@ mod tests;
 
 pub use self::{
     config::{GitConfig, GitError},
-    process::tools::{Input, Output, Process, Run, Running, Tools, Usage},
+    process::{
+        tools::{Input, Output, Process, Run, Running, Tools, Usage},
+        version::GitVersion,
+    },
     push::PushPolicy,
     setup::Git,
 };

@@ -18,8 +18,8 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Metric, MissPolicy, PendingResponse, Provider,
-        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, PendingResponse, Provider,
+        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
@@ -33,16 +33,14 @@ impl Provider for Git {
         path::key_of(path, &self.origin.origins)
     }
 
-    /// The key whose template makes the URL; otherwise the one of the path, unless keys begin
-    /// with a host.
+    /// Matches the URLs against the templates. Falls back to the path, unless keys include a host.
     fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
         let named = |name: &str| self.key_of(&format!("/{name}")).ok();
         let by_url = urls.iter().find_map(|url| named(&self.origin.origins.name_in(&Url::parse(url).ok()?)?));
         by_url.or_else(|| path.filter(|_| !self.origin.origins.host_in_key()).and_then(named))
     }
 
-    /// Keys that begin with a host differ from keys that do not. The origins of either kind may
-    /// differ from node to node, for instance while they are changed.
+    /// Nodes must agree on whether keys include a host. Their templates may differ, for example during a migration.
     fn kind(&self) -> Option<String> {
         Some(if self.origin.origins.host_in_key() { "git by host" } else { "git" }.to_owned())
     }
@@ -70,8 +68,7 @@ impl Provider for Git {
         Some(Write::parse(key, request, body)?.respond(self.origin.allowed(key), self.push, has_cluster_token))
     }
 
-    /// Refuses all requests but fetches by smart HTTP and of Git LFS, so that neither a crawler nor a push makes a
-    /// mirror.
+    /// Refuses everything except smart HTTP fetches and LFS downloads, so that crawlers and pushes create no mirrors.
     fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle => None,
@@ -123,10 +120,18 @@ impl Provider for Git {
             return Ok(Admission::Refused);
         }
         match self.origin.authorize_client(remote, credential).await {
-            // A private network, or a page on which people sign in.
+            // The host has a private address.
             Err(UpdateError::Forbidden(_)) => Ok(Admission::Refused),
-            said => said,
+            result => result,
         }
+    }
+
+    fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
+        self.freshness.of(key, request, body)
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        self.resource(key).validate().await
     }
 
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
@@ -145,7 +150,7 @@ impl Provider for Git {
         let slot = self.mirrors.store.slot(key);
         self.mirrors.indexing.stop(&slot);
         let removed = self.mirrors.store.remove(key).await;
-        self.mirrors.pack_cache.forget(&slot);
+        self.mirrors.invalidate(key);
         Ok(removed?)
     }
 
@@ -178,8 +183,7 @@ impl Provider for Git {
         early::begin(request, awaited)
     }
 
-    /// Peers have turns of their own: clients do not keep other nodes from copying a mirror, and
-    /// nodes do not keep clients waiting.
+    /// Peers have their own concurrency limit, so replication and clients cannot starve each other.
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         self.resource(key).serve(Caller::Peer, request).await
     }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 
 use super::{
-    fetch::OriginOperation,
     lfs,
     origin::template::{Remote, Scheme, url_encoded},
     path::{self, GitRequest},
@@ -17,7 +16,7 @@ use crate::{
     key::{Key, NodeName},
     provider::{
         AtLeast, Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, Unchecked, UpdateContext,
-        UpdateError, VERSION,
+        UpdateError, VERSION, Validation,
     },
     providers::{key_store::KEY_FILE, parts::plain, programs::Bridge},
 };
@@ -31,7 +30,22 @@ pub(super) struct Repository<'a> {
 #[async_trait]
 impl Resource for Repository<'_> {
     async fn fetch(&self, context: &UpdateContext) -> Result<bool, UpdateError> {
-        self.git.fetch(self.key, self.git.origin.allowed(self.key)?, context).await
+        let Self { git, key } = *self;
+        let holds_copy = git.mirrors.store.holds(key, KEY_FILE).await?;
+        git.origin
+            .run(key, holds_copy, |remote| async move { git.mirrors.update_from(key, &remote, context).await })
+            .await
+    }
+
+    async fn validate(&self) -> Result<Validation, UpdateError> {
+        let Self { git, key } = *self;
+        let theirs = git.origin.run(key, true, |remote| async move {
+            match git.origin.list(&remote, &git.mirrors.ref_filter).await? {
+                Some(listing) => Ok(listing),
+                None => git.mirrors.list_origin(&remote).await,
+            }
+        });
+        git.mirrors.compare(key, &theirs.await?).await
     }
 
     async fn copy_from(&self, peer: &NodeName, context: &UpdateContext) -> Result<bool, UpdateError> {
@@ -58,8 +72,10 @@ impl Resource for Repository<'_> {
 
     /// Looks for HEAD, which a repository without commits lacks.
     async fn probe_origin(&self) -> Result<(), UpdateError> {
-        let has_head = self.git.reach(self.key, self.git.origin.allowed(self.key)?, OriginOperation::Probe).await?;
-        if has_head { Ok(()) } else { Err(UpdateError::NotFound) }
+        let Self { git, key } = *self;
+        // Only keys that some node holds are probed, so a denial never counts as a deletion.
+        let has_head = git.origin.run(key, true, |remote| async move { git.mirrors.has_head(key, &remote).await });
+        if has_head.await? { Ok(()) } else { Err(UpdateError::NotFound) }
     }
 
     async fn serve(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -123,21 +139,11 @@ impl Resource for Repository<'_> {
     }
 
     async fn describe(&self) -> Result<Description, ProviderError> {
-        let Self { git, key } = *self;
-        // Looked up first: a mirror that is touched while it is described is described anew.
-        let updated_ms = git.mirrors.store.touched_ms(key).await;
-        let describe = async {
-            Ok(Description {
-                version: Some(git.mirrors.version(key).await.map_err(ProviderError::new)?),
-                bytes: Some(git.mirrors.store.bytes(key).await?),
-                updated_ms,
-            })
-        };
-        git.describing.of(key, updated_ms, describe).await
+        self.git.mirrors.describe(self.key).await
     }
 }
 
-/// Objects are sent as they are packed.
+/// Marks a response as unverified: git copies packed objects without checking them.
 fn unchecked(mut response: Response<Body>) -> Response<Body> {
     response.extensions_mut().insert(Unchecked);
     response

@@ -6,13 +6,17 @@ use http::{Request, Response};
 
 use crate::{
     key::NodeName,
-    provider::{Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError},
+    provider::{
+        Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        Validation,
+    },
 };
 
 /// Who sent a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Caller {
     Client,
+    /// Another node, which also sees hidden references.
     Peer,
 }
 
@@ -37,6 +41,11 @@ pub(super) trait Resource: Send + Sync {
 
     async fn has_part(&self, _part: &str) -> Result<bool, ProviderError> {
         Ok(false)
+    }
+
+    /// The default suits immutable content.
+    async fn validate(&self) -> Result<Validation, UpdateError> {
+        Ok(Validation::Unchanged(self.version().await?.unwrap_or_default()))
     }
 
     async fn version(&self) -> Result<Option<DataVersion>, ProviderError>;

@@ -1,32 +1,33 @@
-//! The parts of a provider of git repositories, and how they are set up.
+//! Constructs and configures the git provider.
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::sync::OnceCell;
 
 use super::{
     app::Tokens,
     config::{GitConfig, GitError},
+    freshness::FreshnessPolicy,
     lfs::LfsObjects,
-    mirror::{
-        describing::Describing, indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers,
-        store::Mirrors,
-    },
+    mirror::{indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers, store::Mirrors},
     origin::{client::OriginClient, templates::Origins},
-    process::{program::Program, ssh::Ssh, system::System, tools::Tools},
+    process::{program::Program, system::System, tools::Tools},
+    protocol::ref_filter::RefFilter,
     push::PushPolicy,
+    resource::Caller,
     serve::{backend::Backend, pack_cache::PackCache},
 };
 use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
+    provider::StalePolicy,
     providers::key_store::KeyStore,
 };
 
-/// The part of the requests at a time that is reserved for other nodes.
+/// 1/N of the serving processes are reserved for peers.
 const EXPORT_SHARE: usize = 4;
 
-/// A provider of git repositories; see the module.
+/// A provider that mirrors git repositories; see the [module documentation](super).
 ///
 /// ```no_run
 /// use datad_gossip::providers::{Git, GitConfig};
@@ -41,15 +42,15 @@ pub struct Git {
     pub(super) mirrors: Mirrors,
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
-    pub(super) describing: Describing,
+    pub(super) freshness: FreshnessPolicy,
     pub(super) lfs: LfsObjects,
     pub(super) push: PushPolicy,
-    /// Empty repositories, by the format of their objects' names.
+    /// Empty repositories, one for each object format.
     pub(super) empty_repositories: [OnceCell<PathBuf>; 2],
 }
 
 impl fmt::Debug for Git {
-    /// Leaves out the templates, which may carry passwords.
+    /// Omits the templates, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let OriginClient { credentials, private_origins, allow, .. } = &*self.origin;
         f.debug_struct("Git")
@@ -61,18 +62,17 @@ impl fmt::Debug for Git {
 }
 
 impl Git {
-    /// Checks the configuration, opens the data directory and deletes what a crash left in it.
-    /// Blocks for as long as that takes.
+    /// Checks the configuration, opens the data directory and cleans up after a crash. Blocks.
     ///
     /// # Errors
     /// See [`GitError`].
     pub fn open(config: GitConfig) -> Result<Self, GitError> {
         let speaks_http = Origins::parse(&config.template, &config.origins, false)?.is_any_http();
-        let system = System::new(config.program.clone(), config.supervisor.clone(), speaks_http)?;
+        let system = System::new(&config, speaks_http)?;
         Self::open_on(config, Arc::new(Os), Arc::new(system))
     }
 
-    /// The same, with other files and tools than those of this machine.
+    /// Like [`Git::open`], with a custom file system and tools.
     ///
     /// # Errors
     /// See [`GitError`].
@@ -80,15 +80,15 @@ impl Git {
         let origins = Origins::parse(&config.template, &config.origins, config.private_origins)?;
         let at = |error| GitError::Data { path: config.data.clone(), error };
         let store = Arc::new(KeyStore::open_on(&config.data, Durable::on(files)).map_err(at)?);
-        let ssh = Ssh::new(config.ssh_config.as_deref());
-        let program = Program::new(tools, &store.durable, store.root(), config.stall, ssh).map_err(at)?;
+        let program = Program::new(tools, &store.durable, store.root(), &config).map_err(at)?;
         let copies_max = config.serving_max.div_ceil(EXPORT_SHARE);
         let readers = Readers::default();
         let serving_max = config.serving_max.saturating_sub(copies_max);
-        let backend =
-            |at_once| Arc::new(Backend::new(program.clone(), store.durable.clone(), at_once, readers.clone()));
+        let backend = |caller, at_once| {
+            Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), at_once, readers.clone()))
+        };
         let pack_cache = PackCache::new(&store.durable, store.scratches(), config.cache_bytes, config.serving_max);
-        let (backend, exports) = (backend(serving_max), backend(copies_max));
+        let (backend, exports) = (backend(Caller::Client, serving_max), backend(Caller::Peer, copies_max));
         let unreachable_kept = config.unreachable_kept;
         let allow = if origins.host_in_key() { config.allow.with_hosts() } else { config.allow };
         let origin = Arc::new(OriginClient {
@@ -107,12 +107,15 @@ impl Git {
             pack_cache,
             readers,
             unreachable_kept,
+            origin: origin.clone(),
+            ref_filter: RefFilter::default(),
+            fetch_by_id: true,
             pending: PendingClones::default(),
             queries: RepoQueries::default(),
             indexing,
         };
-        let (describing, push, empty_repositories) = Default::default();
-        Ok(Self { origin, mirrors, backend, exports, describing, lfs, push, empty_repositories })
+        let (freshness, push, empty_repositories) = Default::default();
+        Ok(Self { origin, mirrors, backend, exports, freshness, lfs, push, empty_repositories })
     }
 
     /// Sets what happens to pushes, LFS uploads and LFS locks. By default they are redirected to the origin.
@@ -121,7 +124,40 @@ impl Git {
         Self { push, ..self }
     }
 
-    /// Where the mirror of `key` is, or would be.
+    /// Sets the maximum age of reference listings for keys that start with `prefix`; the longest matching prefix applies,
+    /// and an empty one matches all keys. The default is zero: each listing reflects all pushes that completed before it.
+    #[must_use]
+    pub fn with_max_age(mut self, prefix: impl Into<String>, max_age: Duration) -> Self {
+        self.freshness.max_ages.insert(prefix.into(), max_age);
+        self
+    }
+
+    /// Sets what a client gets if a listing cannot be validated. By default it gets the mirror's references, and git does
+    /// not tell its user that they may be stale.
+    #[must_use]
+    pub fn with_stale_policy(mut self, stale: StalePolicy) -> Self {
+        self.freshness.stale = stale;
+        self
+    }
+
+    /// Sets whether a requested object that no advertised reference reaches is fetched from the origin by id. On by default.
+    #[must_use]
+    pub fn with_fetch_by_id(mut self, enabled: bool) -> Self {
+        self.mirrors.fetch_by_id = enabled;
+        self
+    }
+
+    /// Keeps references that start with `prefix`, such as `refs/pull/`, out of mirrors. Existing mirrors lose them at their
+    /// next update. The default branch is always mirrored. Use the same prefixes on all nodes.
+    ///
+    /// # Errors
+    /// [`GitError::ExcludedRefs`] if no valid reference name starts with `prefix`.
+    pub fn without_refs(mut self, prefix: &str) -> Result<Self, GitError> {
+        let excluded = self.mirrors.ref_filter.exclude(prefix);
+        excluded.map(|()| self).map_err(|reason| GitError::ExcludedRefs { prefix: prefix.to_owned(), reason })
+    }
+
+    /// Returns the path of the mirror of `key`, which need not exist.
     pub fn path_of(&self, key: &Key) -> PathBuf {
         self.mirrors.store.slot(key)
     }

@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
     key::Key,
-    provider::{Body, UpdateError, empty},
+    provider::{Body, UpdateError, empty, full},
     providers::git::{Port, Process, Run, Running, Stream, Tools, Usage},
     world::FileSystem,
 };
@@ -400,17 +400,19 @@ impl Tools for StandIn {
 
     async fn ask(&self, request: Request<Bytes>, _addresses: &[SocketAddr]) -> Result<Response<Body>, String> {
         let key = key_in(&request.uri().to_string()).ok_or("no such host")?;
-        let (status, after) = match self.upstream.fetch(&key).await {
-            Ok(_) => (StatusCode::OK, None),
-            Err(UpdateError::Later { after, .. }) => (StatusCode::TOO_MANY_REQUESTS, Some(after)),
-            Err(UpdateError::NotFound) => (StatusCode::NOT_FOUND, None),
+        let head = Response::builder();
+        let response = match self.upstream.fetch(&key).await {
+            Ok(value) => head
+                .header(header::CONTENT_TYPE, "application/x-git-upload-pack-advertisement")
+                .body(full(wire::advertisement(&id_of(&value)))),
+            Err(UpdateError::Later { after, .. }) => head
+                .status(StatusCode::TOO_MANY_REQUESTS)
+                .header(header::RETRY_AFTER, after.as_secs_f64().ceil() as u64)
+                .body(empty()),
+            Err(UpdateError::NotFound) => head.status(StatusCode::NOT_FOUND).body(empty()),
             Err(error) => return Err(error.to_string()),
         };
-        let response = Response::builder().status(status);
-        let response = after
-            .into_iter()
-            .fold(response, |response, after| response.header(header::RETRY_AFTER, after.as_secs_f64().ceil() as u64));
-        response.body(empty()).map_err(|error| error.to_string())
+        response.map_err(|error| error.to_string())
     }
 }
 

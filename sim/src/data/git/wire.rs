@@ -55,6 +55,16 @@ pub(super) fn references(key: &Key) -> Request<Bytes> {
     request.body(Bytes::new()).expect("a valid request")
 }
 
+/// Returns the advertisement of an origin whose only branch is at `id`.
+#[must_use]
+pub(super) fn advertisement(id: &str) -> Vec<u8> {
+    let branch = branch_of(id);
+    let [service, head, tip] =
+        ["# service=git-upload-pack\n", &format!("{id} HEAD\0symref=HEAD:{branch}\n"), &format!("{id} {branch}\n")]
+            .map(|line| packet(line.as_bytes()));
+    [&service[..], b"0000", &head, &tip, b"0000"].concat()
+}
+
 /// The request for the newest value of a repository.
 #[must_use]
 pub(super) fn fetch(path: &str, id: &str) -> Request<Bytes> {

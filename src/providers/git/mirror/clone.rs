@@ -8,9 +8,8 @@ use std::{
 
 use super::{
     packs::{files_below, packs},
-    pending::Advertised,
-    refresh::{Head, head_of, path_text, succeed},
-    store::Mirrors,
+    pending::{Advertised, Registration},
+    store::{Mirrors, path_text, source_of},
 };
 use crate::{
     durable::Durable,
@@ -19,8 +18,8 @@ use crate::{
     providers::{
         git::{
             origin::template::Remote,
-            protocol::references::References,
-            serve::bundle::{Bundle, HEAD_BYTES_MAX, write_record},
+            protocol::listing::{Head, Listing, Source},
+            serve::bundle::{Bundle, write_record},
         },
         key_store::StagingDir,
         versions::write_version,
@@ -29,7 +28,12 @@ use crate::{
 
 impl Mirrors {
     /// Makes the mirror of `key` anew, and replaces the present one if there is one.
-    pub(crate) async fn make(&self, key: &Key, remote: &Remote, context: &UpdateContext) -> Result<(), UpdateError> {
+    pub(super) async fn create(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<Listing, UpdateError> {
         let scratch = match self.copied(key, remote, context).await {
             Ok(Some(scratch)) => scratch,
             Err(UpdateError::NoRoom(reason)) => return Err(UpdateError::NoRoom(reason)),
@@ -45,7 +49,11 @@ impl Mirrors {
             // The mirror is complete without it.
             tracing::debug!(%key, %error, "a mirror has no bundle");
         }
-        let version = context.version(self.references(&path).await?.digest);
+        let listing = self.list_local(&path).await?;
+        if listing.is_empty() && source_of(context) == Source::Origin {
+            self.origin.confirm_repository(remote).await?;
+        }
+        let version = context.version(listing.digest);
         self.indexing.stop(&self.store.slot(key));
         let (store, published) = (Arc::clone(&self.store), key.clone());
         let publish = move |durable: &Durable| {
@@ -53,39 +61,58 @@ impl Mirrors {
             store.publish(&published, scratch)
         };
         self.store.durable.run(publish).await?;
-        // What the mirror before it answered may have been damaged.
-        self.pack_cache.forget(&self.store.slot(key));
-        Ok(())
+        self.invalidate(key);
+        Ok(listing)
     }
 
     async fn cloned(&self, key: &Key, remote: &Remote, context: &UpdateContext) -> Result<StagingDir, UpdateError> {
-        let scratch = self.store.scratch()?;
+        let (scratch, source) = (self.store.scratch()?, source_of(context));
         let path = path_text(scratch.path())?;
-        let clone = ["clone", "--quiet", "--mirror", "--template=", "--", &remote.url, &path];
-        let clone = self.program.to_remote(clone, remote);
-        // If it is copied from another node, clients get it from there.
-        let entry = context.peers().is_empty().then(|| self.pending.begin(key, remote));
-        succeed(self.watched(self.program.run(clone), scratch.path(), context).await?)?;
-        if let Some(advertised) = entry.and_then(|entry| entry.close()) {
-            let caught_up = self.catch_up(&path, remote, &advertised);
-            if let Err(error) = self.watched(caught_up, scratch.path(), context).await {
-                // The clone is complete without it.
-                tracing::debug!(%key, %error, "clients may have been sent references that the mirror lacks");
-                self.sweep(scratch.path().to_owned()).await?;
-            }
+        // During a copy from a peer, clients are served by that peer.
+        let registration = (source == Source::Origin).then(|| self.pending.register(key, remote));
+        if source == Source::Origin && self.ref_filter.is_configured() {
+            self.watched(self.clone_filtered(&path, remote), scratch.path(), context).await?;
+        } else {
+            self.watched(self.clone_all(&path, remote), scratch.path(), context).await?;
         }
-        // The remote follows from the template, and may be another node next time.
-        let forget = ["--git-dir", &path, "config", "--remove-section", "remote.origin"];
-        succeed(self.program.run(self.program.command(forget, None)).await?)?;
+        if let Some(advertised) = registration.and_then(Registration::close)
+            && let Err(error) = self.watched(self.catch_up(&path, remote, &advertised), scratch.path(), context).await
+        {
+            tracing::debug!(%key, %error, "the new mirror may lack references that clients have seen");
+            self.sweep(scratch.path().to_owned()).await?;
+        }
         Ok(scratch)
+    }
+
+    async fn clone_all(&self, path: &str, remote: &Remote) -> Result<(), UpdateError> {
+        let clone = ["clone", "--quiet", "--mirror", "--template=", "--", &remote.url, path];
+        self.program.run(self.program.to_remote(clone, remote)).await?.checked()?;
+        // The remote is derived from the template, and may be a peer next time.
+        let remove_remote = ["--git-dir", path, "config", "--remove-section", "remote.origin"];
+        self.program.run(self.program.command(remove_remote, None)).await?.checked().map(drop)
+    }
+
+    /// Clones without the excluded references. `git clone` takes no refspecs, so this fetches into an empty repository.
+    async fn clone_filtered(&self, path: &str, remote: &Remote) -> Result<(), UpdateError> {
+        let theirs = self.list_remote(path, remote, Source::Origin).await?;
+        // Only a clone learns the object format and default branch of an empty repository.
+        let Some(format) = theirs.format else { return self.clone_all(path, remote).await };
+        self.init(Path::new(path), format).await?;
+        self.fetch(path, remote, theirs.head(), Source::Origin).await?;
+        self.point_head(path, theirs.head()).await?;
+        self.program
+            .run(self.program.command(["--git-dir", path, "pack-refs", "--all"], None))
+            .await?
+            .checked()
+            .map(drop)
     }
 
     /// Fetches the references that clients were sent, if the clone differs: the origin has changed
     /// in between.
     async fn catch_up(&self, path: &str, remote: &Remote, advertised: &Advertised) -> Result<(), UpdateError> {
-        let ours = self.references(path).await?;
-        if ours.digest != advertised.digest {
-            self.fetch(path, remote, head_of(&ours.stdout)).await?;
+        let ours = self.list_local(path).await?;
+        if !ours.matches(&advertised.listing, Source::Origin) {
+            self.fetch(path, remote, ours.head(), Source::Origin).await?;
         }
         Ok(())
     }
@@ -106,16 +133,17 @@ impl Mirrors {
             if !self.begin_copy(key, scratch.path(), context).await? {
                 return Ok(false);
             }
-            let ask = self.program.to_remote(["ls-remote", "--symref", "--", &remote.url], remote);
-            let theirs = succeed(self.program.run(ask).await?)?.stdout;
+            let theirs = self.list_remote(&path, remote, Source::Mirror).await?;
             let nowhere = || UpdateError::Unavailable("its HEAD points to nothing".to_owned());
-            let head = head_of(&theirs).ok_or_else(nowhere)?;
-            self.fetch(&path, remote, Some(head).filter(|head| matches!(head, Head::Detached(_)))).await?;
-            self.point_head(&path, &theirs).await?;
+            let head = theirs.head().ok_or_else(nowhere)?;
+            self.fetch(&path, remote, Some(head).filter(|head| matches!(head, Head::Detached(_))), Source::Mirror)
+                .await?;
+            self.point_head(&path, Some(head)).await?;
             Ok(true)
         };
         Ok(self.watched(copy, scratch.path(), context).await?.then_some(scratch))
     }
+
     /// Makes a bundle of the only pack of the mirror in `folder`, unless it has a bundle, or several packs.
     ///
     /// # Errors
@@ -126,8 +154,8 @@ impl Mirrors {
         if Bundle::of(durable, folder).await?.is_some() {
             return Ok(());
         }
-        let references = self.references_up_to(&path_text(folder)?, HEAD_BYTES_MAX).await?;
-        if let Some(head) = references.and_then(|text| References::parse(&text)).map(|all| all.before_a_pack()) {
+        let references = self.local_references(&path_text(folder)?).await?;
+        if let Some(head) = references.map(|all| all.before_a_pack()) {
             let folder = folder.to_owned();
             durable.run(move |durable| write_record(durable, &folder, &hash, head.as_bytes())).await?;
         }

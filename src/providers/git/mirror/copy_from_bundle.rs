@@ -10,18 +10,14 @@ use http::{Method, Request, StatusCode, header};
 use http_body_util::BodyExt;
 
 use super::{
-    refresh::{path_text, succeed},
-    store::Mirrors,
+    inspect::LISTING_BYTES_MAX,
+    store::{Mirrors, path_text},
 };
 use crate::{
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError, empty},
     providers::{
-        git::{
-            origin::template::url_encoded,
-            protocol::references::Format,
-            serve::bundle::{HEAD_BYTES_MAX, write_record},
-        },
+        git::{origin::template::url_encoded, protocol::references::Format, serve::bundle::write_record},
         parts::several::{self, Ask},
     },
 };
@@ -59,7 +55,7 @@ impl Mirrors {
             head.extend_from_slice(&part);
             match head.windows(2).position(|two| two == b"\n\n") {
                 Some(at) => break at + 2,
-                None if head.len() > HEAD_BYTES_MAX + part.len() => return Err(unusable("has no pack")),
+                None if head.len() > LISTING_BYTES_MAX + part.len() => return Err(unusable("has no pack")),
                 None => {}
             }
         };
@@ -73,7 +69,7 @@ impl Mirrors {
         // As a clone does, git checks that all to which the pack's objects lead is there.
         let (path, check) = (path_text(folder)?, "--check-self-contained-and-connected");
         let unpack = self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None);
-        let unpacked = succeed(self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?)?;
+        let unpacked = self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?.checked()?;
         let hash = unpacked.stdout.trim().rsplit('\t').next().unwrap_or_default().to_owned();
         let folder = folder.to_owned();
         let written = self.store.durable.run(move |durable| {

@@ -28,6 +28,7 @@ use crate::{
         git::process::{program::Program, progress::has_room},
         key_store::KeyStore,
     },
+    util::ttl_map::TtlMap,
 };
 
 /// The packs of smaller mirrors are read as quickly without.
@@ -41,6 +42,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 60;
 /// Pause after a failure: the next attempt would cost as much.
 const FAILURE_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+/// Mirrors whose failure is remembered.
+const FAILURES_MAX: usize = 4_096;
 
 /// The mirrors that are being indexed, or wait for it.
 #[derive(Debug)]
@@ -51,7 +54,7 @@ pub(crate) struct Indexing {
     turn: Arc<Semaphore>,
     tasks: Mutex<BTreeMap<PathBuf, AbortOnDropHandle<()>>>,
     /// The mirrors that could not be indexed, and when.
-    failed: Arc<Mutex<BTreeMap<PathBuf, Instant>>>,
+    failed: Arc<Mutex<TtlMap<PathBuf, (), Instant>>>,
 }
 
 impl Indexing {
@@ -63,13 +66,13 @@ impl Indexing {
             readers,
             turn: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
-            failed: Arc::default(),
+            failed: Arc::new(Mutex::new(TtlMap::new(FAILURES_MAX))),
         }
     }
 
     /// Indexes the mirror in `slot` soon, if that is due and not under way. Without indexes it is read more slowly.
     pub(crate) fn begin(&self, slot: PathBuf) {
-        let failed = lock(&self.failed).get(&slot).is_some_and(|failed| failed.elapsed() < FAILURE_PAUSE);
+        let failed = lock(&self.failed).get(&slot, Instant::now()).is_some();
         if failed || self.is_under_way(&slot) {
             return;
         }
@@ -87,7 +90,7 @@ impl Indexing {
                 Ok(()) => _ = lock(&failed).remove(&folder),
                 Err(error) => {
                     tracing::debug!(folder = %folder.display(), %error, "a mirror is not indexed");
-                    lock(&failed).insert(folder, Instant::now());
+                    lock(&failed).insert(folder, (), Instant::now(), FAILURE_PAUSE);
                 }
             }
         });

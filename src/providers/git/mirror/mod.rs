@@ -1,14 +1,15 @@
 //! The bare mirrors on this node's disk: cloning, refreshing and maintenance.
 
+mod by_id;
 mod clone;
 mod copy_from_bundle;
-pub(super) mod describing;
 pub(super) mod indexing;
+mod inspect;
 mod packs;
 pub(super) mod pending;
 mod prune;
 pub(super) mod queries;
 pub(super) mod readers;
-pub(super) mod refresh;
+mod refresh;
 pub(super) mod store;
 mod verify;

@@ -1,172 +1,133 @@
-//! Mirrors that are being made, and what clients get from them meanwhile: the references of the
-//! origin.
+//! Tracks clones in progress, during which clients get their listings from the origin.
 //!
 //! ```text
-//!   make:   clone ------------------------------------------- close --> sent more than was cloned? fetch it --> publish
-//!   client:         what is there? --ls-remote, once--> sent
+//!   update:  clone --------------------------- close --> differs from the last listing? fetch --> publish
+//!   client:       ls-refs --> git ls-remote
 //! ```
 //!
-//! What must hold: a mirror that is published has the references that clients were sent while it
-//! was made, unless the origin has removed them meanwhile. So clients are sent nothing after the
-//! close, and what they were sent is compared with what was cloned.
+//! Invariant: a published mirror is at least as new as every listing that was served during its clone. So no listing is
+//! served after the close, and the last one is compared with the clone.
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::OnceCell;
 
 use crate::{
     key::Key,
-    providers::git::{origin::template::Remote, protocol::references::References},
+    providers::git::{
+        origin::template::Remote,
+        protocol::{
+            listing::Listing,
+            references::{Format, References},
+        },
+    },
+    util::single_flight::SingleFlight,
 };
 
-/// The mirrors that are being made, at most one for each updater.
+/// The clones in progress: at most one for each updater.
 #[derive(Default)]
-pub(crate) struct PendingClones(Mutex<BTreeMap<Key, Arc<Expected>>>);
+pub(crate) struct PendingClones(Mutex<BTreeMap<Key, Arc<PendingClone>>>);
 
-impl fmt::Debug for PendingClones {
-    /// Leaves out the remotes, which carry secrets.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.lock().keys()).finish()
-    }
+pub(super) struct PendingClone {
+    pub(super) remote: Remote,
+    /// The origin's object format, or `None` if its references cannot be served early.
+    pub(super) format: OnceCell<Option<Format>>,
+    listings: SingleFlight<(), Option<Arc<Advertised>>>,
+    state: Mutex<State>,
 }
 
-/// What is known about a mirror that is being made.
-struct Expected {
-    remote: Remote,
-    asking: OnceLock<Asking>,
+#[derive(Default)]
+struct State {
+    last_served: Option<Arc<Advertised>>,
+    is_closed: bool,
 }
 
-/// The request to the origin, which goes on even if the clients that wait for it go away, but not
-/// longer than the mirror is wanted.
-struct Asking {
-    /// The outer `None` while there is no answer.
-    answer: watch::Receiver<Option<Option<Arc<Advertised>>>>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl Asking {
-    fn begin(ask: impl Future<Output = Option<Advertised>> + Send + 'static) -> Self {
-        let (tell, answer) = watch::channel(None);
-        let task = tokio::spawn(async move {
-            let _ = tell.send(Some(ask.await.map(Arc::new)));
-        });
-        Self { answer, _task: AbortOnDropHandle::new(task) }
-    }
-}
-
-/// The references that clients are sent.
+/// References that are served to clients from memory.
 #[derive(Debug)]
 pub(crate) struct Advertised {
     pub(crate) references: References,
-    /// A hash of git's output about them.
-    pub(crate) digest: [u8; 32],
+    pub(super) listing: Listing,
 }
 
 impl PendingClones {
-    /// Registers a mirror of `remote` as being made, until the entry is closed or dropped.
-    pub(crate) fn begin(&self, key: &Key, remote: &Remote) -> Entry<'_> {
-        let expected = Arc::new(Expected { remote: remote.clone(), asking: OnceLock::new() });
-        self.lock().insert(key.clone(), expected.clone());
-        Entry { pending: self, key: key.clone(), expected }
+    /// Registers a clone of `remote` until the registration is closed or dropped.
+    pub(super) fn register(&self, key: &Key, remote: &Remote) -> Registration<'_> {
+        let (format, listings, state) = Default::default();
+        let clone = Arc::new(PendingClone { remote: remote.clone(), format, listings, state });
+        lock(&self.0).insert(key.clone(), clone.clone());
+        Registration { clones: self, key: key.clone(), clone }
     }
 
-    /// The references that clients are sent for the mirror of `key`. `ask` requests them from its
-    /// origin, once for all clients. `None`: it is not being made, or the origin's references are
-    /// not known.
-    pub(crate) async fn advertised<A>(&self, key: &Key, ask: impl FnOnce(Remote) -> A) -> Option<Arc<Advertised>>
-    where
-        A: Future<Output = Option<Advertised>> + Send + 'static,
-    {
-        let expected = self.lock().get(key)?.clone();
-        let begin = || Asking::begin(ask(expected.remote.clone()));
-        let mut answer = expected.asking.get_or_init(begin).answer.clone();
-        let advertised = answer.wait_for(Option::is_some).await.ok()?.clone().flatten();
-        // References that clients are sent after the close would not be compared with what was
-        // cloned.
-        advertised.filter(|_| self.lock().get(key).is_some_and(|open| Arc::ptr_eq(open, &expected)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Expected>>> {
-        self.0.lock().expect("no panic under this lock")
+    pub(super) fn get(&self, key: &Key) -> Option<Arc<PendingClone>> {
+        lock(&self.0).get(key).cloned()
     }
 }
 
-/// A mirror that is being made.
-pub(crate) struct Entry<'m> {
-    pending: &'m PendingClones,
+impl PendingClone {
+    /// Returns a listing that started after this call, or `None` if it fails or the clone ends first. A clone can take
+    /// minutes, so an earlier listing could hide a push.
+    pub(super) async fn advertise(&self, list: impl Future<Output = Option<Advertised>>) -> Option<Arc<Advertised>> {
+        let list = Box::pin(async {
+            let listed = list.await?;
+            let mut state = Some(lock(&self.state)).filter(|state| !state.is_closed)?;
+            // Slow readers of an unchanged repository share one copy.
+            let unchanged = state.last_served.take().filter(|last| last.references == listed.references);
+            state.last_served = unchanged.or_else(|| Some(Arc::new(listed)));
+            state.last_served.clone()
+        });
+        self.listings.join_next(&(), list).await
+    }
+}
+
+/// Keeps a clone registered.
+pub(super) struct Registration<'a> {
+    clones: &'a PendingClones,
     key: Key,
-    expected: Arc<Expected>,
+    clone: Arc<PendingClone>,
 }
 
-impl Entry<'_> {
-    /// Ends the entry. Returns the references that clients were sent, if any.
-    pub(crate) fn close(self) -> Option<Arc<Advertised>> {
-        self.remove();
-        self.expected.asking.get().and_then(|asking| asking.answer.borrow().clone().flatten())
+impl Registration<'_> {
+    /// Ends early listings, and returns the last one that was served.
+    pub(super) fn close(self) -> Option<Arc<Advertised>> {
+        let clone = self.clone.clone();
+        drop(self);
+        lock(&clone.state).last_served.take()
     }
+}
 
-    fn remove(&self) {
-        let mut open = self.pending.lock();
-        if open.get(&self.key).is_some_and(|open| Arc::ptr_eq(open, &self.expected)) {
-            open.remove(&self.key);
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        lock(&self.clone.state).is_closed = true;
+        let mut clones = lock(&self.clones.0);
+        if clones.get(&self.key).is_some_and(|current| Arc::ptr_eq(current, &self.clone)) {
+            clones.remove(&self.key);
         }
     }
 }
 
-impl Drop for Entry<'_> {
-    fn drop(&mut self) {
-        self.remove();
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures::FutureExt;
-    use tokio::sync::Notify;
-
     use super::*;
-    use crate::providers::git::origin::template::Scheme;
-
-    const HEAD: &str = "0123456789012345678901234567890123456789\tHEAD\n";
-
-    fn remote() -> Remote {
-        let (url, origin) = ("https://origin/a".to_owned(), "https://origin".to_owned());
-        Remote {
-            url,
-            origin,
-            authorization: None,
-            scheme: Scheme::Https,
-            addresses: Vec::new(),
-            proxied: false,
-            host_from_key: false,
-        }
-    }
+    use crate::providers::{git::origin::template::Template, testing::key};
 
     #[tokio::test]
-    async fn a_client_that_leaves_causes_no_second_request_to_the_origin() {
-        let (pending, key) = (PendingClones::default(), Key::new("a").unwrap());
-        let entry = pending.begin(&key, &remote());
-        let (asked, pack_cache) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
-        let advertised = || {
-            let (asked, pack_cache) = (asked.clone(), pack_cache.clone());
-            pending.advertised(&key, move |_| async move {
-                asked.fetch_add(1, Ordering::Relaxed);
-                pack_cache.notified().await;
-                Some(Advertised { references: References::parse(HEAD)?, digest: [0; 32] })
-            })
-        };
-        assert!(advertised().now_or_never().is_none());
-        pack_cache.notify_one();
-        assert!(advertised().await.is_some());
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
-        assert!(entry.close().is_some());
-        assert!(advertised().await.is_none(), "clients are sent nothing after the close");
+    async fn listings_are_current_and_end_with_the_clone() {
+        let (clones, key) = (PendingClones::default(), key("a"));
+        let registration = clones.register(&key, &Template::parse("file:///{key}").unwrap().remote(&key).unwrap());
+        let clone = clones.get(&key).unwrap();
+        let references = |id: u8| References::parse(&format!("{id:040}\tHEAD\n")).unwrap();
+        let list = async |id| Some(Advertised { references: references(id), listing: Listing::default() });
+        for id in [1, 2] {
+            assert_eq!(clone.advertise(list(id)).await.unwrap().references, references(id));
+        }
+        assert_eq!(registration.close().unwrap().references, references(2));
+        assert!(clone.advertise(list(3)).await.is_none() && clones.get(&key).is_none());
     }
 }

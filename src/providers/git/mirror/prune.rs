@@ -42,8 +42,13 @@ const MOMENTS: u32 = 100;
 const MOMENT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Mirrors {
-    /// Records that references of the mirror in `slot` were deleted or moved. Blocks.
-    pub(crate) fn mark(durable: &Durable, slot: &Path) -> io::Result<()> {
+    /// Records that references of the mirror were deleted or rewound.
+    pub(super) async fn schedule_prune(&self, key: &Key) -> io::Result<()> {
+        let slot = self.store.slot(key);
+        self.store.durable.run(move |durable| Self::mark(durable, &slot)).await
+    }
+
+    fn mark(durable: &Durable, slot: &Path) -> io::Result<()> {
         durable.system().open(&slot.join(MARK), OpenAs::Log).map(drop)
     }
 
@@ -92,6 +97,7 @@ impl Mirrors {
         let is_whole = |(_, pack): &(String, Pack)| !pack.is_cruft;
         let old = if new.iter().any(is_whole) { old } else { Vec::new() };
         self.retire(&slot, old.into_iter().map(|(name, _)| name).collect()).await?;
+        self.invalidate(key);
         self.make_bundle(&slot).await
     }
 

@@ -12,32 +12,27 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use super::{
     indexing::is_unfinished_index,
     packs::{files, files_below},
-    pending::Advertised,
-    store::Mirrors,
+    store::{Mirrors, path_text, source_of},
 };
 use crate::{
     durable::Durable,
     key::Key,
-    provider::{DataVersion, ProviderError, UpdateContext, UpdateError},
+    provider::{DataVersion, UpdateContext, UpdateError},
     providers::{
         git::{
-            origin::template::{Remote, Scheme},
-            process::{
-                program::{Outcome, Program},
-                progress::watched,
-                stderr::{classify, is_reference_conflict},
-                tools::Run,
+            origin::template::Remote,
+            process::{program::Outcome, progress::watched, stderr::is_reference_conflict, tools::Run},
+            protocol::{
+                listing::{Head, Listing, Source},
+                references::Format,
             },
-            protocol::references::{Format, References},
         },
         key_store::KEY_FILE,
-        version_of,
         versions::{announce_version, settle_version},
     },
 };
@@ -48,226 +43,207 @@ const PACKS_MAX: usize = 24;
 /// Each refresh writes new references into files of their own; with more than this number they are
 /// packed into one.
 const LOOSE_MAX: usize = 256;
-/// Longest list of references that is sent to clients while a mirror is being made: some hundred
-/// thousand references. With more, clients wait for the mirror.
-const ADVERTISED_BYTES_MAX: usize = 8 << 20;
+/// A refresh fetches once more if HEAD moved during the fetch, because the default branch may have changed.
+const FETCH_ROUNDS_MAX: usize = 2;
 
 impl Mirrors {
-    /// Makes the mirror of `key` equal to `remote`, durably. Returns whether that changed it.
-    /// Dropping the future kills git and leaves the old mirror.
+    /// Durably makes the mirror of `key` equal to `remote`, and returns whether it changed. Dropping the future kills git.
     ///
     /// # Errors
-    /// The old mirror stays.
+    /// The existing mirror remains usable.
     pub(crate) async fn update_from(
         &self,
         key: &Key,
         remote: &Remote,
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
-        if context.is_damaged() || !self.store.holds(key, KEY_FILE).await? {
-            return self.make(key, remote, context).await.map(|()| true);
+        let (listing, mut changed) = self.clone_or_refresh(key, remote, context).await?;
+        if source_of(context) == Source::Origin {
+            changed |= self.update_unmirrored_refs(key, remote, &listing, context).await?;
         }
-        match self.refresh(key, remote, context).await {
-            // Unfinished files of git take up space.
-            Err(UpdateError::NoRoom(reason)) => {
-                self.sweep(self.store.slot(key)).await?;
-                Err(UpdateError::NoRoom(reason))
+        Ok(changed)
+    }
+
+    async fn clone_or_refresh(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<(Listing, bool), UpdateError> {
+        if !context.is_damaged() && self.store.holds(key, KEY_FILE).await? {
+            match self.refresh(key, remote, context).await {
+                Err(UpdateError::NoRoom(reason)) => {
+                    self.sweep(self.store.slot(key)).await?;
+                    return Err(UpdateError::NoRoom(reason));
+                }
+                // The mirror itself may be corrupt.
+                Err(UpdateError::Failed(reason)) => {
+                    tracing::warn!(%key, %reason, "cannot refresh the mirror; cloning it again")
+                }
+                result => return result,
             }
-            // The mirror itself may be corrupt, and a new one repairs that.
-            Err(UpdateError::Failed(reason)) => {
-                tracing::warn!(%key, %reason, "the mirror cannot be refreshed and is made anew");
-                self.make(key, remote, context).await.map(|()| true)
+        }
+        Ok((self.create(key, remote, context).await?, true))
+    }
+
+    /// Fetches into an existing mirror. Returns its references, and whether they changed.
+    async fn refresh(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<(Listing, bool), UpdateError> {
+        let (slot, source) = (self.store.slot(key), source_of(context));
+        let path = path_text(&slot)?;
+        self.sweep(slot.clone()).await?;
+        let (mut ours, mut changed) = (self.list_local(&path).await?, false);
+        for _ in 0..FETCH_ROUNDS_MAX {
+            let theirs = self.watched(self.list_remote(&path, remote, source), &slot, context).await?;
+            if ours.matches(&theirs, source) {
+                tracing::debug!(%key, "the mirror is up to date");
+                self.settle(key, self.next_version(key, &ours, context).await).await?;
+                break;
             }
-            outcome => outcome,
+            (ours, changed) = (self.apply(key, remote, &ours, &theirs, context).await?, true);
+            if (ours.head(), &ours.head_id) == (theirs.head(), &theirs.head_id) {
+                break;
+            }
+        }
+        self.prune(key, &path, context).await;
+        Ok((ours, changed))
+    }
+
+    /// Changes the references from `ours` to `theirs`, or to a later state of `remote`. Returns the result.
+    async fn apply(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        ours: &Listing,
+        theirs: &Listing,
+        context: &UpdateContext,
+    ) -> Result<Listing, UpdateError> {
+        let slot = self.store.slot(key);
+        let path = path_text(&slot)?;
+        let head = match theirs.head() {
+            // HEAD moves first, so that it never names a missing branch: clones would have no files.
+            Some(Head::Branch(branch)) if ours.head() != theirs.head() => {
+                if self.switch_default_branch(key, remote, branch, context).await? {
+                    theirs.head()
+                } else {
+                    ours.head()
+                }
+            }
+            head => head,
+        };
+        let version = self.next_version(key, theirs, context).await;
+        self.announce(key, version).await?;
+        let detached = theirs.head().filter(|head| matches!(head, Head::Detached(_)));
+        if detached.is_some() {
+            // The fetch may delete the branch that HEAD still names.
+            self.point_head(&path, ours.head_id.as_deref().map(Head::Detached)).await?;
+        }
+        if self.watched(self.fetch(&path, remote, head, source_of(context)), &slot, context).await? {
+            self.schedule_prune(key).await?;
+        }
+        self.point_head(&path, detached).await?;
+        self.tidy(&slot, &path).await?;
+        self.commit(key, version).await
+    }
+
+    /// Fetches only `branch`, and points HEAD at it. Returns whether the remote still has it.
+    async fn switch_default_branch(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        branch: &str,
+        context: &UpdateContext,
+    ) -> Result<bool, UpdateError> {
+        let slot = self.store.slot(key);
+        let path = path_text(&slot)?;
+        self.announce_partial_change(key).await?;
+        let refspec = format!("+{branch}:{branch}");
+        let exists = self.watched(self.fetch_one(&path, remote, &refspec), &slot, context).await?.success;
+        self.point_head(&path, exists.then_some(Head::Branch(branch))).await?;
+        self.commit(key, self.current_version(key).await?).await?;
+        Ok(exists)
+    }
+
+    /// Returns the version for `listing`. If one update changes a mirror several times, each state is newer than the last.
+    async fn next_version(&self, key: &Key, listing: &Listing, context: &UpdateContext) -> DataVersion {
+        let version = context.version(listing.digest);
+        match self.store.settled_version(key).await {
+            Some(current) if source_of(context) == Source::Origin && current.asked_at() >= version.asked_at() => {
+                if current.is_same_data(version) {
+                    current
+                } else {
+                    current.next().with_data(listing.digest)
+                }
+            }
+            _ => version,
         }
     }
 
-    /// The references that clients are sent for the mirror of `key` while it is being made; `None`
-    /// if it is not, or the origin's references are not known.
-    pub(crate) async fn advertised(&self, key: &Key) -> Option<Arc<Advertised>> {
-        let program = self.program.clone();
-        self.pending.advertised(key, |remote| references_of_origin(program, remote)).await
+    async fn current_version(&self, key: &Key) -> Result<DataVersion, UpdateError> {
+        // Not `Failed`, which would cause a new clone: the references were readable a moment ago.
+        let version = self.data_version(key).await.map_err(|error| UpdateError::Unavailable(error.to_string()))?;
+        Ok(version.unwrap_or_default())
+    }
+
+    /// Announces a change to a few references. The version advances minimally, because the others get no fresher.
+    pub(super) async fn announce_partial_change(&self, key: &Key) -> Result<DataVersion, UpdateError> {
+        let version = self.current_version(key).await?.next();
+        self.announce(key, version).await?;
+        Ok(version)
+    }
+
+    async fn announce(&self, key: &Key, version: DataVersion) -> io::Result<()> {
+        let slot = self.store.slot(key);
+        self.store.durable.run(move |durable| announce_version(durable, &slot, version)).await
+    }
+
+    /// Completes an announced change: syncs the references, and records them with the time of `version`.
+    pub(super) async fn commit(&self, key: &Key, version: DataVersion) -> Result<Listing, UpdateError> {
+        let slot = self.store.slot(key);
+        let path = path_text(&slot)?;
+        self.store.durable.run(move |durable| sync_references(durable, &slot)).await?;
+        let listing = self.list_local(&path).await?;
+        self.settle(key, version.with_data(listing.digest)).await?;
+        Ok(listing)
+    }
+
+    async fn settle(&self, key: &Key, version: DataVersion) -> io::Result<()> {
+        let slot = self.store.slot(key);
+        if !self.store.settled_version(key).await.is_some_and(|current| current.is_same_data(version)) {
+            // A request that races with an update caches the new references under the old digest, and that digest
+            // comes back if a push is undone.
+            self.pack_cache.forget(&slot);
+        }
+        self.store.durable.run(move |durable| settle_version(durable, &slot, version)).await
+    }
+
+    /// Fetches a single refspec or object id.
+    pub(super) async fn fetch_one(&self, path: &str, remote: &Remote, refspec: &str) -> Result<Outcome, UpdateError> {
+        let args = ["--git-dir", path, "fetch", "--no-tags", "--no-write-fetch-head", "--", &remote.url, refspec];
+        self.program.run(self.program.to_remote(args, remote)).await
     }
 
     /// Makes an empty repository at `path`, unless it exists.
     pub(crate) async fn init(&self, path: &Path, format: Format) -> Result<(), UpdateError> {
         let (path, format) = (path_text(path)?, format!("--object-format={}", format.name()));
         let init = ["init", "--quiet", "--bare", "--template=", &format, "--", &path];
-        succeed(self.program.run(self.program.command(init, None)).await?).map(drop)
-    }
-
-    /// Whether anything has changed.
-    async fn refresh(&self, key: &Key, remote: &Remote, context: &UpdateContext) -> Result<bool, UpdateError> {
-        let mut followed = self.follow(key, remote, context).await?;
-        if followed == Followed::InMotion {
-            followed = self.follow(key, remote, context).await?;
-        }
-        Ok(followed != Followed::Same)
-    }
-
-    async fn follow(&self, key: &Key, remote: &Remote, context: &UpdateContext) -> Result<Followed, UpdateError> {
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
-        self.sweep(slot.clone()).await?;
-        // The mirror's path changes nothing for git, and shows which mirror the process works for.
-        let ask = ["--git-dir", &path, "ls-remote", "--symref", "--", &remote.url];
-        let ask = self.program.to_remote(ask, remote);
-        let theirs = succeed(self.watched(self.program.run(ask), &slot, context).await?)?;
-        let ours = self.references(&path).await?;
-        if theirs.digest == ours.digest {
-            tracing::debug!(%key, "the mirror is up to date");
-            self.settle(slot, context.version(ours.digest)).await?;
-            self.prune(key, &path, context).await;
-            return Ok(Followed::Same);
-        }
-        let (mut head, has_head) = (head_of(&ours.stdout), head_of(&theirs.stdout).is_some());
-        if let Some(Head::Branch(branch)) = head_of(&theirs.stdout)
-            && head != Some(Head::Branch(branch))
-            // First, so that HEAD never points to a branch that is not there: clients would get no files.
-            && self.take_head(key, remote, branch, &theirs.stdout, context).await?
-        {
-            head = head_of(&theirs.stdout);
-        }
-        self.announce(slot.clone(), context.version(theirs.digest)).await?;
-        let is_detached = matches!(head_of(&theirs.stdout), Some(Head::Detached(_)));
-        if is_detached && let Some(commit) = commit_of_head(&ours.stdout) {
-            // The branch that it names may be deleted before HEAD has changed.
-            self.point_head(&path, &format!("{commit}\tHEAD")).await?;
-        }
-        let kept = if is_detached { head_of(&theirs.stdout) } else { head.filter(|_| has_head) };
-        let drops = self.watched(self.fetch(&path, remote, kept), &slot, context).await?;
-        if drops {
-            let marked = slot.clone();
-            self.store.durable.run(move |durable| Self::mark(durable, &marked)).await?;
-        }
-        if is_detached {
-            self.point_head(&path, &theirs.stdout).await?;
-        }
-        self.tidy(&slot, &path).await?;
-        let synced = slot.clone();
-        self.store.durable.run(move |durable| sync_references(durable, &synced)).await?;
-        let ours = self.references(&path).await?;
-        self.settle(slot, context.version(ours.digest)).await?;
-        self.prune(key, &path, context).await;
-        let is_head_theirs = head_of(&theirs.stdout) == head_of(&ours.stdout)
-            && commit_of_head(&theirs.stdout) == commit_of_head(&ours.stdout);
-        Ok(if is_head_theirs { Followed::Changed } else { Followed::InMotion })
-    }
-
-    /// Fetches `branch` alone, and points HEAD to it as `advertised`. Returns whether the remote still has it.
-    ///
-    /// Clients see the result, so it has a version: just newer than the one before, because the other references are as
-    /// old as they were.
-    async fn take_head(
-        &self,
-        key: &Key,
-        remote: &Remote,
-        branch: &str,
-        advertised: &str,
-        context: &UpdateContext,
-    ) -> Result<bool, UpdateError> {
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
-        // No reason to make the mirror anew: its references were read a moment ago.
-        let unavailable = |error: ProviderError| UpdateError::Unavailable(error.to_string());
-        let present = async || self.data_version(key).await.map(Option::unwrap_or_default).map_err(unavailable);
-        self.announce(slot.clone(), present().await?.next()).await?;
-        let one = format!("+{branch}:{branch}");
-        let fetch = ["--git-dir", &path, "fetch", "--no-tags", "--no-write-fetch-head", "--", &remote.url, &one];
-        let fetched = self.program.run(self.program.to_remote(fetch, remote));
-        let is_there = self.watched(fetched, &slot, context).await?.success;
-        if is_there {
-            self.point_head(&path, advertised).await?;
-        }
-        let synced = slot.clone();
-        self.store.durable.run(move |durable| sync_references(durable, &synced)).await?;
-        self.settle(slot, present().await?).await?;
-        Ok(is_there)
-    }
-
-    async fn announce(&self, slot: PathBuf, version: DataVersion) -> io::Result<()> {
-        self.store.durable.run(move |durable| announce_version(durable, &slot, version)).await
-    }
-
-    async fn settle(&self, slot: PathBuf, version: DataVersion) -> io::Result<()> {
-        self.store.durable.run(move |durable| settle_version(durable, &slot, version)).await
-    }
-
-    /// The version of the mirror of `key`, if it is known.
-    pub(crate) async fn data_version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
-        let content = async {
-            let references = self.references(&path_text(&self.store.slot(key))?).await;
-            Ok(references.map_err(ProviderError::new)?.digest)
-        };
-        self.store.version(key, content).await
-    }
-
-    /// The version that the references of `key` have at this moment, while an update changes them. Clients see new
-    /// references before the update ends, and a node has to know that to keep older ones from them afterwards.
-    pub(crate) async fn unsettled_version(&self, key: &Key) -> Option<DataVersion> {
-        self.queries.version(key, async { self.data_version(key).await.ok()? }).await
-    }
-
-    /// Whether the mirror of `key` has the object with this full name, and references that are not older. While an
-    /// update changes the mirror, the answer is no: objects arrive before references.
-    pub(crate) async fn has_object(&self, key: &Key, name: &str) -> Result<bool, ProviderError> {
-        let version = self.store.settled_version(key).await.filter(|_| Format::of(name).is_some());
-        let Some(version) = version else { return Ok(false) };
-        let _turn = self.queries.turns.acquire().await.map_err(ProviderError::new)?;
-        if let Some(answer) = self.queries.answer(key, version, name) {
-            return Ok(answer);
-        }
-        let path = path_text(&self.store.slot(key))?;
-        let ask = self.program.command(["--git-dir", &path, "cat-file", "-e", name], None);
-        let answer = self.program.run(ask).await.map_err(ProviderError::new)?.success;
-        if self.store.settled_version(key).await != Some(version) {
-            return Ok(false);
-        }
-        self.queries.note(key, version, name, answer);
-        Ok(answer)
-    }
-
-    /// Whether `remote` is a repository with a HEAD. The mirror of `key` stays as it is.
-    pub(crate) async fn has_head(&self, key: &Key, remote: &Remote) -> Result<bool, UpdateError> {
-        // The mirror's path changes nothing for git, and shows which mirror the process works for.
-        let path = path_text(&self.store.slot(key))?;
-        let ask = ["--git-dir", &path, "ls-remote", "--", &remote.url, "HEAD"];
-        let answer = succeed(self.program.run(self.program.to_remote(ask, remote)).await?)?;
-        Ok(!answer.stdout.trim().is_empty())
-    }
-
-    /// The references of a mirror; `None` if git needs this many bytes to list them.
-    pub(crate) async fn references_up_to(&self, path: &str, bytes: usize) -> Result<Option<String>, UpdateError> {
-        let listed = self.program.run_and_keep(self.list(path), bytes).await?;
-        Ok(Some(succeed(listed)?.stdout).filter(|text| text.len() < bytes))
-    }
-
-    fn list(&self, path: &str) -> Run {
-        self.program.command(["ls-remote", "--symref", "--", path], Some(Scheme::File))
-    }
-
-    /// The references of a mirror.
-    pub(crate) async fn references(&self, path: &str) -> Result<Outcome, UpdateError> {
-        let ours = self.program.run(self.list(path)).await?;
-        if ours.success {
-            return Ok(ours);
-        }
-        Err(UpdateError::Failed(format!("the mirror cannot be read: {}", ours.stderr.trim())))
-    }
-
-    /// A short name for the targets of all references of the mirror.
-    ///
-    /// # Errors
-    /// The mirror does not exist, or cannot be read.
-    pub(crate) async fn version(&self, key: &Key) -> Result<String, UpdateError> {
-        let references = self.references(&path_text(&self.store.slot(key))?).await?;
-        Ok(version_of(&references.digest))
+        self.program.run(self.program.command(init, None)).await?.checked().map(drop)
     }
 
     /// Fetches new objects, and what `head`, to which the mirror's HEAD points, is at the origin. Returns whether there
     /// may be unreachable objects now.
-    pub(crate) async fn fetch(&self, path: &str, remote: &Remote, head: Option<Head<'_>>) -> Result<bool, UpdateError> {
-        let head = match head {
+    pub(crate) async fn fetch(
+        &self,
+        path: &str,
+        remote: &Remote,
+        head: Option<Head<'_>>,
+        source: Source,
+    ) -> Result<bool, UpdateError> {
+        let mut refspecs = match head {
             // The origin may choose another default branch at any time, and delete this one. It stays here until HEAD
             // has changed as well: without it, clients would get no files.
             Some(Head::Branch(branch)) => vec![format!("^{branch}"), format!("+HEAD:{branch}")],
@@ -275,23 +251,26 @@ impl Mirrors {
             Some(Head::Detached(_)) => vec!["HEAD".to_owned()],
             None => Vec::new(),
         };
-        let head: Vec<&str> = head.iter().map(String::as_str).collect();
+        if source == Source::Origin {
+            refspecs.extend(self.ref_filter.negative_refspecs());
+        }
+        let refspecs: Vec<&str> = refspecs.iter().map(String::as_str).collect();
         let args = |atomic: &'static str| {
             let fetch = ["--git-dir", path, "fetch", "--prune", atomic, "--no-tags", "--no-write-fetch-head"];
-            [&fetch[..], &["--no-recurse-submodules", "--", &remote.url, "+refs/*:refs/*"], &head].concat()
+            [&fetch[..], &["--no-recurse-submodules", "--", &remote.url, "+refs/*:refs/*"], &refspecs].concat()
         };
         let outcome = self.program.run(self.program.to_remote(args("--atomic"), remote)).await?;
         if outcome.success || !is_reference_conflict(&outcome.stderr) {
-            return succeed(outcome).map(|outcome| outcome.drops);
+            return outcome.checked().map(|outcome| outcome.drops);
         }
         // `a` became `a/b`: git cannot do that in one transaction, so the old ones are pruned
         // first.
-        succeed(self.program.run(self.program.to_remote(args("--no-atomic"), remote)).await?).map(|_| true)
+        self.program.run(self.program.to_remote(args("--no-atomic"), remote)).await?.checked().map(|_| true)
     }
 
     /// Points HEAD to the target of the remote's HEAD in the output of `ls-remote --symref`.
-    pub(crate) async fn point_head(&self, path: &str, advertised: &str) -> Result<(), UpdateError> {
-        let args = match head_of(advertised) {
+    pub(crate) async fn point_head(&self, path: &str, head: Option<Head<'_>>) -> Result<(), UpdateError> {
+        let args = match head {
             Some(Head::Branch(branch)) => vec!["--git-dir", path, "symbolic-ref", "HEAD", branch],
             Some(Head::Detached(id)) => vec!["--git-dir", path, "update-ref", "--no-deref", "HEAD", id],
             None => return Ok(()),
@@ -311,7 +290,7 @@ impl Mirrors {
         repository: &Path,
         context: &UpdateContext,
     ) -> Result<T, UpdateError> {
-        watched(work, repository, &self.store, &self.program.tools, context).await
+        watched(Box::pin(work), repository, &self.store, &self.program.tools, context).await
     }
 
     /// Deletes what git leaves behind in a repository when it is killed.
@@ -321,7 +300,7 @@ impl Mirrors {
     }
 
     /// Keeps the number of packs and of loose references small.
-    async fn tidy(&self, slot: &Path, path: &str) -> Result<(), UpdateError> {
+    pub(super) async fn tidy(&self, slot: &Path, path: &str) -> Result<(), UpdateError> {
         let (packs, references) = (slot.join("objects/pack"), slot.join("refs"));
         let count =
             move |durable: &Durable| Ok((count_packs(durable, &packs)?, files_below(durable, &references)?.len()));
@@ -342,52 +321,6 @@ impl Mirrors {
         }
         if packs > PACKS_MAX { self.make_bundle(slot).await } else { Ok(()) }
     }
-}
-
-/// What became of a mirror that followed its origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Followed {
-    Same,
-    Changed,
-    /// It changed, and the origin's HEAD did so meanwhile.
-    InMotion,
-}
-
-/// Asks the origin for its references, for clients. `None`: they are not known.
-async fn references_of_origin(program: Program, remote: Remote) -> Option<Advertised> {
-    let ask = program.to_remote(["ls-remote", "--symref", "--", &remote.url], &remote);
-    let outcome = program.run_and_keep(ask, ADVERTISED_BYTES_MAX).await.ok()?;
-    if !outcome.success || outcome.stdout.len() >= ADVERTISED_BYTES_MAX {
-        tracing::debug!(complaint = outcome.stderr.trim(), "clients wait for the mirror");
-        return None;
-    }
-    Some(Advertised { references: References::parse(&outcome.stdout)?, digest: outcome.digest })
-}
-
-pub(crate) fn succeed(outcome: Outcome) -> Result<Outcome, UpdateError> {
-    if outcome.success { Ok(outcome) } else { Err(classify(&outcome.stderr)) }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Head<'t> {
-    Branch(&'t str),
-    Detached(&'t str),
-}
-
-pub(crate) fn head_of(advertised: &str) -> Option<Head<'_>> {
-    let lines = || advertised.lines().filter_map(|line| line.strip_suffix("\tHEAD"));
-    let branch = lines().find_map(|line| line.strip_prefix("ref: ")).filter(|name| name.starts_with("refs/"));
-    let id = || lines().find(|line| line.len() >= 40 && line.bytes().all(|b| b.is_ascii_hexdigit()));
-    branch.map(Head::Branch).or_else(|| id().map(Head::Detached))
-}
-
-fn commit_of_head(advertised: &str) -> Option<&str> {
-    let mut lines = advertised.lines().filter_map(|line| line.strip_suffix("\tHEAD"));
-    lines.find(|line| !line.starts_with("ref: "))
-}
-
-pub(crate) fn path_text(path: &Path) -> io::Result<String> {
-    path.to_str().map(str::to_owned).ok_or_else(|| io::Error::other("the data directory's name is not UTF-8"))
 }
 
 /// Deletes what killed runs of git have left. `is_indexed`: one may be writing indexes now.
@@ -422,17 +355,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-
-    #[test]
-    fn head_is_read_from_the_advertisement() {
-        let id = "0123456789012345678901234567890123456789";
-        let text = format!("ref: refs/heads/main\tHEAD\n{id}\tHEAD\n{id}\trefs/heads/main\n");
-        assert_eq!(head_of(&text), Some(Head::Branch("refs/heads/main")));
-        assert_eq!(commit_of_head(&text), Some(id));
-        assert_eq!(head_of(&format!("{id}\tHEAD\n{id}\trefs/heads/x\n")), Some(Head::Detached(id)));
-        assert_eq!(head_of(""), None);
-        assert_eq!(head_of("ref: --exec=x\tHEAD\n"), None);
-    }
 
     #[test]
     fn the_sweep_deletes_locks_and_partial_packs_and_nothing_else() {

@@ -1,23 +1,52 @@
-//! All mirrors of a node.
+//! The state shared by all mirrors of a node.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use super::{indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers};
-use crate::providers::{
-    git::{process::program::Program, serve::pack_cache::PackCache},
-    key_store::KeyStore,
+use crate::{
+    key::Key,
+    provider::UpdateContext,
+    providers::{
+        git::{
+            origin::client::OriginClient,
+            process::program::Program,
+            protocol::{listing::Source, ref_filter::RefFilter},
+            serve::pack_cache::PackCache,
+        },
+        key_store::KeyStore,
+    },
 };
 
 /// All mirrors of a node.
-#[derive(Debug)]
 pub(crate) struct Mirrors {
     pub(crate) program: Program,
+    pub(crate) origin: Arc<OriginClient>,
     pub(crate) store: Arc<KeyStore>,
     pub(crate) pack_cache: PackCache,
     pub(crate) readers: Readers,
-    /// How long unreachable objects are kept.
+    /// How long unreachable objects and hidden references are kept.
     pub(crate) unreachable_kept: Duration,
+    pub(crate) ref_filter: RefFilter,
+    /// Whether objects that no advertised reference reaches are fetched on request.
+    pub(crate) fetch_by_id: bool,
     pub(crate) pending: PendingClones,
     pub(crate) queries: RepoQueries,
     pub(crate) indexing: Indexing,
+}
+
+impl Mirrors {
+    /// Drops everything that is cached about a mirror, after it was removed or replaced, or has lost objects.
+    pub(crate) fn invalidate(&self, key: &Key) {
+        self.pack_cache.forget(&self.store.slot(key));
+        self.queries.invalidate(key);
+    }
+}
+
+/// Returns what an update fetches from.
+pub(super) fn source_of(context: &UpdateContext) -> Source {
+    if context.peers().is_empty() { Source::Origin } else { Source::Mirror }
+}
+
+pub(crate) fn path_text(path: &Path) -> io::Result<String> {
+    path.to_str().map(str::to_owned).ok_or_else(|| io::Error::other("the data directory's name is not UTF-8"))
 }

@@ -79,7 +79,7 @@ impl Mirrors {
                 return Err(ServeError::Failed(checked.stderr.trim().to_owned().into()));
             }
         }
-        let references = self.references(&path).await.map_err(|error| ServeError::Failed(error.into()))?;
+        let references = self.list_local(&path).await.map_err(|error| ServeError::Failed(error.into()))?;
         match self.store.settled_version(key).await {
             Some(version) if !version.is_of(references.digest) => {
                 Err(ServeError::Failed("its references differ from those that were written".into()))

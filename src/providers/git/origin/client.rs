@@ -4,28 +4,20 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use url::Url;
 
-use super::{
-    template::{Remote, Scheme},
-    templates::Origins,
-};
+use super::{template::Remote, templates::Origins};
 use crate::{
     key::Key,
-    provider::{Admission, Body, UpdateError},
+    provider::{Body, UpdateError},
     providers::{
         AllowList, OriginCredentials,
         credentials::Secret,
-        git::{
-            app::Tokens,
-            path,
-            process::{program::Program, stderr::may_say_when},
-        },
-        later::asks_for_patience,
-        reach::{REDIRECTS_MAX, REFUSED, is_proxied, is_same_host, is_sign_in, public_addresses},
+        git::{app::Tokens, path, process::program::Program},
+        reach::{REDIRECTS_MAX, REFUSED, is_proxied, is_same_host, public_addresses},
     },
 };
 
-/// The request that every fetch begins with.
-const ADVERTISEMENT: &str = "/info/refs?service=git-upload-pack";
+/// The reason given when an origin redirects away from a repository.
+pub(super) const SIGN_IN: &str = "the origin redirects to a sign-in page, or to another URL that is not a repository";
 
 /// Decides which origins may be contacted, and sends requests to them.
 pub(crate) struct OriginClient {
@@ -51,12 +43,18 @@ impl OriginClient {
 
     /// Adds the addresses that `remote` may have, and the node's credentials for it. Returns its URL.
     pub(crate) async fn prepare(&self, remote: &mut Remote) -> Result<Url, UpdateError> {
+        let url = self.pin_host(remote).await?;
+        if remote.scheme.is_http() && remote.authorization.is_none() {
+            remote.authorization = self.authorization(&url).await?;
+        }
+        Ok(url)
+    }
+
+    /// Pins the addresses of a host that was taken from a key. Returns the URL of `remote`.
+    pub(super) async fn pin_host(&self, remote: &mut Remote) -> Result<Url, UpdateError> {
         let url = Url::parse(&remote.url).map_err(|error| UpdateError::Failed(error.to_string()))?;
         if remote.host_from_key && !self.private_origins {
             remote.addresses = pin(&url).await?;
-        }
-        if remote.scheme != Scheme::Ssh && remote.authorization.is_none() {
-            remote.authorization = self.authorization(&url).await?;
         }
         Ok(url)
     }
@@ -70,67 +68,11 @@ impl OriginClient {
         }
     }
 
-    /// The error for an origin's status that may come with `Retry-After`: git does not pass that on, so
-    /// this asks the origin once more. Hosts answer a bare 403 for repositories that are not public.
-    pub(crate) async fn refusal(&self, url: &Url, remote: &Remote, reason: String) -> UpdateError {
-        let was_forbidden = may_say_when(&reason) == Some(403);
-        let answer = match advertisement(url) {
-            Ok(request) => self.ask(request, remote).await,
-            Err(error) => Err(error.to_string()),
-        };
-        match answer.map(|answer| asks_for_patience(answer.status(), answer.headers())) {
-            Ok(Some(later)) => later,
-            _ if was_forbidden => UpdateError::NotFound,
-            _ => UpdateError::Unavailable(reason),
-        }
-    }
-
     /// Sends the secret with the request, because it is for the remote's host; but not over HTTP if
     /// the remote uses HTTPS.
     async fn ask(&self, mut request: Request<Bytes>, remote: &Remote) -> Result<Response<Body>, String> {
         request.headers_mut().extend(remote.authorization.clone().map(|own| (header::AUTHORIZATION, own)));
         self.program.tools.ask(request, &remote.addresses).await
-    }
-
-    /// Whether the origin gives the repository to a client with this credential.
-    pub(crate) async fn authorize_client(
-        &self,
-        mut remote: Remote,
-        credential: Option<&HeaderValue>,
-    ) -> Result<Admission, UpdateError> {
-        if !remote.scheme.is_http() {
-            return Err(UpdateError::Failed("the origin is not reached by HTTP, and knows no clients".to_owned()));
-        }
-        let url = Url::parse(&remote.url).map_err(|error| UpdateError::Failed(error.to_string()))?;
-        if remote.host_from_key && !self.private_origins {
-            remote.addresses = pin(&url).await?;
-        }
-        // Never the node's own.
-        remote.authorization = credential.cloned().map(|mut credential| {
-            credential.set_sensitive(true);
-            credential
-        });
-        let (_, answer) = self.exchange(advertisement(&url)?, &remote).await?;
-        if let Some(later) = asks_for_patience(answer.status(), answer.headers()) {
-            return Err(later);
-        }
-        match answer.status().as_u16() {
-            200..=299 => Ok(Admission::Granted),
-            401 => Ok(Admission::Unauthorized),
-            403 | 404 | 410 | 451 => Ok(Admission::Refused),
-            _ => Err(UpdateError::Unavailable(format!("the origin answered {}", answer.status()))),
-        }
-    }
-
-    /// The new URL of a repository that the host of `url` redirects.
-    ///
-    /// # Errors
-    /// It is not on that host.
-    pub(crate) async fn moved(&self, url: &Url, remote: &Remote) -> Result<Url, UpdateError> {
-        let (at, _) = self.exchange(advertisement(url)?, remote).await?;
-        let moved = at.as_str().strip_suffix(ADVERTISEMENT).filter(|moved| *moved != url.as_str());
-        let moved = moved.ok_or_else(|| redirected("to something that is not a repository"))?;
-        Url::parse(moved).map_err(|error| UpdateError::Failed(error.to_string()))
     }
 
     /// The origin's answer to `request`, and the URL where it gave it.
@@ -151,8 +93,9 @@ impl OriginClient {
             let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
             let next = location.and_then(|location| at.join(location).ok());
             let next = next.ok_or_else(|| redirected("it has no target"))?;
-            if is_sign_in(&next) && !is_sign_in(&at) {
-                return Err(UpdateError::Forbidden("the origin redirects to a sign-in page".to_owned()));
+            // The URL of a repository that has moved ends in the same endpoint.
+            if next.path().rsplit('/').next() != at.path().rsplit('/').next() {
+                return Err(UpdateError::Forbidden(SIGN_IN.to_owned()));
             }
             if !is_same_host(&at, &next) || !next.username().is_empty() || next.password().is_some() {
                 return Err(redirected("to another host or port, which this node does not follow"));
@@ -178,11 +121,6 @@ pub(crate) async fn pin(url: &Url) -> Result<Vec<std::net::SocketAddr>, UpdateEr
         std::io::ErrorKind::PermissionDenied => UpdateError::Forbidden(REFUSED.to_owned()),
         _ => UpdateError::Unavailable(format!("{host} cannot be resolved")),
     })
-}
-
-fn advertisement(url: &Url) -> Result<Request<Bytes>, UpdateError> {
-    let request = Request::get(format!("{}{ADVERTISEMENT}", url.as_str().trim_end_matches('/')));
-    request.body(Bytes::new()).map_err(|error| UpdateError::Failed(error.to_string()))
 }
 
 /// An error about a host that a stranger chose: its reason would reveal what is there.

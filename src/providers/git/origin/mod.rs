@@ -1,5 +1,8 @@
 //! Maps keys to origin URLs, and sends HTTP requests to origins.
 
 pub(super) mod client;
+mod discovery;
+mod operation;
+pub(super) mod pool;
 pub(super) mod template;
 pub(super) mod templates;

@@ -177,7 +177,9 @@ impl Template {
         }
         let own = Url::parse(&self.origin).ok()?;
         let is_own = own.host_str().is_some() && own.host_str() == url.host_str() && own.port() == url.port();
-        path.strip_prefix(&self.before).filter(|_| is_own).map(str::to_owned)
+        // Forges ignore the case of owner names.
+        let (before, name) = path.split_at_checked(self.before.len())?;
+        (is_own && before.eq_ignore_ascii_case(&self.before)).then(|| name.to_owned())
     }
 
     /// Whether it is fetched by HTTP.
@@ -355,6 +357,7 @@ mod tests {
         for url in ["https://other.example/a", "https://h.example:81/a", "https://h.example/elsewhere/a"] {
             assert_eq!(name("https://h.example/git/{key}.git", url), None, "{url}");
         }
+        assert_eq!(name("https://h.example/org/{key}.git", "https://h.example/Org/r.git").as_deref(), Some("r"));
         assert_eq!(name("file:///srv/{key}.git", "https://h.example/a"), None);
     }
 

@@ -7,3 +7,4 @@ pub(super) mod stderr;
 pub(super) mod system;
 pub(super) mod tools;
 mod usage;
+pub(super) mod version;

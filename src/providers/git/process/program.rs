@@ -24,13 +24,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue};
-use sha2::{Digest, Sha256};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tracing::{Instrument, Span};
 use url::Url;
 
 use super::{
     ssh::Ssh,
+    stderr::classify,
     tools::{Process, Run, Running, Tools},
 };
 use crate::{
@@ -38,7 +38,10 @@ use crate::{
     provider::{UpdateError, is_shortage},
     providers::{
         credentials::basic,
-        git::origin::template::{Remote, Scheme},
+        git::{
+            config::GitConfig,
+            origin::template::{Remote, Scheme},
+        },
     },
     util::trace,
 };
@@ -48,7 +51,7 @@ const STDOUT_BYTES_KEPT: usize = 8 << 10;
 /// How git reports that a reference was deleted or moved back.
 const DROPPED: [&str; 2] = ["(forced update)", "[deleted]"];
 /// Longest line that is parsed as a whole: longer than the name of any reference.
-const LINE_BYTES_MAX: usize = 128 << 10;
+const LINE_BYTES_MAX: u64 = 128 << 10;
 /// How much of a run's standard error is kept, from its end.
 pub(crate) const STDERR_BYTES_KEPT: usize = 16 << 10;
 
@@ -58,6 +61,8 @@ pub(crate) struct Program {
     pub(crate) tools: Arc<dyn Tools>,
     settings: PathBuf,
     home: PathBuf,
+    /// The system's CA certificates and the private ones, if any are configured.
+    ca_bundle: Option<PathBuf>,
     ssh: Ssh,
     /// How many processes run.
     running: Arc<AtomicU64>,
@@ -84,18 +89,16 @@ impl Process for Counted {
 }
 
 impl Program {
-    /// Writes the settings below `root`. Blocks.
-    pub(crate) fn new(
-        tools: Arc<dyn Tools>,
-        durable: &Durable,
-        root: &Path,
-        stall: Duration,
-        ssh: Ssh,
-    ) -> io::Result<Self> {
+    /// Writes git's configuration below `root`. Blocks.
+    pub(crate) fn new(tools: Arc<dyn Tools>, durable: &Durable, root: &Path, config: &GitConfig) -> io::Result<Self> {
         let (settings, home) = (root.join("gitconfig"), root.join("home"));
         durable.system().create_folder(&home)?;
-        durable.write_new(&settings, settings_text(stall).as_bytes())?;
-        Ok(Self { tools, settings, home, ssh, running: Arc::default() })
+        durable.write_new(&settings, settings_text(config.stall).as_bytes())?;
+        let path = root.join("ca-bundle.pem");
+        let ca_bundle =
+            config.credentials.ca().bundle().map(|pem| durable.write_new(&path, pem.as_bytes()).map(|()| path));
+        let ssh = Ssh::new(config.ssh_config.as_deref());
+        Ok(Self { tools, settings, home, ca_bundle: ca_bundle.transpose()?, ssh, running: Arc::default() })
     }
 
     /// Starts git.
@@ -129,6 +132,8 @@ impl Program {
             .set("GIT_CONFIG_NOSYSTEM", "1")
             .set("GIT_CONFIG_GLOBAL", &self.settings)
             .set("GIT_TERMINAL_PROMPT", "0")
+            // Syncing, cleanup and bundle copies rely on this format, whatever a newer git defaults to.
+            .set("GIT_DEFAULT_REF_FORMAT", "files")
             .set("GIT_ALLOW_PROTOCOL", protocols);
         run
     }
@@ -138,6 +143,9 @@ impl Program {
     pub(crate) fn to_remote<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, remote: &Remote) -> Run {
         let mut run = self.command(args, Some(remote.scheme));
         run.is_proxied = remote.proxied;
+        if let Some(bundle) = &self.ca_bundle {
+            run.set("GIT_SSL_CAINFO", bundle);
+        }
         if remote.scheme == Scheme::Ssh {
             run.set("GIT_SSH_COMMAND", self.ssh.command(remote)).set("GIT_SSH_VARIANT", "ssh");
         }
@@ -179,7 +187,7 @@ impl Program {
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().map(|port| format!(":{port}")));
         let port = port.unwrap_or_default();
         let question = format!("protocol={}\nhost={host}{port}\n\n", url.scheme());
-        let outcome = self.ask(run, question.as_bytes(), STDOUT_BYTES_KEPT).await?;
+        let outcome = self.run_with_input(run, question.into()).await?;
         let said = |name: &str| outcome.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         let header = said("password").map(|password| basic(said("username").unwrap_or_default(), password));
         match header {
@@ -188,25 +196,27 @@ impl Program {
         }
     }
 
-    /// Runs git to its end. Dropping the future kills it.
+    /// Runs git to completion. Dropping the future kills it.
     ///
     /// # Errors
-    /// It cannot be run; whether it succeeded is in the outcome.
+    /// git cannot be started. Its exit status is in the outcome.
     pub(crate) async fn run(&self, run: Run) -> Result<Outcome, UpdateError> {
-        self.ask(run, &[], STDOUT_BYTES_KEPT).await
+        self.run_streaming(run, |_| {}).await
     }
 
-    /// As [`Self::run`], and keeps at most `stdout_bytes` of the output.
-    pub(crate) async fn run_and_keep(&self, run: Run, stdout_bytes: usize) -> Result<Outcome, UpdateError> {
-        self.ask(run, &[], stdout_bytes).await
-    }
-
-    /// As [`Self::run`], with `input` on its standard input.
-    async fn ask(&self, mut run: Run, input: &[u8], stdout_bytes: usize) -> Result<Outcome, UpdateError> {
-        run.has_input = !input.is_empty();
-        let input = stream::once(ready(Ok(Bytes::copy_from_slice(input))));
+    /// Like [`Self::run`], and passes each line of stdout to `on_line`.
+    pub(crate) async fn run_streaming(
+        &self,
+        run: Run,
+        mut on_line: impl FnMut(&[u8]) + Send,
+    ) -> Result<Outcome, UpdateError> {
         let span = trace::span_within!("git", command = ?run.arguments.first());
-        self.ask_in(run, input, stdout_bytes).instrument(span).await
+        self.execute(run, stream::empty(), &mut on_line).instrument(span).await
+    }
+
+    /// Like [`Self::run`], with `input` on stdin.
+    pub(crate) async fn run_with_input(&self, run: Run, input: Bytes) -> Result<Outcome, UpdateError> {
+        self.feed(run, stream::once(ready(Ok(input)))).await
     }
 
     /// As [`Self::run`], with `input` on its standard input.
@@ -220,14 +230,14 @@ impl Program {
     ) -> Result<Outcome, UpdateError> {
         run.has_input = true;
         let span = trace::span_within!("git", command = ?run.arguments.first());
-        self.ask_in(run, input, STDOUT_BYTES_KEPT).instrument(span).await
+        self.execute(run, input, &mut |_| {}).instrument(span).await
     }
 
-    async fn ask_in(
+    async fn execute(
         &self,
         run: Run,
         input: impl Stream<Item = Result<Bytes, UpdateError>> + Send,
-        stdout_bytes: usize,
+        on_line: OnLine<'_>,
     ) -> Result<Outcome, UpdateError> {
         let cannot = |error: io::Error| {
             let passes = is_shortage(&error);
@@ -247,15 +257,15 @@ impl Program {
             Ok::<_, UpdateError>(())
         };
         let (written, out, (stderr, drops), status) =
-            tokio::join!(write, digest(stdout, stdout_bytes), complaints(stderr), process.wait());
+            tokio::join!(write, read_stdout(stdout, on_line), complaints(stderr), process.wait());
         written?;
-        let (stdout, digest) = out.map_err(cannot)?;
-        Ok(Outcome { success: status.map_err(cannot)?.success(), stdout, digest, stderr, drops })
+        let stdout = out.map_err(cannot)?;
+        Ok(Outcome { success: status.map_err(cannot)?.success(), stdout, stderr, drops })
     }
 }
 
 /// Passes settings for one run in the environment.
-fn configure(run: &mut Run, settings: Vec<(String, OsString)>) {
+pub(crate) fn configure(run: &mut Run, settings: Vec<(String, OsString)>) {
     run.set("GIT_CONFIG_COUNT", settings.len().to_string());
     for (number, (name, value)) in settings.into_iter().enumerate() {
         run.set(format!("GIT_CONFIG_KEY_{number}"), name).set(format!("GIT_CONFIG_VALUE_{number}"), value);
@@ -271,7 +281,7 @@ fn settings_text(stall: Duration) -> String {
         "# Written at every start; changes are lost.\n\
          [core]\n\tfsync = all\n\tfsyncMethod = fsync\n\thooksPath = /dev/null\n\
          [safe]\n\tdirectory = *\n\
-         [init]\n\tdefaultBranch = main\n\
+         [init]\n\tdefaultBranch = main\n\tdefaultRefFormat = files\n\
          [gc]\n\tauto = 0\n[maintenance]\n\tauto = false\n\
          [fetch]\n\tunpackLimit = 1\n\tfsckObjects = false\n\
          [transfer]\n\tfsckObjects = false\n\tbundleURI = false\n\
@@ -287,45 +297,29 @@ pub(crate) struct Outcome {
     pub(crate) success: bool,
     /// The beginning of its standard output.
     pub(crate) stdout: String,
-    /// A hash of its whole standard output, without the targets of symbolic references other than
-    /// HEAD. A mirror has those as plain references with the resolved object.
-    pub(crate) digest: [u8; 32],
     /// The end of its standard error.
     pub(crate) stderr: String,
     /// Whether it reported a reference that was deleted, or moved to something that is not newer.
     pub(crate) drops: bool,
 }
 
-async fn digest(mut from: impl AsyncRead + Unpin, bytes_kept: usize) -> io::Result<(String, [u8; 32])> {
-    let (mut kept, mut hash, mut buffer) = (Vec::new(), Sha256::new(), vec![0; 16 << 10]);
-    let mut line = Vec::new();
-    loop {
-        match from.read(&mut buffer).await? {
-            0 => {
-                hash.update(&line);
-                return Ok((String::from_utf8_lossy(&kept).into_owned(), hash.finalize().into()));
-            }
-            read => {
-                for part in buffer[..read].split_inclusive(|byte| *byte == b'\n') {
-                    line.extend_from_slice(part);
-                    if line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {
-                        if !is_symbolic(&line) {
-                            hash.update(&line);
-                        }
-                        line.clear();
-                    }
-                }
-                let room = bytes_kept - kept.len();
-                kept.extend_from_slice(&buffer[..read.min(room)]);
-            }
-        }
+impl Outcome {
+    /// Turns a non-zero exit status into an error.
+    pub(crate) fn checked(self) -> Result<Self, UpdateError> {
+        if self.success { Ok(self) } else { Err(classify(&self.stderr)) }
     }
 }
 
-/// Whether this line of `ls-remote --symref` has the target of a symbolic reference other than
-/// HEAD.
-fn is_symbolic(line: &[u8]) -> bool {
-    line.starts_with(b"ref: ") && !line.ends_with(b"\tHEAD\n")
+type OnLine<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
+
+/// Passes each line to `on_line`, and returns the first [`STDOUT_BYTES_KEPT`] bytes.
+async fn read_stdout(stdout: impl AsyncRead + Unpin, on_line: OnLine<'_>) -> io::Result<String> {
+    let (mut stdout, mut kept, mut line) = (BufReader::new(stdout), Vec::new(), Vec::new());
+    while (&mut stdout).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+        on_line(&line);
+        kept.extend(line.drain(..).take(STDOUT_BYTES_KEPT - kept.len()));
+    }
+    Ok(String::from_utf8_lossy(&kept).into_owned())
 }
 
 /// The last [`STDERR_BYTES_KEPT`] bytes of a stream, up to its end or an error.

@@ -98,11 +98,11 @@ mod tests {
     use super::*;
     use crate::{
         durable::testing::SmallDisk,
-        providers::{git::process::system::System, testing::alone},
+        providers::{GitConfig, git::process::system::System, testing::alone},
     };
 
     fn tools() -> Arc<dyn Tools> {
-        Arc::new(System::new("git".into(), None, false).unwrap())
+        Arc::new(System::new(&GitConfig::new("", ""), false).unwrap())
     }
 
     /// The progress that is reported within some seconds while `program` runs in place of git.

@@ -5,30 +5,43 @@
 //! with which these messages have been the same for years. Lines that begin with `remote:` come
 //! from the other side and are ignored.
 
+use http::StatusCode;
+
 use crate::{provider::UpdateError, providers::credentials::scrub};
 
 /// Longest part of git's messages that is passed on.
 const MESSAGE_CHARS_MAX: usize = 600;
 
-/// The origin has no such repository, or does not show it to us: hosts give the same answer for
-/// private ones.
-const MISSING: &[&str] = &[
-    "not found",
-    "does not appear to be a git repository",
-    "does not exist",
-    "not valid: is this a git repository?",
-    "terminal prompts disabled",
+/// The origin has no such repository.
+const MISSING: &[&str] = &["not found", "does not appear to be a git repository", "does not exist"];
+
+/// Words that show that something other than the repository is missing.
+const NOT_MISSING: &[&str] = &["could not resolve", "rpc failed", "unable to access", "object", "command", "packfile"];
+
+/// The origin wants credentials, rejects them, or shows a sign-in page.
+const DENIED: &[&str] = &[
     "could not read username",
     "could not read password",
     "authentication failed",
-    "returned error: 401",
-    "returned error: 404",
-    "returned error: 410",
-    "returned error: 451",
+    "not valid: is this a git repository?",
+    "not valid: could not determine hash algorithm",
+    "permission denied (",
+    "too many authentication failures",
 ];
 
-/// Words that look like the ones above but come from a failure of the network or of this machine.
-const NOT_MISSING: &[&str] = &["could not resolve", "rpc failed", "object", "no space left"];
+/// The origin is up, but will not serve an object by id. Some servers report that only as a status.
+const OBJECT_REFUSED: &[&str] = &[
+    "not our ref",
+    "remote error:",
+    "unadvertised object",
+    "couldn't find remote ref",
+    "cannot obtain needed object",
+    "rpc failed; http 400",
+    "rpc failed; http 404",
+    "rpc failed; http 500",
+];
+
+const DISK_FULL: &[&str] = &["no space left", "quota exceeded"];
 
 /// The origin may answer later.
 const TEMPORARY: &[&str] = &[
@@ -53,6 +66,7 @@ const TEMPORARY: &[&str] = &[
     "proxy connect aborted",
     "transfer closed",
     "operation too slow",
+    "remote error:",
 ];
 
 /// This machine lacks open files, processes or memory.
@@ -67,67 +81,90 @@ const SHORTAGE: &[&str] = &[
     "unable to create threaded",
 ];
 
-/// Whether git failed for want of open files, processes or memory. That is temporary, and not the
-/// mirror's fault.
-pub(crate) fn is_shortage(stderr: &str) -> bool {
-    let mut own = stderr.lines().map(|line| line.trim().to_ascii_lowercase());
-    own.any(|line| !line.starts_with("remote:") && SHORTAGE.iter().any(|words| line.contains(words)))
-}
-
-/// Classifies a failure by git's standard error.
+/// Classifies a failure. One with an [HTTP status](http_status) is `Unavailable` here, because git does not print the
+/// headers that tell a denial from a rate limit.
 pub(crate) fn classify(stderr: &str) -> UpdateError {
-    let own: Vec<&str> = stderr.lines().map(str::trim).filter(|line| !line.starts_with("remote:")).collect();
-    let says = |line: &str, words: &[&str]| {
-        let line = line.to_ascii_lowercase();
-        words.iter().any(|word| line.contains(word))
+    let is_missing = |line: String| {
+        (line.starts_with("fatal:") || line.starts_with("error:"))
+            && contains_any(&line, MISSING)
+            && !contains_any(&line, NOT_MISSING)
     };
-    // Without the result of each reference, of which there may be very many, and the frames that ssh draws.
-    let tells = |line: &&str| !line.contains(" -> ") && !line.starts_with('@');
-    let message = message(&own.iter().copied().filter(tells).collect::<Vec<_>>());
-    if own.iter().any(|line| is_full_disk(line)) {
-        return UpdateError::NoRoom(message);
+    let message = message(stderr);
+    if mentions(stderr, DISK_FULL) {
+        UpdateError::NoRoom(message)
+    } else if is_shortage(stderr) {
+        UpdateError::Unavailable(message)
+    } else if mentions(stderr, DENIED) {
+        UpdateError::Denied(message)
+    } else if own_lines(stderr).map(normalize).any(is_missing) {
+        UpdateError::NotFound
+    } else if mentions(stderr, TEMPORARY) {
+        UpdateError::Unavailable(message)
+    } else {
+        UpdateError::Failed(message)
     }
-    if is_shortage(stderr) {
-        return UpdateError::Unavailable(message);
-    }
-    // Hosts say the last over ssh.
-    let fatal = |line: &&&str| ["fatal:", "error:", "ERROR:"].iter().any(|begin| line.starts_with(begin));
-    if own.iter().filter(fatal).any(|line| says(line, MISSING) && !says(line, NOT_MISSING)) {
-        return UpdateError::NotFound;
-    }
-    if own.iter().any(|line| says(line, TEMPORARY)) {
-        return UpdateError::Unavailable(message);
-    }
-    UpdateError::Failed(message)
 }
 
-/// The status in the message of a failure, if the origin may have sent a `Retry-After` with it,
-/// which git does not pass on.
-pub(crate) fn may_say_when(message: &str) -> Option<u16> {
-    [403, 429, 503].into_iter().find(|status| message.contains(&format!("returned error: {status}")))
+/// Returns the HTTP status in the message of a classified failure.
+pub(crate) fn http_status(message: &str) -> Option<StatusCode> {
+    message.rsplit_once("returned error: ")?.1.get(..3)?.parse().ok()
 }
 
-/// Whether this machine has no space left.
-fn is_full_disk(message: &str) -> bool {
-    ["No space left", "quota exceeded"].iter().any(|words| message.contains(words))
+/// Returns whether git ran out of file descriptors, processes or memory, which says nothing about the mirror.
+pub(crate) fn is_shortage(stderr: &str) -> bool {
+    mentions(stderr, SHORTAGE)
 }
 
-/// Whether the message of a failure reports a redirect, which git does not follow here.
-pub(crate) fn is_redirect(message: &str) -> bool {
-    ["301", "302", "303", "307", "308"].iter().any(|status| message.contains(&format!("returned error: {status}")))
+/// Returns whether a fetch by id failed because the origin does not serve the object.
+pub(crate) fn is_object_refused(stderr: &str) -> bool {
+    mentions(stderr, OBJECT_REFUSED)
 }
 
-/// Whether a reference could not be changed together with others, because one needs a directory
-/// where another is a file.
+/// Returns whether a transaction failed because one reference needs a directory where another is a file.
 pub(crate) fn is_reference_conflict(stderr: &str) -> bool {
-    ["cannot lock ref", "cannot create", "conflicts with", "cannot process"].iter().any(|word| stderr.contains(word))
+    mentions(stderr, &["cannot lock ref", "cannot create", "conflicts with", "cannot process"])
 }
 
-fn message(lines: &[&str]) -> String {
-    let text = lines.iter().filter(|line| !line.is_empty()).copied().collect::<Vec<_>>().join("; ");
-    let printable = |c: char| if c.is_control() { ' ' } else { c };
-    let text: String = scrub(&text).chars().map(printable).take(MESSAGE_CHARS_MAX).collect();
-    if text.is_empty() { "git failed without a word".to_owned() } else { format!("git: {text}") }
+fn mentions(stderr: &str, phrases: &[&str]) -> bool {
+    own_lines(stderr).any(|line| contains_any(&normalize(line), phrases))
+}
+
+fn contains_any(line: &str, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| line.contains(phrase))
+}
+
+/// Skips the remote's messages, the report of a fetch, and the frames around ssh's warnings.
+fn own_lines(stderr: &str) -> impl Iterator<Item = &str> {
+    let is_noise =
+        |line: &str| line.contains(" -> ") || ["remote:", "From ", "@"].iter().any(|start| line.starts_with(start));
+    stderr.lines().map(str::trim).filter(move |line| !line.is_empty() && !is_noise(line))
+}
+
+/// Converts a line to lower case and removes URLs and paths, because a repository's name may contain any phrase.
+fn normalize(mut line: &str) -> String {
+    let mut text = String::new();
+    while let Some((before, rest)) = line.split_once(" '")
+        && let Some((quoted, after)) = rest.split_once('\'')
+    {
+        text.extend([before, " '", if quoted.contains('/') { "" } else { quoted }, "'"]);
+        line = after;
+    }
+    text.push_str(line);
+    text.split(' ').filter(|word| !word.contains('/')).collect::<Vec<_>>().join(" ").to_ascii_lowercase()
+}
+
+fn message(stderr: &str) -> String {
+    let text = scrub(&own_lines(stderr).collect::<Vec<_>>().join("; "));
+    let mut text: Vec<char> = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if text.len() > MESSAGE_CHARS_MAX {
+        // The cause follows the URL, so the end is kept too.
+        text.splice(MESSAGE_CHARS_MAX / 2..text.len() - MESSAGE_CHARS_MAX / 2, ['…']);
+    }
+    if text.is_empty() {
+        "git failed without an error message".to_owned()
+    } else {
+        format!("git: {}", String::from_iter(text))
+    }
 }
 
 #[cfg(test)]
@@ -142,11 +179,23 @@ mod tests {
             "ERROR: Repository not found.\nfatal: Could not read from remote repository.\n",
             "fatal: '/srv/git/x' does not appear to be a git repository\nfatal: Could not read from remote repository.\n",
             "fatal: repository '/srv/git/x' does not exist\n",
+            "fatal: repository 'https://x/org/objectbox.git/' not found\n",
+            "fatal: '/srv/out of memory' does not appear to be a git repository\n",
+            "fatal: Project not found: org/objectbox\n",
+        ] {
+            assert!(matches!(classify(stderr), UpdateError::NotFound), "{stderr}");
+        }
+    }
+
+    #[test]
+    fn rejected_credentials_are_not_a_deletion() {
+        for stderr in [
+            "git@x: Permission denied (publickey).\nfatal: Could not read from remote repository.\n",
             "fatal: could not read Username for 'https://github.com': terminal prompts disabled\n",
             "fatal: Authentication failed for 'https://github.com/a/b.git/'\n",
             "fatal: https://example.com/x/info/refs not valid: is this a git repository?\n",
         ] {
-            assert!(matches!(classify(stderr), UpdateError::NotFound), "{stderr}");
+            assert!(matches!(classify(stderr), UpdateError::Denied(_)), "{stderr}");
         }
     }
 
@@ -159,6 +208,8 @@ mod tests {
             "error: RPC failed; HTTP 502 curl 22 The requested URL returned error: 502\nfatal: early EOF\n",
             "error: RPC failed; HTTP 404 curl 22 The requested URL returned error: 404\nfatal: expected 'packfile'\n",
             "fatal: the remote end hung up unexpectedly\n",
+            "fatal: unable to access 'https://x/y/': certificate file does not exist\n",
+            "fatal: remote error: service is down for maintenance\n",
         ] {
             assert!(matches!(classify(stderr), UpdateError::Unavailable(_)), "{stderr}");
         }
@@ -167,12 +218,13 @@ mod tests {
     #[test]
     fn a_status_that_may_come_with_a_retry_time_is_recognized() {
         for status in [403, 429, 503] {
-            let stderr =
-                format!("fatal: unable to access 'https://x/y/': The requested URL returned error: {status}\n");
+            let stderr = format!(
+                "fatal: unable to access 'https://x/{status:0900}/': The requested URL returned error: {status}\n"
+            );
             let UpdateError::Unavailable(message) = classify(&stderr) else { panic!("{stderr}") };
-            assert_eq!(may_say_when(&message), Some(status));
+            assert_eq!(http_status(&message).unwrap(), status);
         }
-        assert_eq!(may_say_when("git: fatal: the requested URL returned error: 500"), None);
+        assert_eq!(http_status("git: fatal: early EOF"), None);
     }
 
     #[test]

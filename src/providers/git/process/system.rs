@@ -1,5 +1,5 @@
 //! The machine's own git, its loopback interface, and its way to origins.
-//!
+
 use std::{
     ffi::OsString,
     io,
@@ -11,27 +11,28 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::BodyExt;
-use reqwest::redirect::Policy;
 use tokio::process::Command;
-use tracing::Span;
 
 use super::{
     tools::{Process, Run, Running, Tools, Usage},
     usage,
+    version::GitVersion,
 };
 use crate::{
-    provider::{Body, body},
+    provider::Body,
     providers::{
-        client::client,
-        git::config::GitError,
+        git::{
+            config::{GitConfig, GitError},
+            origin::pool::ConnectionPool,
+        },
         programs::{Group, Port, Supervisor, listen},
     },
-    util::trace,
 };
 
 /// The environment variables that git gets: how to find programs, certificates and proxies.
 const PASSED_ON: &[&str] = &["PATH", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "GIT_EXEC_PATH"];
+/// git's CA variables default to those that the node's own HTTP client reads.
+const CA_DEFAULTS: [(&str, &str); 2] = [("GIT_SSL_CAINFO", "SSL_CERT_FILE"), ("GIT_SSL_CAPATH", "SSL_CERT_DIR")];
 /// How to reach origins: proxies, and a program that holds the keys for ssh.
 const OF_ORIGINS: &[&str] =
     &["SSH_AUTH_SOCK", "http_proxy", "https_proxy", "all_proxy", "no_proxy", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
@@ -41,27 +42,25 @@ const OF_ORIGINS: &[&str] =
 pub(crate) struct System {
     program: PathBuf,
     supervisor: Option<Supervisor>,
+    connections: ConnectionPool,
 }
 
 impl System {
-    /// Checks that git is installed, with the parts that distributions put into separate packages.
-    /// Blocks.
+    /// Checks that git is recent enough, and has the helper programs that some distributions package separately. Blocks.
     ///
     /// # Errors
-    /// It is not, or there is no pipe to a supervisor.
-    pub(crate) fn new(program: PathBuf, supervisor: Option<PathBuf>, speaks_http: bool) -> Result<Self, GitError> {
-        let failed = |error| GitError::Program { program: program.clone(), error };
-        let output = std::process::Command::new(&program).arg("--exec-path").output().map_err(failed)?;
-        if !output.status.success() {
-            return Err(failed(io::Error::other(format!("it ended with {}", output.status))));
-        }
-        let folder = PathBuf::from(String::from_utf8_lossy(&output.stdout).trim());
+    /// A check fails, or the pipe to the supervisor cannot be created.
+    pub(crate) fn new(config: &GitConfig, speaks_http: bool) -> Result<Self, GitError> {
+        let failed = |error| GitError::Program { program: config.program.clone(), error };
+        check_version(&query(&config.program, "--version").map_err(failed)?)?;
+        let folder = PathBuf::from(query(&config.program, "--exec-path").map_err(failed)?);
         let parts = [("git-http-backend", true), ("git-remote-https", speaks_http)];
         if let Some((part, _)) = parts.into_iter().find(|(part, needed)| *needed && !folder.join(part).exists()) {
             return Err(GitError::Incomplete { part, folder });
         }
-        let supervisor = supervisor.map(Supervisor::new).transpose().map_err(failed)?;
-        Ok(Self { program, supervisor })
+        let supervisor = config.supervisor.clone().map(Supervisor::new).transpose().map_err(failed)?;
+        let connections = ConnectionPool::new(config.credentials.ca().clone());
+        Ok(Self { program: config.program.clone(), supervisor, connections })
     }
 }
 
@@ -72,7 +71,9 @@ impl Tools for System {
             Some(supervisor) => supervisor.command(&self.program),
             None => Command::new(&self.program),
         };
-        command.args(&run.arguments).env_clear().envs(passed_on(PASSED_ON));
+        command.args(&run.arguments).env_clear();
+        command.envs(CA_DEFAULTS.iter().filter_map(|(name, from)| Some((name, std::env::var_os(from)?))));
+        command.envs(passed_on(PASSED_ON));
         if run.is_proxied {
             command.envs(passed_on(OF_ORIGINS));
         }
@@ -107,16 +108,7 @@ impl Tools for System {
     }
 
     async fn ask(&self, request: Request<Bytes>, addresses: &[SocketAddr]) -> Result<Response<Body>, String> {
-        let mut client = client().redirect(Policy::none()).user_agent("git/2 (datad-gossip)");
-        if !addresses.is_empty() {
-            client = client.resolve_to_addrs(request.uri().host().unwrap_or_default(), addresses);
-        }
-        let said = |error: reqwest::Error| error.without_url().to_string();
-        let (mut parts, sent) = request.into_parts();
-        trace::pass_on(&Span::current(), &mut parts.headers);
-        let request = client.build().map_err(said)?.request(parts.method, parts.uri.to_string()).headers(parts.headers);
-        let answer = request.body(sent).send().await.map_err(said)?;
-        Ok(Response::from(answer).map(|answer| body(answer.map_err(reqwest::Error::without_url))))
+        self.connections.send(request, addresses).await
     }
 }
 
@@ -125,6 +117,27 @@ impl Process for Group {
     async fn wait(&mut self) -> io::Result<ExitStatus> {
         Self::wait(self).await
     }
+}
+
+fn query(program: &Path, option: &str) -> io::Result<String> {
+    let output = std::process::Command::new(program).arg(option).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("{option} failed with {}", output.status)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn check_version(output: &str) -> Result<(), GitError> {
+    match GitVersion::parse(output) {
+        Some(found) if found < GitVersion::MINIMUM => return Err(GitError::TooOld { found }),
+        Some(found) => {
+            for feature in found.missing_features() {
+                tracing::warn!("git {found} lacks {feature}; upgrade to git {} or later", GitVersion::RECOMMENDED);
+            }
+        }
+        None => tracing::warn!(output, "cannot determine git's version; {} or later is required", GitVersion::MINIMUM),
+    }
+    Ok(())
 }
 
 /// Those of these variables that this process has.

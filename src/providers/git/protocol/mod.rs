@@ -1,5 +1,8 @@
 //! Parsers and encoders for git's wire formats. Pure.
 
+pub(super) mod advertisement;
 pub(super) mod cgi;
+pub(super) mod listing;
 pub(super) mod packets;
+pub(super) mod ref_filter;
 pub(super) mod references;

@@ -1,7 +1,7 @@
 //! git's packet lines (gitprotocol-common(5)) and the requests of protocol version 2 that are made
 //! of them (gitprotocol-v2(5)). Pure.
 
-use std::io::Read;
+use std::{borrow::Cow, io::Read};
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
@@ -14,6 +14,8 @@ use crate::provider::Body;
 /// more.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const ARGUMENTS_MAX: usize = 20_000;
+/// The name of a command is expected within this many bytes.
+const CAPABILITIES_BYTES_MAX: u64 = 4 << 10;
 /// Longest text of one packet; git allows a little more.
 const TEXT_BYTES_MAX: usize = 60_000;
 /// Bytes of the length that a packet begins with.
@@ -95,17 +97,25 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    /// Parses the body of `request`. `None`: it is not a command, or too long to be parsed.
+    /// Parses the body of `request`. Returns `None` if it is not a command, or is too long.
     pub(crate) fn read(request: &Parts, body: &[u8]) -> Option<Self> {
-        match request.headers.get(header::CONTENT_ENCODING).map(http::HeaderValue::as_bytes) {
-            None => Self::parse(body),
-            Some(b"gzip" | b"x-gzip") => {
-                let mut unpacked = Vec::new();
-                GzDecoder::new(body).take(REQUEST_BYTES_MAX + 1).read_to_end(&mut unpacked).ok()?;
-                Self::parse(&unpacked).filter(|_| unpacked.len() as u64 <= REQUEST_BYTES_MAX)
+        Self::parse(
+            &decode(request, body, REQUEST_BYTES_MAX + 1).filter(|body| body.len() as u64 <= REQUEST_BYTES_MAX)?,
+        )
+    }
+
+    /// Returns the name of the command without parsing its arguments. It is empty for the lone flush with which git
+    /// probes a server before a large request.
+    pub(crate) fn name_in(request: &Parts, body: &[u8]) -> Option<String> {
+        let start = decode(request, body, CAPABILITIES_BYTES_MAX)?;
+        let mut rest = &start[..];
+        while let (Packet::Data(line), after) = first(rest)? {
+            if let Some(name) = line.strip_prefix(b"command=") {
+                return String::from_utf8(name.trim_ascii_end().to_vec()).ok();
             }
-            Some(_) => None,
+            rest = after;
         }
+        Some(String::new())
     }
 
     fn parse(mut bytes: &[u8]) -> Option<Self> {
@@ -149,6 +159,19 @@ impl Command {
             ["want", "have", "done", "thin-pack", "no-progress", "include-tag", "ofs-delta", "filter"];
         let is_plain = |given: &String| PLAIN.contains(&given.split(' ').next().unwrap_or_default());
         self.has("done") && self.values("want").next().is_some() && self.arguments.iter().all(is_plain)
+    }
+}
+
+/// Undoes the content encoding of a body, decompressing at most `limit` bytes.
+fn decode<'a>(request: &Parts, body: &'a [u8], limit: u64) -> Option<Cow<'a, [u8]>> {
+    match request.headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes) {
+        None => Some(body.into()),
+        Some(b"gzip" | b"x-gzip") => {
+            let mut decoded = Vec::new();
+            GzDecoder::new(body).take(limit).read_to_end(&mut decoded).ok()?;
+            Some(decoded.into())
+        }
+        Some(_) => None,
     }
 }
 

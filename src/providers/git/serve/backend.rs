@@ -29,15 +29,17 @@ use crate::{
         git::{
             mirror::readers::{Readers, Reading},
             process::{
-                program::{Program, tail},
+                program::{Program, configure, tail},
                 stderr::is_shortage,
                 tools::{Input, Output, Process, Run, Running},
             },
             protocol::{
                 cgi::{HEAD_BYTES_MAX, parse_head},
                 packets::{Packet, first, speaks_version_2},
+                ref_filter::HIDDEN_REFS,
                 references::Format,
             },
+            resource::Caller,
         },
         programs::{Asker, Priority, Turn, Turns},
     },
@@ -60,6 +62,7 @@ const VALUE_BYTES_MAX: usize = 1 << 10;
 /// Runs `http-backend`, with a limit on the number at a time.
 #[derive(Debug)]
 pub(crate) struct Backend {
+    pub(super) caller: Caller,
     program: Program,
     durable: Durable,
     turns: Turns,
@@ -67,8 +70,8 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub(crate) fn new(program: Program, durable: Durable, at_once: usize, readers: Readers) -> Self {
-        Self { program, durable, turns: Turns::new(at_once), readers }
+    pub(crate) fn new(caller: Caller, program: Program, durable: Durable, at_once: usize, readers: Readers) -> Self {
+        Self { caller, program, durable, turns: Turns::new(at_once), readers }
     }
 
     /// The priority of a run for this client, if it began now.
@@ -137,6 +140,9 @@ impl Backend {
     async fn run(&self, slot: &Path, service: &str, head: &request::Parts) -> Run {
         let mut run = self.program.command(["http-backend"], None);
         run.has_input = true;
+        if self.caller == Caller::Client {
+            configure(&mut run, vec![("uploadpack.hideRefs".to_owned(), HIDDEN_REFS.into())]);
+        }
         let name = slot.file_name().expect("a slot has a name").to_string_lossy();
         run.set("GIT_PROJECT_ROOT", slot.parent().expect("a slot has a parent"))
             .set("GIT_HTTP_EXPORT_ALL", "1")

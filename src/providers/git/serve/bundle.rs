@@ -40,8 +40,6 @@ use crate::{
 const RECORD: &str = "datad-bundle";
 /// Longest name of a bundle, with the end of its line.
 const NAME_BYTES_MAX: u64 = 100;
-/// The longest list of references before a pack: some hundred thousand.
-pub(crate) const HEAD_BYTES_MAX: usize = 8 << 20;
 /// git is told only of larger bundles: it fetches the others as quickly with one request less.
 const OFFERED_BYTES_MIN: u64 = 1 << 20;
 /// Longest request for bundles, and longest list of what a server can do.

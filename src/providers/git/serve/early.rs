@@ -66,17 +66,21 @@ impl Git {
         key: &Key,
         request: Request<Bytes>,
     ) -> Result<Option<Response<Body>>, ServeError> {
-        // The references that a client is sent must be in the mirror later: so the origin is asked
-        // even where its answer is not needed yet.
-        let Some(advertised) = self.mirrors.advertised(key).await else { return Ok(None) };
         let (parts, sent) = request.into_parts();
         if parts.method == Method::GET {
-            let empty_repository = self.empty_repository(advertised.references.format).await?;
-            let request = Request::from_parts(parts, full(sent));
-            return self.backend.exchange(&empty_repository, "/info/refs", request).await.map(Some);
+            let Some(format) = self.mirrors.pending_format(key).await else { return Ok(None) };
+            let repository = self.empty_repository(format).await?;
+            return self
+                .backend
+                .exchange(&repository, "/info/refs", Request::from_parts(parts, full(sent)))
+                .await
+                .map(Some);
         }
-        let command = Command::read(&parts, &sent).filter(|command| command.name == "ls-refs");
-        Ok(command.map(|command| result(body(StreamBody::new(references(advertised, Answer::to(&command)))))))
+        let Some(command) = Command::read(&parts, &sent).filter(|command| command.name == "ls-refs") else {
+            return Ok(None);
+        };
+        let advertised = self.mirrors.pending_references(key).await;
+        Ok(advertised.map(|advertised| result(body(StreamBody::new(references(advertised, Answer::to(&command)))))))
     }
 
     /// An empty repository, which is made when it is first needed: git's capabilities are the same

@@ -8,6 +8,7 @@ mod peers;
 mod pruning;
 mod serving;
 mod trouble;
+mod validation;
 
 use std::{
     collections::BTreeSet,

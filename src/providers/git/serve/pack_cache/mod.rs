@@ -39,7 +39,7 @@ use super::backend::{AHEAD_BYTES_MAX, Backend};
 use crate::{
     durable::Durable,
     provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, full},
-    providers::programs::Priority,
+    providers::{git::resource::Caller, programs::Priority},
     util::{body::buffer_prefix, trace},
 };
 
@@ -58,6 +58,7 @@ const FREE_SHARE: u64 = 10;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Same {
     slot: PathBuf,
+    caller: Caller,
     hash: [u8; 32],
 }
 
@@ -65,6 +66,7 @@ impl Same {
     /// Of a request for the mirror in `slot`, which has `version`.
     pub(crate) fn new<'b>(
         slot: &Path,
+        caller: Caller,
         version: DataVersion,
         service: &str,
         head: &Parts,
@@ -82,7 +84,7 @@ impl Same {
             hash.update(part);
         }
         body.into_iter().for_each(|piece| hash.update(piece));
-        Self { slot: slot.to_owned(), hash: hash.finalize().into() }
+        Self { slot: slot.to_owned(), caller, hash: hash.finalize().into() }
     }
 }
 
@@ -169,7 +171,7 @@ impl PackCache {
         let start = buffer_prefix(rest, AHEAD_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
         let (same, sent) = match (start.into_bytes(), version) {
             (Ok(bytes), Some(version)) if self.0.limit > 0 => {
-                let same = Same::new(&slot, version, service, &head, std::iter::once(&bytes[..]));
+                let same = Same::new(&slot, backend.caller, version, service, &head, std::iter::once(&bytes[..]));
                 (Some(same), full(bytes))
             }
             (Ok(bytes), _) => (None, full(bytes)),

@@ -61,7 +61,7 @@ impl Fixture {
 
 fn same(slot: &str) -> Same {
     let (head, ()) = http::Request::new(()).into_parts();
-    Same::new(Path::new(slot), DataVersion::of_unknown_age("x"), "/git-upload-pack", &head, [])
+    Same::new(Path::new(slot), Caller::Client, DataVersion::of_unknown_age("x"), "/git-upload-pack", &head, [])
 }
 
 fn content(length: usize) -> Bytes {

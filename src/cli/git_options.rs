@@ -1,0 +1,105 @@
+//! The options that control how fresh git mirrors are, and what they contain.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use clap::{Args, ValueEnum};
+use datad_gossip::{
+    provider::StalePolicy,
+    providers::{Git, GitError},
+};
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
+
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MirrorOptions {
+    /// With --git: how long references are listed without checking the origin, for all keys or by key prefix, such as
+    /// `10s,vendor/=1h`. The longest prefix applies [default: 0s, so that every listing is current]
+    #[arg(long, env = "DATAD_GIT_MAX_AGE", value_name = "[PREFIX=]TIME", num_args = 1.., value_delimiter = ',')]
+    #[serde(default, deserialize_with = "one_or_many")]
+    git_max_age: Option<Vec<MaxAge>>,
+    /// With --git: how to respond to a listing when the origin cannot be checked [default: serve]
+    #[arg(long, env = "DATAD_GIT_STALE", value_name = "POLICY")]
+    git_stale: Option<Stale>,
+    /// With --git: reference prefixes to keep out of mirrors, such as `refs/pull/`. Use the same ones on all nodes
+    #[arg(long, env = "DATAD_GIT_EXCLUDE_REFS", value_name = "PREFIX", num_args = 1.., value_delimiter = ',')]
+    git_exclude_refs: Option<Vec<String>>,
+    /// With --git: fetch a requested commit by id if no advertised reference reaches it [default: true]
+    #[arg(long, env = "DATAD_GIT_FETCH_BY_ID", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    git_fetch_by_id: Option<bool>,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Stale {
+    /// List the mirror's references, which may lack recent pushes
+    Serve,
+    /// Respond with 503
+    Refuse,
+}
+
+impl MirrorOptions {
+    /// Applies the options to a provider.
+    pub(crate) fn apply(&self, mut git: Git) -> Result<Git, GitError> {
+        for MaxAge { prefix, age } in self.git_max_age.iter().flatten() {
+            git = git.with_max_age(prefix, *age);
+        }
+        for prefix in self.git_exclude_refs.iter().flatten() {
+            git = git.without_refs(prefix)?;
+        }
+        if self.git_stale == Some(Stale::Refuse) {
+            git = git.with_stale_policy(StalePolicy::Refuse);
+        }
+        Ok(git.with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
+    }
+}
+
+/// Accepts `"10s"` in a config file as well as `["10s", "vendor/=1h"]`.
+fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<MaxAge>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a time such as \"10s\", or a list such as [\"10s\", \"my-org/=1m\"]")]
+    enum Values {
+        One(String),
+        Many(Vec<String>),
+    }
+    let values = match Values::deserialize(deserializer)? {
+        Values::One(value) => vec![value],
+        Values::Many(values) => values,
+    };
+    values.iter().map(|value| value.parse()).collect::<Result<_, _>>().map(Some).map_err(D::Error::custom)
+}
+
+/// One value of `--git-max-age`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "String")]
+struct MaxAge {
+    prefix: String,
+    age: Duration,
+}
+
+impl FromStr for MaxAge {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (prefix, age) = text.split_once('=').unwrap_or(("", text));
+        let prefix = prefix.trim();
+        if prefix.contains('*') || prefix.starts_with('/') {
+            return Err(format!("{prefix} is not a key prefix; write it like my-org/"));
+        }
+        let age = humantime::parse_duration(age.trim());
+        let age = age.map_err(|error| format!("expected a time such as 10s or my-org/=1m: {error}"))?;
+        Ok(Self { prefix: prefix.to_owned(), age })
+    }
+}
+
+impl fmt::Display for MaxAge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.prefix.is_empty() { "" } else { "=" };
+        write!(f, "{}{separator}{}", self.prefix, humantime::format_duration(self.age))
+    }
+}
+
+impl From<MaxAge> for String {
+    fn from(max_age: MaxAge) -> Self {
+        max_age.to_string()
+    }
+}

@@ -1,0 +1,84 @@
+//! The maximum age of each request. Only reference listings have one; objects are named by their hash. Pure.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use http::request::Parts;
+
+use super::{
+    path::{self, GitRequest},
+    protocol::packets::{Command, speaks_version_2},
+};
+use crate::{
+    key::Key,
+    provider::{Freshness, StalePolicy},
+};
+
+/// The operator's settings for reference listings.
+#[derive(Debug, Default)]
+pub(super) struct FreshnessPolicy {
+    /// By key prefix. Zero for keys that match none.
+    pub(super) max_ages: BTreeMap<String, Duration>,
+    pub(super) stale: StalePolicy,
+}
+
+impl FreshnessPolicy {
+    pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
+        if !is_listing(request, body) {
+            return Freshness::Any;
+        }
+        // Among the prefixes of one key, the longest sorts last.
+        let longest = self.max_ages.iter().rfind(|(prefix, _)| key.as_str().starts_with(*prefix));
+        Freshness::MaxAge(longest.map_or(Duration::ZERO, |(_, max_age)| *max_age), self.stale)
+    }
+}
+
+fn is_listing(request: &Parts, body: &[u8]) -> bool {
+    match path::classify(&request.method, request.uri.path(), request.uri.query()) {
+        // In version 2, this only lists capabilities.
+        GitRequest::Advertisement => !speaks_version_2(request),
+        // A request that is too long to inspect may be a listing.
+        GitRequest::UploadPack if speaks_version_2(request) => {
+            Command::name_in(request, body).is_none_or(|name| name == "ls-refs")
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+    use crate::providers::testing::key;
+
+    #[test]
+    fn only_listings_have_a_maximum_age_and_the_longest_prefix_sets_it() {
+        let max_ages =
+            [("a/", 9), ("a/b", 3)].map(|(prefix, age)| (prefix.to_owned(), Duration::from_secs(age))).into();
+        let policy = FreshnessPolicy { max_ages, stale: StalePolicy::Refuse };
+        for (name, version, body, expected) in [
+            ("x", 0, None, Some(0)),
+            ("a/c", 1, None, Some(9)),
+            ("x", 2, None, None),
+            ("a/b", 2, Some("000cagent=x\n0014command=ls-refs\n0000"), Some(3)),
+            ("x", 2, Some("0011command=fetch0001"), None),
+            ("x", 2, Some("0000"), None),
+            ("x", 2, Some(""), Some(0)),
+            ("x", 0, Some("000bwant 1\n0000"), None),
+        ] {
+            let request = match body {
+                None => Request::get("/x/info/refs?service=git-upload-pack"),
+                Some(_) => Request::post("/x/git-upload-pack"),
+            };
+            let (request, ()) =
+                request.header("git-protocol", format!("version={version}")).body(()).unwrap().into_parts();
+            let expected =
+                expected.map_or(Freshness::Any, |age| Freshness::MaxAge(Duration::from_secs(age), policy.stale));
+            assert_eq!(
+                policy.of(&key(name), &request, body.unwrap_or_default().as_bytes()),
+                expected,
+                "{version} {body:?}"
+            );
+        }
+    }
+}

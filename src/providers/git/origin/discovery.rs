@@ -1,0 +1,147 @@
+//! Reference discovery (gitprotocol-http(5)) without a git process: one GET on a pooled connection.
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::BodyExt;
+use url::Url;
+
+use super::{
+    client::{OriginClient, SIGN_IN},
+    template::Remote,
+};
+use crate::{
+    provider::{Admission, Body, UpdateError},
+    providers::{
+        git::protocol::{
+            advertisement::{AdvertisementParser, MEDIA_TYPE, Stage, is_dumb_advertisement},
+            listing::{Listing, ListingBuilder, Source},
+            ref_filter::RefFilter,
+        },
+        origin_error::OriginError,
+    },
+};
+
+/// The path and query of the request, relative to the repository.
+pub(super) const INFO_REFS: &str = "/info/refs?service=git-upload-pack";
+/// Enough of a dumb server's response to recognize its first line.
+const SNIFF_BYTES: usize = 128;
+
+impl OriginClient {
+    /// Lists the references of `remote`. Returns `None` if it is not a smart HTTP server, so that git has to do it.
+    ///
+    /// # Errors
+    /// The request failed, or the response has an error status.
+    pub(crate) async fn list(&self, remote: &Remote, filter: &RefFilter) -> Result<Option<Listing>, UpdateError> {
+        if !remote.scheme.is_http() {
+            return Ok(None);
+        }
+        let response = self.discover_checked(remote).await?;
+        if !is_smart(&response) {
+            return Ok(None);
+        }
+        let mut builder = ListingBuilder::new(filter, Source::Origin);
+        let (mut body, mut parser, mut stage) = (response.into_body(), AdvertisementParser::default(), Stage::Start);
+        while let Some(chunk) = next_chunk(&mut body).await? {
+            let Ok(reached) = parser.push(&chunk, |line| _ = builder.push(line)) else { return Ok(None) };
+            stage = reached;
+        }
+        Ok((stage == Stage::Complete).then(|| builder.finish()))
+    }
+
+    /// Checks that `remote` really is a repository. git takes a web page without a newline for an empty repository on a
+    /// dumb server, and fetching from that would delete every reference of a mirror.
+    ///
+    /// # Errors
+    /// It is not, or the request failed.
+    pub(crate) async fn confirm_repository(&self, remote: &Remote) -> Result<(), UpdateError> {
+        if !remote.scheme.is_http() || is_advertisement(self.discover_checked(remote).await?).await? {
+            return Ok(());
+        }
+        Err(UpdateError::Denied(format!(
+            "{} sent a web page instead of git references; it may want credentials",
+            remote.origin
+        )))
+    }
+
+    /// Returns whether the origin advertises the repository to a client with this credential.
+    ///
+    /// # Errors
+    /// The origin is unavailable or rate limits the request.
+    pub(crate) async fn authorize_client(
+        &self,
+        mut remote: Remote,
+        credential: Option<&HeaderValue>,
+    ) -> Result<Admission, UpdateError> {
+        if !remote.scheme.is_http() {
+            return Err(UpdateError::Failed("only an HTTP origin can authorize clients".to_owned()));
+        }
+        self.pin_host(&mut remote).await?;
+        // Replaces the node's own credentials, even if the client has none.
+        remote.authorization = credential.cloned().map(|mut credential| {
+            credential.set_sensitive(true);
+            credential
+        });
+        // A sign-in page counts as 401, because git sends credentials only after that status.
+        let (url, response) = match self.discover(&remote).await {
+            Err(UpdateError::Forbidden(reason)) if reason == SIGN_IN => return Ok(Admission::Unauthorized),
+            result => result?,
+        };
+        if response.status().is_success() {
+            return Ok(if is_advertisement(response).await? { Admission::Granted } else { Admission::Unauthorized });
+        }
+        match OriginError::from_response(&url, response.status(), response.headers()) {
+            _ if response.status() == StatusCode::UNAUTHORIZED => Ok(Admission::Unauthorized),
+            OriginError::NotFound | OriginError::Denied(_) => Ok(Admission::Refused),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Requests the advertisement. Returns the final URL and its response.
+    pub(super) async fn discover(&self, remote: &Remote) -> Result<(Url, Response<Body>), UpdateError> {
+        let request = Request::get(format!("{}{INFO_REFS}", remote.url.trim_end_matches('/')));
+        // git sends this too, to bypass caching proxies.
+        let request = request.header(header::PRAGMA, "no-cache").body(Bytes::new());
+        self.exchange(request.map_err(|error| UpdateError::Failed(error.to_string()))?, remote).await
+    }
+
+    async fn discover_checked(&self, remote: &Remote) -> Result<Response<Body>, UpdateError> {
+        match self.discover(remote).await? {
+            (_, response) if response.status().is_success() => Ok(response),
+            (url, response) => Err(OriginError::from_response(&url, response.status(), response.headers()).into()),
+        }
+    }
+}
+
+fn is_smart(response: &Response<Body>) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    content_type
+        .and_then(|value| value.split(';').next())
+        .is_some_and(|name| name.trim().eq_ignore_ascii_case(MEDIA_TYPE))
+}
+
+/// Reads a response up to its first reference. The content type is not proof: servers also use it for error packets.
+async fn is_advertisement(response: Response<Body>) -> Result<bool, UpdateError> {
+    let (is_smart, mut body) = (is_smart(&response), response.into_body());
+    if is_smart {
+        let mut parser = AdvertisementParser::default();
+        while let Some(chunk) = next_chunk(&mut body).await? {
+            match parser.push(&chunk, |_| {}) {
+                Ok(stage) if stage < Stage::References => {}
+                result => return Ok(result.is_ok()),
+            }
+        }
+        return Ok(false);
+    }
+    let mut start = Vec::new();
+    while start.len() < SNIFF_BYTES
+        && let Some(chunk) = next_chunk(&mut body).await?
+    {
+        start.extend_from_slice(&chunk);
+    }
+    Ok(is_dumb_advertisement(&start))
+}
+
+async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, UpdateError> {
+    let frame = body.frame().await.transpose().map_err(|error| UpdateError::Unavailable(error.to_string()))?;
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}

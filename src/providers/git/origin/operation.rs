@@ -1,0 +1,97 @@
+//! Runs git against an origin, and handles the HTTP responses that git must not or cannot handle itself.
+//!
+//! git would follow a redirect to any host and send it the credentials, and it does not print the headers of a rate limit.
+//! So the node repeats the request after such a status:
+//!
+//! ```text
+//!   pin addresses, add credentials --> git --3xx, 403, 429, 503--> own request --> classify the response
+//!                                       ^-------- moved on the same host ----------'
+//! ```
+
+use http::{HeaderMap, StatusCode};
+use url::{Position, Url};
+
+use super::{
+    client::{OriginClient, SIGN_IN, redact, redirected},
+    discovery::INFO_REFS,
+    template::{Remote, Scheme},
+};
+use crate::{
+    key::Key,
+    provider::UpdateError,
+    providers::{
+        egress_policy::{REDIRECTS_MAX, REFUSED},
+        git::process::stderr::http_status,
+        origin_error::{Access, OriginError},
+    },
+};
+
+impl OriginClient {
+    /// Runs `operation` with the remote of `key`. `holds_copy` tells whether this node has a mirror of it.
+    ///
+    /// # Errors
+    /// The key may not be fetched, or the classified error of `operation`.
+    pub(crate) async fn run<T, F>(
+        &self,
+        key: &Key,
+        holds_copy: bool,
+        operation: impl Fn(Remote) -> F,
+    ) -> Result<T, UpdateError>
+    where
+        F: Future<Output = Result<T, UpdateError>>,
+    {
+        let mut remote = self.allowed(key)?;
+        let host_from_key = remote.host_from_key;
+        let redacted = |error| if host_from_key { redact(key, error) } else { error };
+        let url = self.prepare(&mut remote).await.map_err(|error| match error {
+            // The GitHub App that fetched the mirror has been uninstalled.
+            UpdateError::Forbidden(reason) if holds_copy && reason != REFUSED => UpdateError::Denied(reason),
+            error => redacted(error),
+        })?;
+        let access =
+            Access { sent_credentials: remote.authorization.is_some() || remote.scheme == Scheme::Ssh, holds_copy };
+        self.follow(&url, remote, operation).await.map_err(|error| match error {
+            UpdateError::Forbidden(reason) if reason == SIGN_IN && access.is_expected() => UpdateError::Denied(reason),
+            UpdateError::Denied(_) => {
+                self.tokens.invalidate(&url);
+                access.resolve(error)
+            }
+            error => redacted(error),
+        })
+    }
+
+    async fn follow<T, F>(
+        &self,
+        url: &Url,
+        mut remote: Remote,
+        operation: impl Fn(Remote) -> F,
+    ) -> Result<T, UpdateError>
+    where
+        F: Future<Output = Result<T, UpdateError>>,
+    {
+        for _ in 0..REDIRECTS_MAX {
+            let reason = match Box::pin(operation(remote.clone())).await {
+                Err(UpdateError::Unavailable(reason)) if remote.scheme.is_http() => reason,
+                result => return result,
+            };
+            // git reports a missing repository in other words. This 404 came after the origin had advertised it.
+            let Some(status) = http_status(&reason).filter(|status| *status != StatusCode::NOT_FOUND) else {
+                return Err(UpdateError::Unavailable(reason));
+            };
+            let by_status = || OriginError::from_response(url, status, &HeaderMap::new());
+            if !matches!(status.as_u16(), 300..400 | 403 | 429 | 503) {
+                return Err(by_status().into());
+            }
+            let (at, response) = self.discover(&remote).await?;
+            if !response.status().is_success() {
+                return Err(OriginError::from_response(&at, response.status(), response.headers()).into());
+            }
+            let moved = at.as_str().strip_suffix(INFO_REFS).filter(|moved| *moved != remote.url.trim_end_matches('/'));
+            remote.url = moved.ok_or_else(by_status)?.to_owned();
+            remote.origin = format!("{}/", &at[..Position::BeforePath]);
+            remote.scheme = if at.scheme() == "https" { Scheme::Https } else { Scheme::Http };
+            tracing::debug!(from = %url, to = remote.url, "the repository has moved");
+        }
+        Err(redirected("too often"))
+    }
+}

@@ -1,0 +1,70 @@
+//! Git mirrors compared with their origin: freshness, contents, and the origin's errors.
+
+mod contents;
+mod forge;
+mod freshness;
+mod origin_errors;
+
+use std::path::Path;
+
+use self::forge::Forge;
+use crate::harness::{Answer, Checkout, Cluster, QUICK, Serve, Upstream, get, git};
+
+const REPO: &str = "org/repo";
+
+/// A cluster that has mirrored [`REPO`].
+struct Mirrored {
+    cluster: Cluster,
+    forge: Forge,
+    upstream: Upstream,
+}
+
+impl Mirrored {
+    /// With three nodes, there is one that validates, another holder, and one without a copy.
+    async fn start(nodes: usize, settings: &str) -> Self {
+        let upstream = Upstream::start().await;
+        upstream.create(REPO, &[("file", b"first")]).await;
+        let forge = Forge::start(&upstream).await;
+        // A slow test machine must not turn a check into a timeout.
+        let timeout = if settings.contains("validation_timeout") { "" } else { "validation_timeout = '20s'\n" };
+        let cluster =
+            Cluster::start(nodes, &format!("{QUICK}{timeout}{settings}"), &["--git", &forge.template()]).await;
+        clone(&cluster.nodes[0], &[]).await;
+        cluster.until_held(REPO, nodes.min(2)).await;
+        Self { cluster, forge, upstream }
+    }
+
+    /// Runs git in the origin's repository.
+    async fn at_origin(&self, args: &[&str]) -> String {
+        git(&self.upstream.bare(REPO), args).await.unwrap()
+    }
+
+    /// Points `reference` at a new commit in the origin, and returns its id.
+    async fn push(&self, reference: &str) -> String {
+        let id = self.at_origin(&["commit-tree", "-p", "main", "-m", reference, "main^{tree}"]).await;
+        self.at_origin(&["update-ref", reference, &id]).await;
+        id
+    }
+}
+
+fn url(node: &Serve) -> String {
+    format!("http://127.0.0.1:{}/{REPO}", node.http)
+}
+
+async fn clone(node: &Serve, options: &[&str]) -> Checkout {
+    Checkout::clone(node.http, &format!("/{REPO}"), options).await.unwrap()
+}
+
+async fn ls_remote(url: &str, protocol: u8) -> Result<String, String> {
+    git(Path::new("/"), ["-c", &format!("protocol.version={protocol}"), "ls-remote", "--symref", url]).await
+}
+
+/// Requests a listing in protocol version 0.
+async fn listing(node: &Serve, key: &str) -> Answer {
+    get(node.http, &format!("/{key}/info/refs?service=git-upload-pack")).await.unwrap()
+}
+
+/// Returns `length` incompressible bytes.
+fn noise(length: u32) -> Vec<u8> {
+    (0..length).map(|_| rand::random()).collect()
+}
