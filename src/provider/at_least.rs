@@ -1,4 +1,4 @@
-//! What a client needs the data of a key to have at least.
+//! A client's minimum requirement for the data of a key.
 
 use std::{fmt, str::FromStr};
 
@@ -7,28 +7,27 @@ use serde::{Deserialize, Serialize};
 
 use super::version::DataVersion;
 
-/// The field of a response that names the [version](DataVersion) of the data that it was made from, or of
-/// older data. Providers that keep versions set it.
+/// The response header with the [version](DataVersion) of the data; the response is at least that new. Providers with
+/// versions set it.
 pub const VERSION: HeaderName = HeaderName::from_static("x-datad-version");
 
-/// The version that the headers of a response name.
+/// Returns the version in a response's headers.
 pub(crate) fn version_in(headers: &HeaderMap) -> Option<DataVersion> {
     headers.get(VERSION)?.to_str().ok()?.parse().ok()
 }
 
-/// The field of a request that demands data which has [at least](AtLeast) this.
+/// The request header that requires [at least](AtLeast) a version or a part.
 pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
 
-/// A field that marks a response as incomplete: the provider lacks something that another copy of the
-/// key may have. The value names what it lacks, as an [`AtLeast`]; `?1` if that has no name. The node
-/// then asks the other holders. If none has a better response, one of them asks the origin for what has a
-/// name, and the node tries again. At last it passes this response on without the field.
+/// A response header that tells the node to try another replica, because this copy lacks something. The value is an
+/// [`AtLeast`], or `?1` if the missing item has no name. If no holder has a named item, one of them fetches it from the
+/// origin and the request is retried. As a last resort, the client gets this response without the header.
 pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
 
-/// Longest name of a part: twice that of an object in git.
+/// The maximum length of a part's name: twice that of a git object id.
 const PART_BYTES_MAX: usize = 128;
 
-/// What the data of a key has to have at least.
+/// A minimum requirement for the data of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum AtLeast {
@@ -39,17 +38,17 @@ pub enum AtLeast {
 }
 
 impl AtLeast {
-    /// What the fields of a request demand.
+    /// Returns the requirement in a request's headers.
     ///
     /// # Errors
-    /// The field is there and makes no sense.
-    pub(crate) fn demanded(fields: &HeaderMap) -> Result<Option<Self>, NotAtLeast> {
-        fields.get(AT_LEAST).map(|value| value.to_str().map_err(|_| NotAtLeast)?.parse()).transpose()
+    /// The header is malformed.
+    pub(crate) fn demanded(headers: &HeaderMap) -> Result<Option<Self>, NotAtLeast> {
+        headers.get(AT_LEAST).map(|value| value.to_str().map_err(|_| NotAtLeast)?.parse()).transpose()
     }
 
-    /// What an incomplete response lacks, if that has a name.
-    pub(crate) fn lacking(fields: &HeaderMap) -> Option<Self> {
-        fields.get(SECOND_OPINION)?.to_str().ok().filter(|value| *value != "?1")?.parse().ok()
+    /// Returns the item that a response reports as missing, if it has a name.
+    pub(crate) fn lacking(headers: &HeaderMap) -> Option<Self> {
+        headers.get(SECOND_OPINION)?.to_str().ok().filter(|value| *value != "?1")?.parse().ok()
     }
 
     pub(crate) fn to_value(&self) -> HeaderValue {
@@ -68,7 +67,7 @@ impl fmt::Display for AtLeast {
 
 /// The text names neither a version nor a part of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected a version as in X-Datad-Version, or the full name of an object in git")]
+#[error("expected a version as in X-Datad-Version, or a full git object id")]
 pub struct NotAtLeast;
 
 impl FromStr for AtLeast {
@@ -108,9 +107,9 @@ mod tests {
         let part = AtLeast::Part("0123456789012345678901234567890123456789".to_owned());
         for wanted in [version, part] {
             assert_eq!(wanted.to_string().parse(), Ok(wanted.clone()));
-            let fields = HeaderMap::from_iter([(SECOND_OPINION, wanted.to_value()), (AT_LEAST, wanted.to_value())]);
-            assert_eq!(AtLeast::lacking(&fields), Some(wanted.clone()));
-            assert_eq!(AtLeast::demanded(&fields), Ok(Some(wanted)));
+            let headers = HeaderMap::from_iter([(SECOND_OPINION, wanted.to_value()), (AT_LEAST, wanted.to_value())]);
+            assert_eq!(AtLeast::lacking(&headers), Some(wanted.clone()));
+            assert_eq!(AtLeast::demanded(&headers), Ok(Some(wanted)));
         }
         for text in ["", "a b", "--upload-pack=x", "1.2-3", &"a".repeat(PART_BYTES_MAX + 1)] {
             assert_eq!(text.parse::<AtLeast>(), Err(NotAtLeast), "{text}");

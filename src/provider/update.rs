@@ -1,4 +1,4 @@
-//! What an update of one key knows from the node, and what it reports to the node.
+//! The context of one update: its inputs from the node, and its progress reports.
 
 use std::{
     fmt,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::key::{Key, NodeName};
 
-/// Why an update runs; also its place in the queue, most urgent first.
+/// Why an update runs. This is also its queue priority, most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum UpdateReason {
@@ -43,7 +43,7 @@ pub trait PeerFetch: Send + Sync + 'static {
     async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError>;
 }
 
-/// What an update knows from the node, and how it reports to it.
+/// The inputs of an update, and its means of reporting to the node.
 #[derive(Clone)]
 pub struct UpdateContext {
     reason: UpdateReason,
@@ -53,13 +53,13 @@ pub struct UpdateContext {
     changed: Arc<OnceLock<bool>>,
     progress: Progress,
     asked_at: AskedAt,
-    /// The peer that was copied from last, and how old its data is by its responses.
+    /// The last peer that was copied from, and the fetch time of its data.
     copied: Arc<Mutex<Option<(NodeName, AskedAt)>>>,
     is_damaged: bool,
     wanted_parts: Vec<String>,
 }
 
-/// How far an update has come. A handle; clones count together.
+/// The progress of an update. Clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress(Arc<Counted>);
 
@@ -67,34 +67,34 @@ pub(crate) struct Progress(Arc<Counted>);
 struct Counted {
     received: AtomicU64,
     expected: AtomicU64,
-    /// Signs of work that brought no bytes.
+    /// Reports of work that transferred no bytes.
     signs: AtomicU64,
 }
 
 impl Progress {
-    /// The update has received `bytes` more.
+    /// Adds to the bytes received.
     pub(crate) fn note(&self, bytes: u64) {
         self.0.received.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// All bytes that the update has received.
+    /// Returns the bytes received.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.received.load(Ordering::Relaxed)
     }
 
-    /// All bytes that it will receive, as far as it knows.
+    /// Returns the expected total, if it is known.
     pub(crate) fn expected(&self) -> Option<u64> {
         Some(self.0.expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// A number that grows for as long as the update does anything.
+    /// Returns a counter that grows while the update makes progress.
     pub(crate) fn mark(&self) -> u64 {
         self.bytes() + self.0.signs.load(Ordering::Relaxed)
     }
 }
 
 impl UpdateContext {
-    /// Nodes create these. The constructor is public for tests of a provider on its own.
+    /// Creates a context for testing a provider. Normally the node creates it.
     #[must_use]
     pub fn new(reason: UpdateReason, peers: Vec<NodeName>, fetch: Arc<dyn PeerFetch>) -> Self {
         let (changed, progress, asked_at, copied) = Default::default();
@@ -112,42 +112,40 @@ impl UpdateContext {
         }
     }
 
-    /// Why the update runs.
+    /// Returns why the update runs.
     #[must_use]
     pub fn reason(&self) -> UpdateReason {
         self.reason
     }
 
-    /// The nodes to copy the key from, best first. Empty: fetch it from the origin.
+    /// Returns the peers to copy the key from, best first. If there are none, fetch it from the origin.
     #[must_use]
     pub fn peers(&self) -> &[NodeName] {
         &self.peers
     }
 
-    /// Reports whether the update changes what the node holds, if the provider can tell. The first
-    /// call counts. The node refreshes the key more or less often accordingly. A provider need not
-    /// call this.
+    /// Optionally reports whether the update changed the data, so that the node can adapt its refresh interval. Only
+    /// the first call counts.
     pub fn report_changed(&self, changed: bool) {
         let _ = self.changed.set(changed);
     }
 
-    /// The first value that this or any clone gave to [`UpdateContext::report_changed`].
+    /// Returns the first value passed to [`UpdateContext::report_changed`] on any clone.
     #[must_use]
     pub fn changed(&self) -> Option<bool> {
         self.changed.get().copied()
     }
 
-    /// The version of `content`, which the update brings: anything that is the same for equal data and
-    /// almost certainly differs for other data, such as a hash of all of it. A provider keeps the version
-    /// with the data and returns it from [`Provider::version`](super::Provider::version), so that nodes
-    /// learn which copies are old.
+    /// Returns the version of the fetched data. `content` identifies that data, for example by its hash. Store the
+    /// version with the data and return it from [`Provider::version`](super::Provider::version), so that nodes can
+    /// detect stale replicas.
     #[must_use]
     pub fn version(&self, content: impl AsRef<[u8]>) -> DataVersion {
         let copied = self.copied().as_ref().map(|(_, asked_at)| *asked_at);
         DataVersion::of(content.as_ref(), copied.unwrap_or(self.asked_at))
     }
 
-    /// Notes the version that a response of `peer` names. Its data may have become newer since, but not older.
+    /// Records the version in a response of `peer`. The copied data is at least that new.
     fn note_copied(&self, peer: &NodeName, response: &Response<Body>) {
         let named = version_in(response.headers());
         let Some(asked_at) = named.map(DataVersion::asked_at).filter(|asked_at| *asked_at > AskedAt::default()) else {
@@ -162,19 +160,19 @@ impl UpdateContext {
         self.copied.lock().expect("no panic under this lock")
     }
 
-    /// The same, for data that its origin was asked for at this time: now, or before it was copied.
+    /// Sets when the data was requested from the origin.
     pub(crate) fn asked_at(self, asked_at: AskedAt) -> Self {
         Self { asked_at, ..self }
     }
 
-    /// Whether the copy on this machine is known to be damaged. Then the update makes it anew, and uses nothing
-    /// of it that it has not verified.
+    /// Returns whether the local copy is known to be corrupt. If so, replace it, and reuse only parts that you have
+    /// verified.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         self.is_damaged
     }
 
-    /// The same, for a copy that is damaged or not.
+    /// Sets whether the local copy is corrupt.
     #[must_use]
     pub fn with_damage(self, is_damaged: bool) -> Self {
         Self { is_damaged, ..self }
@@ -206,28 +204,24 @@ impl UpdateContext {
         Self { progress, ..self }
     }
 
-    /// Reports that the update received `bytes` more from the origin. [`UpdateContext::fetch`] counts its own bytes.
-    /// The node may cancel an update without progress: when no request waits for it any more, or
-    /// when its origin has more than its share of the updaters and keys of another origin wait. The
-    /// updates of a provider that never calls this are without progress.
+    /// Reports more bytes received from the origin; [`UpdateContext::fetch`] counts its own. An update that reports no
+    /// progress counts as stalled. The node may cancel it if no request waits for it, or if its origin uses more than
+    /// its share of the updaters while others wait.
     pub fn note_progress(&self, bytes: u64) {
         self.progress.note(bytes);
     }
 
-    /// Reports that the update makes progress without receiving anything, for example that it checks what it has
-    /// received. Call this every few seconds.
+    /// Reports progress that transfers no bytes, such as verifying a download. Call this every few seconds.
     pub fn note_work(&self) {
         self.progress.0.signs.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Reports that the update is going to receive `bytes` more than were reported before, so that people see which
-    /// part of it is done. A provider need not call this.
+    /// Optionally adds to the expected size of the update, for progress displays.
     pub fn expect_bytes(&self, bytes: u64) {
         self.progress.0.expected.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// All bytes that this or any clone has received, by [`UpdateContext::note_progress`] and
-    /// [`UpdateContext::fetch`].
+    /// Returns the bytes counted by [`UpdateContext::note_progress`] and [`UpdateContext::fetch`] on all clones.
     #[must_use]
     pub fn progress_bytes(&self) -> u64 {
         self.progress.bytes()
@@ -270,7 +264,7 @@ mod tests {
     use super::*;
     use crate::provider::{VERSION, empty};
 
-    /// Each peer answers with the version that is its name.
+    /// Each peer responds with its name as the version.
     struct Named;
 
     #[async_trait]

@@ -22,7 +22,7 @@ use super::config::{ExecConfig, ExecError};
 use crate::{
     key::{KEY_BYTES_MAX, Key},
     provider::{ProviderError, ServeError},
-    providers::programs::{Asker, Group, Supervisor, Turns},
+    providers::programs::{FairQueue, Group, Requester, Supervisor},
 };
 
 /// Short calls at once: whether a key is there, and what it is.
@@ -45,7 +45,7 @@ pub(super) struct Program {
     folder: PathBuf,
     supervisor: Option<Supervisor>,
     turns: Semaphore,
-    clients: Turns,
+    clients: FairQueue,
 }
 
 /// How a call ended.
@@ -77,7 +77,7 @@ impl Program {
         let path = found(&config.program).map_err(wrong)?;
         let supervisor = config.supervisor.clone().map(Supervisor::new).transpose();
         let supervisor = supervisor.map_err(|error| wrong(error.to_string()))?;
-        let (turns, clients) = (Semaphore::new(SHORT_CALLS_MAX), Turns::new(SHORT_CALLS_FOR_CLIENTS));
+        let (turns, clients) = (Semaphore::new(SHORT_CALLS_MAX), FairQueue::new(SHORT_CALLS_FOR_CLIENTS));
         Ok(Self { path, folder, supervisor, turns, clients })
     }
 
@@ -137,7 +137,7 @@ impl Program {
         command: &str,
         key: &Key,
     ) -> Result<Ended, ServeError> {
-        let _turn = self.clients.take(Asker { client, slot: key.as_str().into() }).await?;
+        let _turn = self.clients.take(Requester { client, key_dir: key.as_str().into() }).await?;
         Ok(self.ask(command, key).await?)
     }
 

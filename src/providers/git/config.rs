@@ -1,67 +1,61 @@
-//! The settings of a provider of git repositories, and what can be wrong with them.
+//! The git provider's settings and setup errors.
 
 use std::{fmt, io, path::PathBuf, time::Duration};
 
 use super::process::version::GitVersion;
-use crate::providers::{AllowList, OriginCredentials, programs::programs_at_once};
+use crate::providers::{AllowList, OriginCredentials, programs::default_concurrency};
 
-/// The default disk space for shared answers.
+/// The default size of the pack cache.
 const CACHE_BYTES: u64 = 1 << 30;
 
-/// The settings of a [`Git`](super::Git) provider. Start from [`GitConfig::new`] and change what
-/// has to differ.
+/// The settings of a [`Git`](super::Git) provider. Start from [`GitConfig::new`]. Freshness and the contents of mirrors
+/// are set by methods of the provider, such as [`with_max_age`](super::Git::with_max_age).
 #[derive(Clone)]
 pub struct GitConfig {
-    /// Where a key is fetched from: an `http`, `https`, `ssh` or `file` URL that contains `{key}` once,
-    /// either as its host and path (`https://{key}.git`) or in its path
-    /// (`https://github.com/{key}.git`, `ssh://git@host/{key}.git`). A user and password in it go to that host only, and never
-    /// into arguments or files.
+    /// The origin of a key: an `http`, `https`, `ssh` or `file` URL that contains `{key}` once, either as its host and
+    /// path (`https://{key}.git`) or within its path (`https://github.com/{key}.git`). Credentials in the URL are sent
+    /// only to that host, and never appear in process arguments or files.
     pub template: String,
-    /// Templates for keys that begin with a prefix such as `git.corp/`, in place of that for all others. There `{key}`
-    /// stands for what follows the prefix. None by default; the longest prefix decides.
+    /// Pairs of a key prefix, such as `git.corp/`, and a template that overrides the default one. In these templates,
+    /// `{key}` is the rest of the key. The longest matching prefix applies. Empty by default.
     pub origins: Vec<(String, String)>,
-    /// The credentials for origins whose user and password are not in the template. None by
-    /// default.
+    /// Credentials for origins whose template has none. Empty by default.
     pub credentials: OriginCredentials,
-    /// Settings for `ssh`, as in ssh_config(5): keys, known hosts, proxies. `None`, the default: those of the user
-    /// who runs this process and of the machine. ssh never asks, and connects only to hosts whose keys it knows.
+    /// An ssh_config(5) file with keys, known hosts and proxies. By default, ssh uses the user's and the system's. It
+    /// never prompts, and connects only to known hosts.
     pub ssh_config: Option<PathBuf>,
     /// The directory for mirrors. Created if needed; only one process at a time may use it.
     pub data: PathBuf,
-    /// Which keys may be fetched. All by default. With a template that starts with `{key}`, any
-    /// client that can reach the node chooses the host, so restrict it wherever clients are not
-    /// trusted; patterns may write the host in any case.
+    /// The keys that may be fetched; all by default. If the key includes the host, clients choose which hosts the node
+    /// contacts, so restrict this unless they are trusted. Hosts in patterns are case-insensitive.
     pub allow: AllowList,
-    /// Whether the host in a key may be this machine or in a private network. Off by default:
-    /// services there trust every client that reaches them. A host in the template may be anywhere.
-    /// Against names whose addresses change from one moment to the next, this needs git 2.37.
+    /// Whether the host in a key may be a loopback or private address. Off by default, to prevent SSRF. Hosts in
+    /// templates are not restricted. Protection against DNS rebinding requires git 2.37.
     pub private_origins: bool,
     /// The git program. `git` by default, looked up in `PATH`; 2.32 or later.
     pub program: PathBuf,
-    /// The program `datad-gossip`, called as `PROGRAM child LIFELINE -- git ...`: it ends git, and
-    /// all that git has started, when this process is gone. `None`, the default: git is started
-    /// directly. If this process is killed, git then goes on until it has finished, even in mirrors
-    /// that the next start sweeps.
+    /// The path of `datad-gossip`, run as `PROGRAM child LIFELINE -- git ...` to kill git and its children when this
+    /// process dies. By default git is started directly; after a crash it then runs to completion, even in a mirror
+    /// that the restarted node is cleaning up.
     pub supervisor: Option<PathBuf>,
-    /// How many requests are served at a time, at least 2; further ones wait a while. A quarter of
-    /// them is for other nodes that copy a mirror. By default 4 to 64, as this machine has processors and memory: each is a
-    /// git process that may use a core and, for large repositories, some hundred megabytes.
+    /// The maximum number of git processes that serve requests, at least 2. Further requests are queued. A quarter is
+    /// reserved for peers. The default is 4 to 64, depending on CPUs and memory: each process can use a core, and
+    /// hundreds of megabytes for a large repository.
     pub serving_max: usize,
-    /// Disk space for the answers that requests share, in bytes: for identical requests about one state of a
-    /// repository, git runs once. 1 GiB by default, and never more than a tenth of the free space. 0: it runs for
-    /// each request.
+    /// The size of the pack cache in bytes, which lets identical requests share one git process. The default is 1 GiB.
+    /// It never exceeds a tenth of the free disk space. 0 disables it.
     pub cache_bytes: u64,
-    /// How long objects are kept that no reference leads to any more, for instance after a force
-    /// push; whole seconds. Two weeks by default. The time begins when a refresh looks for them,
-    /// about a fourteenth of it after they became unreachable.
+    /// How long unreachable objects are kept, for example after a force push, in whole seconds. The default is two
+    /// weeks. The period starts when a refresh finds them, about a fourteenth of it after they became unreachable. An
+    /// object that was fetched by id first stays reachable for the same period.
     pub unreachable_kept: Duration,
-    /// How long a transfer may stand still before it is given up; whole seconds. 5 minutes by
-    /// default: a large origin computes for a while before it sends anything.
+    /// How long a transfer may stall before it is aborted, in whole seconds. The default is 5 minutes, because an
+    /// origin can take that long to prepare a large pack.
     pub stall: Duration,
 }
 
 impl GitConfig {
-    /// The default settings, for this template and data directory.
+    /// Returns the default settings for a template and a data directory.
     pub fn new(template: impl Into<String>, data: impl Into<PathBuf>) -> Self {
         Self {
             template: template.into(),
@@ -73,7 +67,7 @@ impl GitConfig {
             private_origins: false,
             program: "git".into(),
             supervisor: None,
-            serving_max: programs_at_once(),
+            serving_max: default_concurrency(),
             cache_bytes: CACHE_BYTES,
             unreachable_kept: Duration::from_secs(14 * 24 * 60 * 60),
             stall: Duration::from_secs(300),
@@ -82,8 +76,7 @@ impl GitConfig {
 }
 
 impl fmt::Debug for GitConfig {
-    /// Leaves out the templates, which may have passwords, and shows only the hosts of the
-    /// credentials.
+    /// Omits the templates, which may contain passwords, and shows only the hosts of the credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GitConfig")
             .field("credentials", &self.credentials)
@@ -105,35 +98,35 @@ impl fmt::Debug for GitConfig {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GitError {
-    /// The template breaks a rule; write another one.
-    #[error("the git template cannot be used: {0}")]
+    /// A template is invalid.
+    #[error("invalid git template: {0}")]
     Template(String),
     /// The data directory cannot be used.
-    #[error("the data directory {path}")]
+    #[error("cannot use the data directory {path}")]
     Data {
-        /// Which one.
+        /// The path.
         path: PathBuf,
-        /// What happened.
+        /// The cause.
         #[source]
         error: io::Error,
     },
-    /// git lacks a part that is needed to serve or fetch repositories. Install it.
+    /// A helper program of git is not installed.
     #[error(
         "git has no {part} in {folder}: install the package `git` (Debian, Ubuntu), `git-core` (Fedora, RHEL) or `git-daemon` \
-         (Alpine), which has it"
+         (Alpine)"
     )]
     Incomplete {
         /// The program that is missing.
         part: &'static str,
-        /// Where git looks for its parts.
+        /// git's exec path.
         folder: PathBuf,
     },
     /// The git program cannot be run.
-    #[error("{program} cannot be run")]
+    #[error("cannot run {program}")]
     Program {
-        /// Which one.
+        /// The path.
         program: PathBuf,
-        /// What happened.
+        /// The cause.
         #[source]
         error: io::Error,
     },

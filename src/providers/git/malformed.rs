@@ -1,4 +1,4 @@
-//! What this provider reads from clients and from git, as functions of bytes; see [`crate::malformed`].
+//! Fuzz targets for the parsers of input from clients, origins and git.
 
 use http::Request;
 
@@ -15,7 +15,7 @@ use super::{
     },
 };
 
-/// The head of an answer of git, or a list of references.
+/// Parses a CGI response head, a listing or an advertisement.
 pub(crate) fn read_answer(bytes: &[u8]) {
     if let Ok(Some((_, length))) = cgi::parse_head(bytes) {
         assert!(length <= bytes.len());
@@ -30,7 +30,7 @@ pub(crate) fn read_answer(bytes: &[u8]) {
     }
 }
 
-/// The body of a request of a git client.
+/// Parses the body of a client's request.
 pub(crate) fn read_request(bytes: &[u8]) {
     let mut rest = bytes;
     while let Some((_, after)) = first(rest) {
@@ -48,7 +48,7 @@ pub(crate) fn read_request(bytes: &[u8]) {
     }
 }
 
-/// The path of a request.
+/// Parses a request path.
 pub(crate) fn read_path(path: &str) {
     for template in ["https://{key}.git", "https://git.example/{key}"] {
         let template = Origins::parse(template, &[], false).expect("a valid template");

@@ -147,8 +147,8 @@ impl Provider for Git {
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
-        let slot = self.mirrors.store.slot(key);
-        self.mirrors.indexing.stop(&slot);
+        let key_dir = self.mirrors.store.key_dir(key);
+        self.mirrors.indexing.stop(&key_dir);
         let removed = self.mirrors.store.remove(key).await;
         self.mirrors.invalidate(key);
         Ok(removed?)
@@ -166,7 +166,7 @@ impl Provider for Git {
     fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             GitRequest::Object if request.method == Method::GET => MissPolicy::Part { on: true },
-            _ => early::meanwhile(request, body),
+            _ => early::miss_policy(request, body),
         }
     }
 
@@ -189,15 +189,14 @@ impl Provider for Git {
     }
 
     fn measures(&self) -> Vec<Metric> {
-        let (running, help) =
-            (self.mirrors.program.running(), "Processes of git that run, without those that they started");
+        let (running, help) = (self.mirrors.program.running(), "Running git processes, excluding their children");
         let processes = Metric { name: "git_processes", help, value: running, is_total: false };
         std::iter::once(processes).chain(self.mirrors.pack_cache.measures()).collect()
     }
 
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         let room = self.mirrors.store.capacity().await?;
-        self.mirrors.pack_cache.make_room(room.total.saturating_sub(room.used));
+        self.mirrors.pack_cache.fit_to_disk(room.total.saturating_sub(room.used));
         Ok(Some(room))
     }
 
@@ -239,5 +238,5 @@ async fn copy_from_peers(resource: &dyn Resource, context: &UpdateContext) -> Re
             Err(error) => reasons.push(format!("{peer}: {error}")),
         }
     }
-    Err(UpdateError::Unavailable(format!("no peer could be copied from: {}", reasons.join("; "))))
+    Err(UpdateError::Unavailable(format!("cannot copy from any peer: {}", reasons.join("; "))))
 }

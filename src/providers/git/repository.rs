@@ -98,7 +98,7 @@ impl Resource for Repository<'_> {
         let durable = &git.mirrors.store.durable;
         let mut response = match kind {
             GitRequest::Advertisement => pack_cache.exchange(backend, key_dir, "/info/refs", version, request).await?,
-            GitRequest::UploadPack => match bundle::asks_for_bundles(request).await? {
+            GitRequest::UploadPack => match bundle::is_bundle_uri_command(request).await? {
                 (_, true) => bundle::list(Bundle::is_offered(durable, &key_dir).await?),
                 (request, false) => {
                     unchecked(pack_cache.exchange(backend, key_dir, "/git-upload-pack", version, request).await?)

@@ -84,10 +84,10 @@ impl Git {
         let copies_max = config.serving_max.div_ceil(EXPORT_SHARE);
         let readers = Readers::default();
         let serving_max = config.serving_max.saturating_sub(copies_max);
-        let backend = |caller, at_once| {
-            Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), at_once, readers.clone()))
+        let backend = |caller, concurrency| {
+            Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), concurrency, readers.clone()))
         };
-        let pack_cache = PackCache::new(&store.durable, store.scratches(), config.cache_bytes, config.serving_max);
+        let pack_cache = PackCache::new(&store.durable, store.staging_area(), config.cache_bytes, config.serving_max);
         let (backend, exports) = (backend(Caller::Client, serving_max), backend(Caller::Peer, copies_max));
         let unreachable_kept = config.unreachable_kept;
         let allow = if origins.host_in_key() { config.allow.with_hosts() } else { config.allow };
@@ -159,6 +159,6 @@ impl Git {
 
     /// Returns the path of the mirror of `key`, which need not exist.
     pub fn path_of(&self, key: &Key) -> PathBuf {
-        self.mirrors.store.slot(key)
+        self.mirrors.store.key_dir(key)
     }
 }

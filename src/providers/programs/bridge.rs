@@ -1,15 +1,14 @@
-//! A way for a program to fetch from another node of the cluster.
+//! Lets an external program fetch from a peer.
 //!
-//! Programs use HTTP, nodes use their own transport. A bridge is a small HTTP server on the loopback
-//! interface that lives as long as one update and passes each request to [`UpdateContext::fetch`]:
+//! Programs speak HTTP, but nodes use their own transport. A bridge is a loopback HTTP server that lives for one update
+//! and forwards each request to [`UpdateContext::fetch`]:
 //!
 //! ```text
 //!  git, curl --http--> bridge --UpdateContext::fetch--> peer's export
 //! ```
 //!
-//! Other programs on this machine can reach the port but do not know the token that a request has to
-//! show. The program gets it in its environment, because every user can read arguments. The bridge runs
-//! inside the future of the update and spawns nothing, so it ends with it.
+//! Other local programs can reach the port, so each request must carry a token. It is passed in the environment,
+//! because all users can read arguments. The bridge spawns no tasks and ends with the update's future.
 
 use std::{
     convert::Infallible,
@@ -35,28 +34,27 @@ use crate::{
     provider::{Body, BoxError, UpdateContext, body, full},
 };
 
-/// Connections at a time; git uses one or two.
+/// Concurrent connections. git uses one or two.
 const CONNECTIONS_MAX: usize = 8;
 
-/// Fields that concern only the program and the bridge: the program sends its requests to a loopback address, and a
-/// body is passed on without its trailers.
-const OF_THE_BRIDGE: [HeaderName; 2] = [header::HOST, header::TRAILER];
+/// Headers that are not forwarded: the host is the bridge's, and trailers are dropped.
+const DROPPED_HEADERS: [HeaderName; 2] = [header::HOST, header::TRAILER];
 
 /// A connection to a [`Port`].
 pub trait Stream: AsyncRead + AsyncWrite + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
-/// An open port.
+/// A listening port.
 #[async_trait]
 pub trait Port: Send + Sync {
-    /// Where programs find it.
+    /// Returns its address.
     fn address(&self) -> SocketAddr;
 
     /// Waits for the next connection. Cancel safe.
     ///
     /// # Errors
-    /// A connection was lost before it began; the next one may work.
+    /// A connection failed before it was accepted. Later ones may succeed.
     async fn accept(&self) -> io::Result<Pin<Box<dyn Stream>>>;
 }
 
@@ -71,10 +69,10 @@ impl Port for TcpListener {
     }
 }
 
-/// Opens a port that only programs on this machine reach.
+/// Listens on a loopback port.
 ///
 /// # Errors
-/// There is no free one.
+/// No port is available.
 pub(crate) async fn listen() -> io::Result<Box<dyn Port>> {
     Ok(Box::new(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?))
 }
@@ -89,19 +87,19 @@ pub(crate) struct Bridge<'a> {
 }
 
 impl<'a> Bridge<'a> {
-    /// A bridge at `port`.
+    /// Creates a bridge on `port`.
     #[expect(clippy::disallowed_methods, reason = "a secret comes from the operating system and nowhere else")]
     pub(crate) fn new(port: Box<dyn Port>, context: &'a UpdateContext, peer: &'a NodeName, key: &'a Key) -> Self {
         Self { port, token: hex::encode(rand::random::<[u8; 16]>()), context, peer, key }
     }
 
-    /// Where it is, for programs that send [`Bridge::authorization`].
+    /// Returns the base URL, for programs that send [`Bridge::authorization`].
     #[cfg(feature = "git")]
     pub(crate) fn origin(&self) -> String {
         format!("http://{}/", self.port.address())
     }
 
-    /// A value for the field `Authorization` of each request.
+    /// Returns the `Authorization` header that requests must carry.
     #[cfg(feature = "git")]
     pub(crate) fn authorization(&self) -> HeaderValue {
         let mut value =
@@ -110,7 +108,7 @@ impl<'a> Bridge<'a> {
         value
     }
 
-    /// Where it is, for programs that send no field: the token is a part of the path.
+    /// Returns a base URL that contains the token, for programs that cannot send headers.
     #[cfg(feature = "exec")]
     pub(crate) fn secret_url(&self) -> String {
         format!("http://{}/{}", self.port.address(), self.token)
@@ -123,7 +121,7 @@ impl<'a> Bridge<'a> {
             tokio::select! {
                 accepted = self.port.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok(stream) => connections.push(self.connection(stream)),
-                    Err(error) => tracing::debug!(%error, "a connection was lost before it began"),
+                    Err(error) => tracing::debug!(%error, "cannot accept a bridge connection"),
                 },
                 Some(()) = connections.next() => {}
             }
@@ -131,20 +129,20 @@ impl<'a> Bridge<'a> {
     }
 
     async fn connection(&self, stream: Pin<Box<dyn Stream>>) {
-        let service = service_fn(|request| self.answer(request));
+        let service = service_fn(|request| self.respond(request));
         if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(peer = %self.peer, key = %self.key, %error, "the program broke off");
+            tracing::debug!(peer = %self.peer, key = %self.key, %error, "the bridge connection failed");
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let Some(request) = self.inward(request) else {
-            return Ok(plain(StatusCode::NOT_FOUND, "nothing here\n"));
+    async fn respond(&self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let Some(request) = self.authenticate(request) else {
+            return Ok(plain(StatusCode::NOT_FOUND, "not found\n"));
         };
         Ok(self.context.fetch(self.peer, self.key, request).await.map_or_else(
             |error: BoxError| {
-                tracing::debug!(peer = %self.peer, key = %self.key, %error, "the peer did not answer");
-                plain(StatusCode::BAD_GATEWAY, "the peer did not answer\n")
+                tracing::debug!(peer = %self.peer, key = %self.key, %error, "the peer did not respond");
+                plain(StatusCode::BAD_GATEWAY, "the peer did not respond\n")
             },
             |mut response| {
                 strip(response.headers_mut());
@@ -153,18 +151,20 @@ impl<'a> Bridge<'a> {
         ))
     }
 
-    /// The request for the peer, without the token; `None` if its token is not ours.
-    fn inward(&self, request: Request<Incoming>) -> Option<Request<Body>> {
+    /// Checks and removes the token. Returns `None` if it is wrong.
+    fn authenticate(&self, request: Request<Incoming>) -> Option<Request<Body>> {
         let (mut parts, incoming) = request.into_parts();
         let target = parts.uri.path_and_query()?.as_str();
         let target = match parts.headers.remove(header::AUTHORIZATION) {
-            Some(shown) => {
-                shown.as_bytes().strip_prefix(b"Bearer ").filter(|shown| self.is_token(shown)).map(|_| target)
-            }
+            Some(presented) => presented
+                .as_bytes()
+                .strip_prefix(b"Bearer ")
+                .filter(|presented| self.is_token(presented))
+                .map(|_| target),
             None => target
                 .strip_prefix('/')
                 .and_then(|path| path.split_at_checked(self.token.len()))
-                .filter(|(shown, rest)| self.is_token(shown.as_bytes()) && rest.starts_with('/'))
+                .filter(|(presented, rest)| self.is_token(presented.as_bytes()) && rest.starts_with('/'))
                 .map(|(_, rest)| rest),
         };
         parts.uri = target?.parse().ok()?;
@@ -172,14 +172,14 @@ impl<'a> Bridge<'a> {
         Some(Request::from_parts(parts, body(incoming)))
     }
 
-    fn is_token(&self, shown: &[u8]) -> bool {
-        bool::from(shown.ct_eq(self.token.as_bytes()))
+    fn is_token(&self, presented: &[u8]) -> bool {
+        bool::from(presented.ct_eq(self.token.as_bytes()))
     }
 }
 
-fn strip(fields: &mut HeaderMap) {
-    hop::strip(fields);
-    OF_THE_BRIDGE.iter().for_each(|name| drop(fields.remove(name)));
+fn strip(headers: &mut HeaderMap) {
+    hop::strip(headers);
+    DROPPED_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
 }
 
 fn plain(status: StatusCode, text: &'static str) -> Response<Body> {

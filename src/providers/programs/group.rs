@@ -1,8 +1,7 @@
-//! A program, and all that it starts.
+//! Runs a program in its own process group.
 //!
-//! Programs start others (git runs `git-remote-https` and `index-pack`, a script its tools), so each run is a
-//! process group, and dropping a [`Group`] kills all of it. A killed process drops nothing; then a [`Supervisor`], if
-//! there is one, notices that and kills the group instead.
+//! Programs start others: git runs `git-remote-https` and `index-pack`. Dropping a [`Group`] kills them all. If the
+//! node itself is killed, the optional [`Supervisor`] does so instead.
 
 use std::{
     io::{self, PipeReader, PipeWriter},
@@ -19,18 +18,16 @@ use tokio::process::{Child, Command};
 
 use super::limits;
 
-/// The value of `nice` of programs that give way. The kernel gives them a seventieth of the usual share, so beside thirty
-/// of them, another program still has two thirds of the processors.
+/// The nice value of low-priority programs. Each gets 1/70 of the normal CPU weight, so a normal program keeps two
+/// thirds of the CPU against thirty of them.
 #[cfg(feature = "git")]
 const LOW_PRIORITY: i32 = 19;
 
-/// A program between this process and those that it starts, which ends them when this process is gone. See the
-/// `child` command.
+/// A wrapper process that kills its process group when the node dies. See the `child` command.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     program: PathBuf,
-    /// Passed on to every child. It reaches its end when the last writing end is closed, and only
-    /// this process has one.
+    /// Inherited by every child. It reaches EOF when the node, which holds the only write end, dies.
     lifeline: PipeReader,
     _held: PipeWriter,
 }
@@ -42,7 +39,7 @@ impl Supervisor {
         Ok(Self { program, lifeline, _held: held })
     }
 
-    /// The command that runs `program`.
+    /// Returns a command that runs `program` under the supervisor.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(&self.program);
         command.arg0("datad-gossip").arg("child").arg(self.lifeline.as_raw_fd().to_string()).arg("--").arg(program);
@@ -50,7 +47,7 @@ impl Supervisor {
     }
 }
 
-/// A process and all that it started. Dropping it kills them.
+/// A process group. Dropping it kills its processes.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) child: Child,
@@ -58,7 +55,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Starts `command` as the first process of its group.
+    /// Starts `command` as the group leader.
     pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
         let child = command.spawn()?;
         let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
@@ -68,24 +65,23 @@ impl Group {
         Ok(Self { child, id })
     }
 
-    /// Lets other programs have the processors first. Call it right after the start: what the first process has
-    /// started already goes on as before.
+    /// Lowers the CPU priority. Call this right after spawning, because existing children are not affected.
     #[cfg(feature = "git")]
-    pub(crate) fn give_way(&self) {
+    pub(crate) fn lower_priority(&self) {
         if let Some(id) = self.id
             && let Err(error) = rustix::process::setpriority_process(Some(id), LOW_PRIORITY)
         {
-            tracing::debug!(%error, "a program keeps its priority");
+            tracing::debug!(%error, "cannot lower the priority of a program");
         }
     }
 
-    /// Waits for the end of the first process. Cancel safe.
+    /// Waits for the group leader to exit. Cancel safe.
     ///
     /// # Errors
-    /// The system does not know it any more.
+    /// Its exit status is unavailable.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
-        // From now on other processes may get its number, unless its children live on.
+        // The process id may now be reused, unless children are still running.
         let id = self.id.take();
         if let Some(id) = id.filter(|_| status.signal().is_some()) {
             let _ = kill_process_group(id, Signal::KILL);

@@ -1,13 +1,11 @@
-//! The resources that a program started by this node may use: memory, processor time and open
-//! files. Its own children inherit the limits.
+//! Limits the memory, CPU time and open files of child processes and their descendants.
 //!
-//! A supervisor sets them on itself before it starts the program. Without one they are set right
-//! after the start, from outside: setting them in the child before it runs needs unsafe code. A
-//! program has to be loaded before it can use anything, so it cannot exceed them by much.
+//! A supervisor limits itself before it starts the program. Otherwise the node sets the limits right after spawning,
+//! because doing so before `exec` requires unsafe code. The program is still loading then, so it cannot exceed them by
+//! much.
 //!
-//! Memory means the memory that it writes to (`RLIMIT_DATA`): packs are mapped and read, whatever
-//! their size. A fetch is watched for how much it writes to the disk (`providers/git/watch.rs`), because
-//! the disk is shared.
+//! The memory limit covers writable memory (`RLIMIT_DATA`), so packs of any size can be mapped. Disk use is monitored
+//! separately, in `git/process/progress.rs`.
 
 mod memory;
 
@@ -30,8 +28,7 @@ const PROGRAMS_MAX: u64 = 64;
 const STARTUP_BYTES: u64 = 256 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 30;
 const MEMORY_BYTES_MAX: u64 = 8 << 30;
-/// As long as an update that makes progress may take, on each processor: resolving the deltas of a
-/// large pack keeps all of them busy.
+/// The longest duration of an update, for each CPU: resolving deltas keeps all of them busy.
 const PROCESSOR_SECONDS_MAX: u64 = 24 * 3_600;
 /// Enough for git, which opens some packs and their indices.
 const FILES_MAX: u64 = 1_024;
@@ -40,7 +37,7 @@ const FILES_MAX: u64 = 1_024;
 /// 8 GiB; a day of all processors; 1,024 files; no core dump.
 pub(crate) fn limits_of_children() -> [(Resource, u64); 4] {
     [
-        (Resource::Data, memory_of_children()),
+        (Resource::Data, child_memory_limit()),
         (Resource::Cpu, PROCESSOR_SECONDS_MAX * processors()),
         (Resource::Nofile, FILES_MAX),
         (Resource::Core, 0),
@@ -51,8 +48,8 @@ fn processors() -> u64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
 
-/// How much memory one program may use.
-pub(crate) fn memory_of_children() -> u64 {
+/// Returns the memory limit of one program.
+pub(crate) fn child_memory_limit() -> u64 {
     memory_bytes().map_or(MEMORY_BYTES_MIN, |all| {
         // In a small container, the program must fail before the kernel kills the whole container.
         let minimum = (all / 4 * 3).clamp(STARTUP_BYTES, MEMORY_BYTES_MIN);
@@ -60,10 +57,10 @@ pub(crate) fn memory_of_children() -> u64 {
     })
 }
 
-/// How many programs at once this machine has the processors and the memory for: 16 for each processor, because they also
-/// wait for the disk, and one for each 256 MiB; 4 to 64.
+/// Returns the default number of concurrent programs, from 4 to 64: at most 16 for each CPU, since they also wait for
+/// I/O, and one for each 256 MiB.
 #[cfg(feature = "git")]
-pub(crate) fn programs_at_once() -> usize {
+pub(crate) fn default_concurrency() -> usize {
     programs_for(processors(), memory_bytes().unwrap_or(MEMORY_BYTES_MIN))
 }
 
@@ -73,14 +70,13 @@ fn programs_for(processors: u64, memory_bytes: u64) -> usize {
     usize::try_from(most.clamp(PROGRAMS_MIN, PROGRAMS_MAX)).expect("bounded above")
 }
 
-/// Sets the limits for a process that was just started. A process that has ended already needs
-/// none.
+/// Limits a process that was just spawned, unless it has already exited.
 pub(crate) fn limit(child: Pid) {
     lower_all(Some(child));
 }
 
-/// Limits this process, a [supervisor](crate::providers::GitConfig::supervisor), and what it starts: memory,
-/// processor time and open files. Call it before starting anything. It never raises a limit.
+/// Limits the memory, CPU time and open files of this process, a [supervisor](crate::providers::GitConfig::supervisor),
+/// and of its children. Call it before spawning anything. It never raises a limit.
 pub fn limit_supervisor() {
     lower_all(None);
 }

@@ -1,21 +1,21 @@
-//! Programs that a provider starts, and their way to other nodes.
+//! Support for providers that run external programs.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `group` | a program with all that it starts, which ends with it |
-//! | `limits` | the resources that it may use |
-//! | `bridge` | a port at which it finds another node |
-//! | `turns` | who may run one next |
+//! | `group` | process groups and their supervisor |
+//! | `limits` | resource limits |
+//! | `bridge` | a loopback HTTP proxy to a peer |
+//! | `fair_queue` | a concurrency limit that is fair among clients |
 
 mod bridge;
+mod fair_queue;
 mod group;
 mod limits;
-mod turns;
 
 pub(crate) use self::{
     bridge::{Bridge, listen},
+    fair_queue::{FairQueue, Requester},
     group::{Group, Supervisor},
-    turns::{Asker, Turns},
 };
 pub use self::{
     bridge::{Port, Stream},
@@ -23,6 +23,6 @@ pub use self::{
 };
 #[cfg(feature = "git")]
 pub(crate) use self::{
-    limits::{memory_of_children, programs_at_once},
-    turns::{Priority, Turn},
+    fair_queue::{Permit, Priority},
+    limits::{child_memory_limit, default_concurrency},
 };

@@ -1,4 +1,4 @@
-//! Git repositories: the real provider of mirrors on simulated disks, with a stand-in for git itself.
+//! Runs the real git provider on simulated disks, with a simulated git program.
 //!
 //! ```text
 //!   node --> provider of mirrors --> program.rs, in place of git --> repository.rs, on the machine's disk
@@ -37,22 +37,22 @@ use crate::{
     script::{Damage, FaultKind},
 };
 
-/// Where mirrors are on each disk.
+/// The directory of mirrors on each disk.
 const FOLDER: &str = "/git";
-/// The file by which the provider knows that a mirror is complete.
+/// The file that marks a mirror as complete.
 const KEY_FILE: &str = "datad-key";
-/// The disk space for answers that clients share: little, so that few of them stay in memory.
+/// The pack cache is small, so that most responses are spooled to disk.
 const CACHE_BYTES: u64 = 128 << 10;
-/// How long unreachable commits stay: short enough that runs see them go.
+/// Short enough that pruning happens within a run.
 const UNREACHABLE_KEPT: Duration = Duration::from_secs(28);
 
 /// The mirrors of all machines.
 pub struct Mirrors {
     upstream: Upstream,
     disks: Vec<SimDisk>,
-    /// A provider on a disk of its own, which knows where mirrors are.
+    /// A provider on a separate disk, used only to compute paths.
     layout: Git,
-    /// Mirrors that were damaged, by machine. An update adds to one, and does not mend it.
+    /// Corrupted mirrors by machine. An ordinary update does not repair them.
     rotten: BTreeSet<(usize, Key)>,
 }
 
@@ -100,7 +100,7 @@ impl Mirrors {
     }
 
     fn lose(&self, machine: usize, key: &Key) {
-        // What is not there cannot be removed.
+        // The mirror may not exist.
         let _ = self.disks[machine].files().remove_folder(&self.layout.path_of(key));
     }
 
@@ -198,7 +198,7 @@ impl Data for Mirrors {
         self.upstream.value(key).map_or(0, |bytes| bytes.len() as u64)
     }
 
-    /// The disks lose what is on them by themselves.
+    /// The simulated disks handle crashes themselves.
     fn crash(&mut self, _machine: usize, _left: Left) {}
 
     fn fault(&mut self, kind: &FaultKind, begins: bool) -> bool {

@@ -1,5 +1,5 @@
-//! A stand-in for git: the commands that the provider of mirrors runs, on simulated repositories. Killed
-//! like a process, it leaves whatever it has written so far.
+//! Simulates the git commands that the provider runs. Like a real process, it leaves partial writes behind when it is
+//! killed.
 
 use std::{
     collections::BTreeMap,
@@ -37,15 +37,15 @@ use crate::{
     machine::disk::SimDisk,
 };
 
-/// Bytes between two processes that have been written and not read.
+/// The capacity of a pipe.
 const PIPE_BYTES: usize = 64 << 10;
-/// Bytes of a pack that are written at once.
+/// The write size for packs.
 const PIECE_BYTES: usize = 1_500;
-/// A longer answer breaks off while the disk fails.
+/// Longer output is truncated while the disk fails.
 const READ_AT_ONCE: usize = 500;
-/// What it says about a damaged pack.
+/// The error message for a corrupt pack.
 const CORRUPT: &str = "fatal: a packfile is corrupt\n";
-/// The status of a git that fails.
+/// git's exit status on failure.
 const FAILED: i32 = 128;
 
 /// The git of a machine, and the ports that the provider opens for it.
@@ -67,32 +67,32 @@ impl Ports {
     }
 }
 
-/// What a run has written to its standard output, and to its standard error if it succeeded.
-type Said = (Vec<u8>, String);
+/// The stdout and stderr of a successful command.
+type Output = (Vec<u8>, String);
 
 impl StandIn {
-    /// The git of a machine with this disk.
+    /// Creates the git of a machine with this disk.
     #[must_use]
     pub(super) fn new(upstream: Upstream, disk: &SimDisk) -> Self {
         Self { upstream, disk: disk.clone(), files: disk.files(), ports: Ports::default() }
     }
 
     /// # Errors
-    /// What it says when it fails.
-    async fn execute(&self, job: &Job, input: DuplexStream) -> Result<Said, String> {
+    /// The stderr of a failed command.
+    async fn execute(&self, job: &Job, input: DuplexStream) -> Result<Output, String> {
         let (folder, command) = match &job.arguments[..] {
             [flag, folder, command @ ..] if flag == "--git-dir" => (folder.as_str(), command),
             command => ("", command),
         };
         let is_option = |argument: &&str| argument.starts_with(['-', '+']);
         let plain: Vec<&str> = command.iter().map(String::as_str).filter(|argument| !is_option(argument)).collect();
-        let mut complaints = String::new();
-        let printed = match plain[..] {
+        let mut stderr = String::new();
+        let stdout = match plain[..] {
             ["http-backend"] => self.serve(job, input).await?,
             ["init", path] => self.on(path, |repository| repository.create()).await.map(|()| Vec::new())?,
             ["clone", url, path] => {
                 self.on(path, |repository| repository.create()).await?;
-                let newest = self.bring(url, path, job).await?.id;
+                let newest = self.fetch(url, path, job).await?.id;
                 self.on(path, move |repository| repository.point_head(branch_of(&newest))).await.map(|()| Vec::new())?
             }
             ["fetch", url, ..] => {
@@ -103,15 +103,15 @@ impl StandIn {
                 {
                     return Err(format!("fatal: couldn't find remote ref {branch}\n"));
                 }
-                let brought = self.bring(url, folder, job).await?;
+                let fetched = self.fetch(url, folder, job).await?;
                 if command.iter().any(|argument| argument == "--prune") {
-                    let newest = brought.id.clone();
+                    let newest = fetched.id.clone();
                     self.on(folder, move |repository| repository.prune(&newest, head.as_deref())).await?;
                 }
-                // Every second version replaces the one before instead of following it.
-                if brought.is_new && brought.id.as_str() < "8" {
-                    let branch = branch_of(&brought.id);
-                    complaints = format!(" + 0000000...1111111 {branch} -> {branch}  (forced update)\n");
+                // Half of all versions are force pushes.
+                if fetched.is_new && fetched.id.as_str() < "8" {
+                    let branch = branch_of(&fetched.id);
+                    stderr = format!(" + 0000000...1111111 {branch} -> {branch}  (forced update)\n");
                 }
                 Vec::new()
             }
@@ -128,7 +128,7 @@ impl StandIn {
             ["repack"] => self.repack(folder, command).await.map(|()| Vec::new())?,
             _ => return Err(format!("fatal: {command:?} has no stand-in\n")),
         };
-        Ok((printed, complaints))
+        Ok((stdout, stderr))
     }
 
     /// Works on a repository, in one operation of the disk.
@@ -149,7 +149,7 @@ impl StandIn {
         })
     }
 
-    /// The references at `url`.
+    /// Lists the references at `url`.
     async fn theirs(&self, url: &str, job: &Job) -> Result<References, String> {
         match self.source(url, job).await? {
             Source::Upstream(value) => Ok(References::of(&id_of(&value))),
@@ -158,8 +158,8 @@ impl StandIn {
         }
     }
 
-    /// Gets the newest commit at `url` into the repository in `folder`.
-    async fn bring(&self, url: &str, folder: &str, job: &Job) -> Result<Brought, String> {
+    /// Fetches the newest commit at `url` into `folder`.
+    async fn fetch(&self, url: &str, folder: &str, job: &Job) -> Result<Fetched, String> {
         let source = self.source(url, job).await?;
         let value = match source {
             Source::Upstream(value) => value,
@@ -181,7 +181,7 @@ impl StandIn {
             self.write_pack(folder, &[(id.clone(), value)], None).await?;
         }
         if present.as_ref() == Some(&id) {
-            return Ok(Brought { id, is_new: false });
+            return Ok(Fetched { id, is_new: false });
         }
         let new = id.clone();
         let lock = move |repository: &Repository| {
@@ -191,10 +191,10 @@ impl StandIn {
         self.on(folder, lock).await?;
         let new = id.clone();
         self.on(folder, move |repository| repository.unlock(&new)).await?;
-        Ok(Brought { id, is_new: true })
+        Ok(Fetched { id, is_new: true })
     }
 
-    /// Writes a pack in steps, each of which may be the last one.
+    /// Writes a pack in steps, so that a crash can interrupt it.
     async fn write_pack(&self, folder: &str, commits: &[Commit], since: Option<Vec<SystemTime>>) -> Result<(), String> {
         let bytes = Bytes::from(packed(commits));
         let ids: String = commits.iter().map(|(id, _)| id.as_str()).collect();
@@ -208,7 +208,7 @@ impl StandIn {
         self.on(folder, move |repository| repository.index(&name, since.as_deref())).await
     }
 
-    /// Writes new packs: of what the branch leads to, and of what it has not led to for a while.
+    /// Writes a pack of reachable commits, and a cruft pack of recently unreachable ones.
     async fn repack(&self, folder: &str, options: &[String]) -> Result<(), String> {
         let read = |repository: &Repository| Ok((repository.references()?.branches, repository.packs()?));
         let (branches, packs) = self.on(folder, read).await?;
@@ -237,7 +237,7 @@ impl StandIn {
         if others.is_empty() { Ok(()) } else { self.write_pack(folder, &others, Some(times)).await }
     }
 
-    /// Answers a request for a repository, as a CGI program.
+    /// Serves a request as a CGI program.
     async fn serve(&self, job: &Job, mut input: DuplexStream) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         input.read_to_end(&mut body).await.map_err(|error| error.to_string())?;
@@ -259,7 +259,7 @@ impl StandIn {
         let is_new = variable("GIT_PROTOCOL") == "version=2";
         let lines: Vec<&[u8]> = packets(&body);
         let refused = |reason: &str| packet(format!("ERR upload-pack: {reason}\n").as_bytes());
-        let answer = match (&found, service, lines.first()) {
+        let response = match (&found, service, lines.first()) {
             (_, "info/refs", _) if is_new => [packet(b"version 2\n"), b"0000".to_vec()].concat(),
             (_, "info/refs", _) if is_corrupt => return Err(CORRUPT.to_owned()),
             _ if is_corrupt => packet(&[b"\x03", CORRUPT.as_bytes()].concat()),
@@ -273,7 +273,7 @@ impl StandIn {
             }
             _ => refused("not our ref"),
         };
-        Ok([&b"Content-Type: application/x-git-upload-pack-result\r\n\r\n"[..], &answer].concat())
+        Ok([&b"Content-Type: application/x-git-upload-pack-result\r\n\r\n"[..], &response].concat())
     }
 
     async fn source(&self, url: &str, job: &Job) -> Result<Source, String> {
@@ -302,9 +302,9 @@ impl StandIn {
         let ask = Request::get(format!("{path}/info/refs?service=git-upload-pack")).header("git-protocol", "version=2");
         peer.ask(ask.body(Bytes::new()).expect("a valid request")).await?;
         let ask = Request::post(format!("{path}/git-upload-pack")).header("git-protocol", "version=2");
-        let answer =
+        let response =
             peer.ask(ask.body(wire::command("ls-refs", &["peel", "symrefs"])).expect("a valid request")).await?;
-        match wire::content(&answer) {
+        match wire::content(&response) {
             Some(Content::Id(id)) => Ok(Source::Peer(peer, id)),
             _ => Err("fatal: expected flush after ref listing\n".to_owned()),
         }
@@ -312,7 +312,7 @@ impl StandIn {
 }
 
 /// The newest commit at a source.
-struct Brought {
+struct Fetched {
     id: String,
     /// Whether the branch did not have it before.
     is_new: bool,
@@ -328,7 +328,7 @@ enum Source {
     Local(PathBuf),
 }
 
-/// What a run was started with.
+/// The arguments and environment of a command.
 struct Job {
     arguments: Vec<String>,
     variables: BTreeMap<String, String>,
@@ -345,7 +345,7 @@ fn peer_path(url: &str) -> String {
     url.splitn(4, '/').nth(3).map(|path| format!("/{path}")).unwrap_or_default()
 }
 
-/// References as `ls-remote --symref` prints them.
+/// Formats references like `ls-remote --symref`.
 fn listed(references: &References) -> Vec<u8> {
     let References { head, branches } = references;
     let head = branches.get(head).map(|id| format!("ref: {head}\tHEAD\n{id}\tHEAD\n")).unwrap_or_default();
@@ -353,7 +353,7 @@ fn listed(references: &References) -> Vec<u8> {
     (head + &branches.collect::<String>()).into_bytes()
 }
 
-/// References as a client gets them. One whose commit is gone is left out.
+/// Encodes references for a client, omitting those whose commit is missing.
 fn advertised(found: &Option<Commit>) -> Vec<u8> {
     let lines = found.iter().flat_map(|(id, _)| [format!("{id} HEAD\n"), format!("{id} {}\n", branch_of(id))]);
     lines.flat_map(|line| packet(line.as_bytes())).chain(*b"0000").collect()
@@ -369,17 +369,17 @@ impl Tools for StandIn {
             std::array::from_fn(|_| tokio::io::duplex(PIPE_BYTES));
         let (git, mut process) = (self.clone(), JoinSet::new());
         process.spawn(async move {
-            let (printed, complaints, status) = match git.execute(&job, input).await {
-                Ok((mut printed, _)) if printed.len() > READ_AT_ONCE && git.disk.is_failing() => {
-                    printed.truncate(printed.len() / 2);
-                    (printed, "fatal: read error: Input/output error\n".to_owned(), FAILED)
+            let (stdout, stderr, status) = match git.execute(&job, input).await {
+                Ok((mut stdout, _)) if stdout.len() > READ_AT_ONCE && git.disk.is_failing() => {
+                    stdout.truncate(stdout.len() / 2);
+                    (stdout, "fatal: read error: Input/output error\n".to_owned(), FAILED)
                 }
-                Ok((printed, complaints)) => (printed, complaints, 0),
-                Err(complaints) => (Vec::new(), complaints, FAILED),
+                Ok((stdout, stderr)) => (stdout, stderr, 0),
+                Err(stderr) => (Vec::new(), stderr, FAILED),
             };
             // A reader that has gone away does not change the result.
-            let _ = errors.write_all(complaints.as_bytes()).await;
-            let _ = output.write_all(&printed).await;
+            let _ = errors.write_all(stderr.as_bytes()).await;
+            let _ = output.write_all(&stdout).await;
             ExitStatus::from_raw(status << 8)
         });
         let stdin = run.has_input.then(|| Box::pin(stdin) as _);
@@ -416,7 +416,7 @@ impl Tools for StandIn {
     }
 }
 
-/// A stand-in that runs.
+/// A running simulated process.
 #[derive(Debug)]
 struct Task(JoinSet<ExitStatus>);
 

@@ -1,5 +1,5 @@
-//! Repositories as the stand-in for git keeps them on a simulated disk. An origin has one branch, whose commits have
-//! one value each; now and then another one takes its place. Files have the names that git gives them.
+//! Repositories on a simulated disk, with git's file names. An origin has one branch, which is occasionally renamed,
+//! and each commit holds one value.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,16 @@ use bytes::Bytes;
 use datad_gossip::world::{FileSystem, OpenAs};
 use sha1::{Digest, Sha1};
 
-/// Where branches are.
+/// The directory of branches.
 const BRANCHES: &str = "refs/heads";
-/// Where commits are.
+/// The directory of packs.
 pub(super) const PACKS: &str = "objects/pack";
-/// How the name of a file ends that is to replace a reference.
+/// The suffix of a reference's lock file.
 const LOCK: &str = ".lock";
-/// Bytes that are read at once.
+/// The read size.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The branch that an origin has while this is its newest commit.
+/// Returns the origin's branch name while `id` is its newest commit.
 #[must_use]
 pub(super) fn branch_of(id: &str) -> &'static str {
     if id.ends_with(['0', '1', '2', '3']) { "refs/heads/trunk" } else { "refs/heads/main" }
@@ -31,14 +31,14 @@ pub(super) fn branch_of(id: &str) -> &'static str {
 /// The references of a repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct References {
-    /// The branch that HEAD names. It may not be there.
+    /// The target of HEAD, which may not exist.
     pub(super) head: String,
     /// The commit of each branch.
     pub(super) branches: BTreeMap<String, String>,
 }
 
 impl References {
-    /// Those of an origin with this commit.
+    /// Returns the references of an origin at this commit.
     #[must_use]
     pub(super) fn of(id: &str) -> Self {
         let branch = branch_of(id).to_owned();
@@ -52,13 +52,13 @@ pub(super) type Commit = (String, Bytes);
 /// A file of commits.
 #[derive(Debug, Clone)]
 pub(super) struct Pack {
-    /// Its path, without an ending.
+    /// Its path, without an extension.
     pub(super) path: PathBuf,
-    /// What is in it.
+    /// Its contents.
     pub(super) commits: Vec<Commit>,
     /// When it was written or touched.
     pub(super) modified: SystemTime,
-    /// If it holds what no branch leads to: since when, for each commit.
+    /// For a cruft pack, when each commit became unreachable.
     pub(super) since: Option<Vec<SystemTime>>,
 }
 
@@ -70,13 +70,13 @@ pub(super) struct Repository {
 }
 
 impl Repository {
-    /// The repository at `path`, whether it is there or not.
+    /// Refers to the repository at `path`, which need not exist.
     #[must_use]
     pub(super) fn at(files: &Arc<dyn FileSystem>, path: impl Into<PathBuf>) -> Self {
         Self { files: files.clone(), path: path.into() }
     }
 
-    /// Makes an empty one.
+    /// Creates an empty repository.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -88,7 +88,7 @@ impl Repository {
         self.point_head("refs/heads/main")
     }
 
-    /// Lets HEAD name this branch.
+    /// Points HEAD at a branch.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -96,19 +96,19 @@ impl Repository {
         self.write("HEAD", format!("ref: {branch}\n").as_bytes())
     }
 
-    /// The commit that HEAD leads to, if there is one.
+    /// Resolves HEAD.
     ///
     /// # Errors
-    /// It is not there, or cannot be read.
+    /// The repository is missing or unreadable.
     pub(super) fn head(&self) -> io::Result<Option<String>> {
         let References { head, branches } = self.references()?;
         Ok(branches.get(&head).cloned())
     }
 
-    /// Its references.
+    /// Reads the references.
     ///
     /// # Errors
-    /// It is not there, or cannot be read.
+    /// The repository is missing or unreadable.
     pub(super) fn references(&self) -> io::Result<References> {
         let text = |path: &Path| Ok::<_, io::Error>(String::from_utf8_lossy(&self.read(path)?).trim().to_owned());
         let head = text(&self.path.join("HEAD"))?.trim_start_matches("ref: ").to_owned();
@@ -135,7 +135,7 @@ impl Repository {
         self.write("packed-refs", lines.as_bytes())
     }
 
-    /// The value of a commit, if it is there.
+    /// Returns the value of a commit, if it exists.
     ///
     /// # Errors
     /// It cannot be read.
@@ -144,7 +144,7 @@ impl Repository {
         Ok(all.into_iter().find(|(name, _)| name == id).map(|(_, value)| value))
     }
 
-    /// Its packs that are complete.
+    /// Reads all complete packs.
     ///
     /// # Errors
     /// One cannot be read.
@@ -174,7 +174,7 @@ impl Repository {
         self.append(&self.path.join(PACKS).join("tmp_pack_new"), bytes)
     }
 
-    /// Ends that pack. Others find it only once it has its index.
+    /// Completes the received pack. Readers find it once it has an index.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -184,7 +184,7 @@ impl Repository {
         self.files.rename(&temporary, &path.with_extension("pack"))
     }
 
-    /// Writes the index of a pack; and since when no branch leads to its commits, if that is so.
+    /// Writes the index of a pack and, for a cruft pack, its `mtimes` file.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -207,8 +207,8 @@ impl Repository {
         self.files.remove_file(&pack.path.with_extension("pack"))
     }
 
-    /// Makes the names of packs durable. git does not do that, but the file systems of Linux keep the order of
-    /// renames, and so a pack whose reference is there.
+    /// Syncs the pack directory. git does not, but Linux file systems order renames, so a durable reference implies a
+    /// durable pack.
     ///
     /// # Errors
     /// The disk fails.
@@ -216,10 +216,10 @@ impl Repository {
         self.files.open(&self.path.join(PACKS), OpenAs::Present)?.sync()
     }
 
-    /// Begins to change the branch of this commit.
+    /// Locks the branch of this commit.
     ///
     /// # Errors
-    /// Another git does, or one did and was killed; or the disk is full or fails.
+    /// The lock file exists, or the disk is full or fails.
     pub(super) fn lock(&self, id: &str) -> io::Result<()> {
         let lock = format!("{}{LOCK}", branch_of(id));
         if self.files.about(&self.path.join(&lock)).is_ok() {
@@ -228,7 +228,7 @@ impl Repository {
         self.write(lock, format!("{id}\n").as_bytes())
     }
 
-    /// Changes it.
+    /// Commits the locked change.
     ///
     /// # Errors
     /// The disk fails.
@@ -237,7 +237,7 @@ impl Repository {
         self.files.rename(&self.path.join(format!("{branch}{LOCK}")), &self.path.join(branch))
     }
 
-    /// Deletes all other branches, but for `head`, which becomes the same.
+    /// Deletes all other branches except `head`, which moves to `id`.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -269,7 +269,7 @@ impl Repository {
         below(&*self.files, &self.path)
     }
 
-    /// Writes a file as git does: complete and durable, but not its name.
+    /// Writes and syncs a file but, like git, not its directory.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -300,14 +300,14 @@ impl Repository {
     }
 }
 
-/// The bytes of a pack.
+/// Encodes a pack.
 #[must_use]
 pub(super) fn packed(commits: &[Commit]) -> Vec<u8> {
     let one = |(id, value): &Commit| [format!("{id} {}\n", value.len()).as_bytes(), value].concat();
     sealed(commits.iter().flat_map(one).collect())
 }
 
-/// `bytes` and their hash, with which the files of git's packs end.
+/// Appends the checksum that ends each of git's pack files.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     let hash = Sha1::digest(&bytes);
     bytes.extend_from_slice(&hash);

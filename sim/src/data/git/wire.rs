@@ -1,5 +1,4 @@
-//! What passes between the stand-in for git, its clients and its peers: git's requests over HTTP, with
-//! values instead of packs.
+//! The protocol of the simulated git: real requests over HTTP, with plain values instead of packs.
 
 use bytes::Bytes;
 use datad_gossip::key::Key;
@@ -13,16 +12,16 @@ use super::repository::branch_of;
 
 /// Bytes of a value in one packet.
 const PACKET_BYTES: usize = 3_000;
-/// What a client asks for that does not know which commit there is.
+/// The id that a client wants if it does not know the current commit.
 pub(super) const NEWEST: &str = "newest";
 
-/// A packet of git's protocol.
+/// Encodes a pkt-line.
 #[must_use]
 pub(super) fn packet(text: &[u8]) -> Vec<u8> {
     [format!("{:04x}", text.len() + 4).as_bytes(), text].concat()
 }
 
-/// The packets in `bytes`, without marks between them.
+/// Returns the data packets in `bytes`.
 #[must_use]
 pub(super) fn packets(mut bytes: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
@@ -40,7 +39,7 @@ pub(super) fn packets(mut bytes: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-/// A command of protocol version 2.
+/// Encodes a command of protocol version 2.
 #[must_use]
 pub(super) fn command(name: &str, arguments: &[&str]) -> Bytes {
     let arguments = arguments.iter().flat_map(|argument| packet(format!("{argument}\n").as_bytes()));
@@ -48,7 +47,7 @@ pub(super) fn command(name: &str, arguments: &[&str]) -> Bytes {
     body.chain(arguments).chain(*b"0000").collect()
 }
 
-/// The request for the references of a repository, which older clients begin with.
+/// Builds a listing request in protocol version 0.
 #[must_use]
 pub(super) fn references(key: &Key) -> Request<Bytes> {
     let request = Request::get(format!("/{key}/info/refs?service=git-upload-pack"));
@@ -65,32 +64,32 @@ pub(super) fn advertisement(id: &str) -> Vec<u8> {
     [&service[..], b"0000", &head, &tip, b"0000"].concat()
 }
 
-/// The request for the newest value of a repository.
+/// Builds a fetch request.
 #[must_use]
 pub(super) fn fetch(path: &str, id: &str) -> Request<Bytes> {
     let request = Request::post(format!("{path}/git-upload-pack")).header("git-protocol", "version=2");
     request.body(command("fetch", &[&format!("want {id}"), "done"])).expect("a valid request")
 }
 
-/// The response to that.
+/// Encodes the response to a fetch.
 #[must_use]
 pub(super) fn pack(value: &[u8]) -> Vec<u8> {
     let parts = value.chunks(PACKET_BYTES).flat_map(|part| packet(&[b"\x01", part].concat()));
     packet(b"packfile\n").into_iter().chain(parts).chain(*b"0000").collect()
 }
 
-/// What a response has.
+/// The payload of a response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Content {
-    /// The name of the newest commit.
+    /// The id of the newest commit.
     Id(String),
     /// A value.
     Value(Bytes),
-    /// The reason why there is none.
+    /// An error message.
     Failure(String),
 }
 
-/// What a complete response has; `None` if it is not one of git's.
+/// Parses a complete response. Returns `None` if it is not from git.
 #[must_use]
 pub(super) fn content(body: &[u8]) -> Option<Content> {
     let packets = packets(body);
@@ -105,7 +104,7 @@ pub(super) fn content(body: &[u8]) -> Option<Content> {
     named.map(|(id, _)| Content::Id(id.to_owned()))
 }
 
-/// Whether it lists references.
+/// Returns whether `body` is a listing.
 #[must_use]
 pub(super) fn is_listing(body: &[u8]) -> bool {
     packets(body).first() == Some(&&b"# service=git-upload-pack\n"[..])
@@ -129,10 +128,10 @@ impl Connection {
         Ok(Self { sender, authorization, _task: task })
     }
 
-    /// The response to a request, to its end.
+    /// Sends a request and reads the whole response.
     ///
     /// # Errors
-    /// What git says about its status, or if it breaks off.
+    /// git's message for an error status or a truncated body.
     pub(super) async fn ask(&mut self, request: Request<Bytes>) -> Result<Bytes, String> {
         let mut request = request.map(Full::new);
         let url = request.uri().to_string();

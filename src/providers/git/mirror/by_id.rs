@@ -45,12 +45,12 @@ impl Mirrors {
         if commands.is_empty() {
             return Ok(false);
         }
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
+        let key_dir = self.store.key_dir(key);
+        let path = path_text(&key_dir)?;
         let version = self.announce_partial_change(key).await?;
         let run = self.program.command(["--git-dir", &path, "update-ref", "--stdin"], None);
         self.program.run_with_input(run, commands.into()).await?.checked()?;
-        self.tidy(&slot, &path).await?;
+        self.compact(&key_dir, &path).await?;
         self.commit(key, version).await?;
         fetched.iter().for_each(|id| self.queries.record(key, id, Presence::Present));
         Ok(true)
@@ -65,15 +65,15 @@ impl Mirrors {
         listing: &Listing,
         context: &'a UpdateContext,
     ) -> Result<Vec<&'a str>, UpdateError> {
-        let slot = self.store.slot(key);
-        let (path, mut fetched) = (path_text(&slot)?, Vec::new());
+        let key_dir = self.store.key_dir(key);
+        let (path, mut fetched) = (path_text(&key_dir)?, Vec::new());
         for id in context.wanted_parts() {
             let is_valid = Format::of(id).is_some_and(|format| listing.format.is_none_or(|ours| ours == format));
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
             if !is_valid || self.has_object(key, id).await? || !self.fetch_by_id {
                 continue;
             }
-            let outcome = self.watched(self.fetch_one(&path, remote, id), &slot, context).await?;
+            let outcome = self.monitored(self.fetch_one(&path, remote, id), &key_dir, context).await?;
             if !outcome.success && is_object_refused(&outcome.stderr) {
                 tracing::debug!(%key, id, "the origin does not serve this object");
                 continue;

@@ -1,4 +1,4 @@
-//! New mirrors: cloned from an origin or another node, or begun with a bundle of other nodes; and the bundles of these.
+//! Creates mirrors, by cloning an origin or a peer or from a peer's bundle, and records their bundles.
 
 use std::{
     io,
@@ -27,61 +27,66 @@ use crate::{
 };
 
 impl Mirrors {
-    /// Makes the mirror of `key` anew, and replaces the present one if there is one.
+    /// Creates the mirror of `key`, replacing any existing one. Returns its references.
     pub(super) async fn create(
         &self,
         key: &Key,
         remote: &Remote,
         context: &UpdateContext,
     ) -> Result<Listing, UpdateError> {
-        let scratch = match self.copied(key, remote, context).await {
-            Ok(Some(scratch)) => scratch,
+        let staging = match self.stage_from_bundle(key, remote, context).await {
+            Ok(Some(staging)) => staging,
             Err(UpdateError::NoRoom(reason)) => return Err(UpdateError::NoRoom(reason)),
             without_bundle => {
                 if let Err(error) = without_bundle {
-                    tracing::debug!(%key, %error, "a copy is made without a bundle");
+                    tracing::debug!(%key, %error, "cannot copy from a bundle; cloning instead");
                 }
-                self.cloned(key, remote, context).await?
+                self.stage_clone(key, remote, context).await?
             }
         };
-        let path = path_text(scratch.path())?;
-        if let Err(error) = self.make_bundle(scratch.path()).await {
+        let path = path_text(staging.path())?;
+        if let Err(error) = self.make_bundle(staging.path()).await {
             // The mirror is complete without it.
-            tracing::debug!(%key, %error, "a mirror has no bundle");
+            tracing::debug!(%key, %error, "cannot record a bundle");
         }
         let listing = self.list_local(&path).await?;
         if listing.is_empty() && source_of(context) == Source::Origin {
             self.origin.confirm_repository(remote).await?;
         }
         let version = context.version(listing.digest);
-        self.indexing.stop(&self.store.slot(key));
+        self.indexing.stop(&self.store.key_dir(key));
         let (store, published) = (Arc::clone(&self.store), key.clone());
         let publish = move |durable: &Durable| {
-            write_version(durable, scratch.path(), version)?;
-            store.publish(&published, scratch)
+            write_version(durable, staging.path(), version)?;
+            store.publish(&published, staging)
         };
         self.store.durable.run(publish).await?;
         self.invalidate(key);
         Ok(listing)
     }
 
-    async fn cloned(&self, key: &Key, remote: &Remote, context: &UpdateContext) -> Result<StagingDir, UpdateError> {
-        let (scratch, source) = (self.store.scratch()?, source_of(context));
-        let path = path_text(scratch.path())?;
+    async fn stage_clone(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<StagingDir, UpdateError> {
+        let (staging, source) = (self.store.staging()?, source_of(context));
+        let path = path_text(staging.path())?;
         // During a copy from a peer, clients are served by that peer.
         let registration = (source == Source::Origin).then(|| self.pending.register(key, remote));
         if source == Source::Origin && self.ref_filter.is_configured() {
-            self.watched(self.clone_filtered(&path, remote), scratch.path(), context).await?;
+            self.monitored(self.clone_filtered(&path, remote), staging.path(), context).await?;
         } else {
-            self.watched(self.clone_all(&path, remote), scratch.path(), context).await?;
+            self.monitored(self.clone_all(&path, remote), staging.path(), context).await?;
         }
         if let Some(advertised) = registration.and_then(Registration::close)
-            && let Err(error) = self.watched(self.catch_up(&path, remote, &advertised), scratch.path(), context).await
+            && let Err(error) = self.monitored(self.catch_up(&path, remote, &advertised), staging.path(), context).await
         {
             tracing::debug!(%key, %error, "the new mirror may lack references that clients have seen");
-            self.sweep(scratch.path().to_owned()).await?;
+            self.sweep(staging.path().to_owned()).await?;
         }
-        Ok(scratch)
+        Ok(staging)
     }
 
     async fn clone_all(&self, path: &str, remote: &Remote) -> Result<(), UpdateError> {
@@ -107,8 +112,7 @@ impl Mirrors {
             .map(drop)
     }
 
-    /// Fetches the references that clients were sent, if the clone differs: the origin has changed
-    /// in between.
+    /// Fetches again if the clone differs from the last listing that clients were served.
     async fn catch_up(&self, path: &str, remote: &Remote, advertised: &Advertised) -> Result<(), UpdateError> {
         let ours = self.list_local(path).await?;
         if !ours.matches(&advertised.listing, Source::Origin) {
@@ -117,8 +121,8 @@ impl Mirrors {
         Ok(())
     }
 
-    /// A copy that begins with a bundle, and has the rest from `remote`. `None`: no peer has a large one.
-    async fn copied(
+    /// Copies a bundle from peers, and fetches the rest from `remote`. Returns `None` if no peer has a large bundle.
+    async fn stage_from_bundle(
         &self,
         key: &Key,
         remote: &Remote,
@@ -127,35 +131,35 @@ impl Mirrors {
         if context.peers().is_empty() {
             return Ok(None);
         }
-        let scratch = self.store.scratch()?;
-        let path = path_text(scratch.path())?;
+        let staging = self.store.staging()?;
+        let path = path_text(staging.path())?;
         let copy = async {
-            if !self.begin_copy(key, scratch.path(), context).await? {
+            if !self.unpack_peer_bundle(key, staging.path(), context).await? {
                 return Ok(false);
             }
             let theirs = self.list_remote(&path, remote, Source::Mirror).await?;
-            let nowhere = || UpdateError::Unavailable("its HEAD points to nothing".to_owned());
+            let nowhere = || UpdateError::Unavailable("the peer's HEAD is unborn".to_owned());
             let head = theirs.head().ok_or_else(nowhere)?;
             self.fetch(&path, remote, Some(head).filter(|head| matches!(head, Head::Detached(_))), Source::Mirror)
                 .await?;
             self.point_head(&path, Some(head)).await?;
             Ok(true)
         };
-        Ok(self.watched(copy, scratch.path(), context).await?.then_some(scratch))
+        Ok(self.monitored(copy, staging.path(), context).await?.then_some(staging))
     }
 
-    /// Makes a bundle of the only pack of the mirror in `folder`, unless it has a bundle, or several packs.
+    /// Records a bundle for the mirror in `folder`, if it has exactly one pack and no bundle yet.
     ///
     /// # Errors
     /// The mirror cannot be read.
     pub(crate) async fn make_bundle(&self, folder: &Path) -> Result<(), UpdateError> {
-        let (durable, looked) = (&self.store.durable, folder.to_owned());
-        let Some(hash) = durable.run(move |durable| only_pack(durable, &looked)).await? else { return Ok(()) };
+        let (durable, dir) = (&self.store.durable, folder.to_owned());
+        let Some(hash) = durable.run(move |durable| only_pack(durable, &dir)).await? else { return Ok(()) };
         if Bundle::of(durable, folder).await?.is_some() {
             return Ok(());
         }
         let references = self.local_references(&path_text(folder)?).await?;
-        if let Some(head) = references.map(|all| all.before_a_pack()) {
+        if let Some(head) = references.map(|all| all.bundle_header()) {
             let folder = folder.to_owned();
             durable.run(move |durable| write_record(durable, &folder, &hash, head.as_bytes())).await?;
         }
@@ -163,7 +167,7 @@ impl Mirrors {
     }
 }
 
-/// The hash of the pack that has all objects of a mirror to which its references lead, if there is one. Blocks.
+/// Returns the hash of the pack that holds all reachable objects, if there is one. Blocks.
 fn only_pack(durable: &Durable, folder: &Path) -> io::Result<Option<String>> {
     let with_objects = packs(durable, folder)?.into_iter().filter(|(_, pack)| !pack.is_cruft);
     let names: Vec<String> = with_objects.map(|(name, _)| name).collect();

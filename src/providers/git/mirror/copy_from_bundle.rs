@@ -1,5 +1,5 @@
-//! A copy of a large mirror begins with the bundle of other nodes, which is read from all at once that have the same
-//! one. Their git does nothing for it.
+//! Seeds the copy of a large mirror from a bundle, read in parallel from all peers that have it. They run no git
+//! process.
 
 use std::{future::ready, path::Path, sync::Arc, time::Duration};
 
@@ -22,11 +22,11 @@ use crate::{
     },
 };
 
-/// Nodes that are asked whether they have a bundle, and for how long.
-const ASKED_MAX: usize = 8;
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// How many peers are asked for their bundle, and the timeout for that request.
+const PEERS_MAX: usize = 8;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A bundle that nodes have.
+/// A bundle, and the peers that have it.
 struct Offer {
     etag: ETag,
     bytes: u64,
@@ -34,19 +34,18 @@ struct Offer {
 }
 
 impl Mirrors {
-    /// Begins a copy of the mirror of `key` in `folder` with a bundle of the `context`'s peers: its objects and
-    /// references. Returns whether there is a large one.
+    /// Unpacks a peer's bundle of `key` into `folder`. Returns `false` if no peer has a large one.
     ///
     /// # Errors
-    /// It could not be read to its end, or is damaged.
-    pub(crate) async fn begin_copy(
+    /// The bundle is truncated or corrupt.
+    pub(crate) async fn unpack_peer_bundle(
         &self,
         key: &Key,
         folder: &Path,
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
         let Some(Offer { etag, bytes, holders }) = offered(key, context).await else { return Ok(false) };
-        tracing::debug!(%key, bytes, holders = holders.len(), "a copy begins with a bundle");
+        tracing::debug!(%key, bytes, holders = holders.len(), "copying from a bundle");
         context.expect_bytes(bytes);
         let mut parts = several::read(holders, bytes, parts_of(key, etag, context));
         let mut head = BytesMut::new();
@@ -66,7 +65,7 @@ impl Mirrors {
         let packed: String = named.clone().map(|(id, name)| format!("{id} {name}\n")).collect();
         let format = named.clone().find_map(|(id, _)| Format::of(id)).ok_or_else(|| unusable("has no references"))?;
         self.init(folder, format).await?;
-        // As a clone does, git checks that all to which the pack's objects lead is there.
+        // Check connectivity, as a clone does.
         let (path, check) = (path_text(folder)?, "--check-self-contained-and-connected");
         let unpack = self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None);
         let unpacked = self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?.checked()?;
@@ -89,18 +88,18 @@ fn request(key: &Key, method: Method) -> http::request::Builder {
     Request::builder().method(method).uri(format!("/{}.git/info/bundle", url_encoded(key)))
 }
 
-/// The bundle of the first peer that has a large one, and all who have the same.
+/// Finds the first peer with a large bundle, and all peers with the same one.
 async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
     let ask = |peer: &NodeName| {
         let (peer, request) = (peer.clone(), request(key, Method::HEAD).body(empty()).expect("a valid path"));
         async move {
-            let response = tokio::time::timeout(ANSWER_TIME, context.fetch(&peer, key, request)).await.ok()?.ok()?;
+            let response = tokio::time::timeout(PROBE_TIMEOUT, context.fetch(&peer, key, request)).await.ok()?.ok()?;
             let (etag, bytes) =
                 (response.headers().typed_get::<ETag>()?, response.headers().typed_get::<ContentLength>()?.0);
             (response.status() == StatusCode::OK).then_some((peer, etag, bytes))
         }
     };
-    let answers = join_all(context.peers().iter().take(ASKED_MAX).map(ask)).await;
+    let answers = join_all(context.peers().iter().take(PEERS_MAX).map(ask)).await;
     let large = answers.into_iter().flatten().filter(|(_, _, bytes)| *bytes >= several::BYTES_MIN);
     let large: Vec<(NodeName, ETag, u64)> = large.collect();
     let (_, etag, bytes) = large.first()?.clone();
@@ -108,7 +107,7 @@ async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
     Some(Offer { etag, bytes, holders })
 }
 
-/// Requests parts of a bundle.
+/// Returns a function that requests a range of the bundle.
 fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> Ask {
     let (key, context) = (key.clone(), context.clone());
     Arc::new(move |holder, range| {
@@ -129,7 +128,7 @@ fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> Ask {
                     break;
                 }
             }
-            if part.len() as u64 == length { Ok(part.freeze()) } else { Err(broken(&"a part has the wrong length")) }
+            if part.len() as u64 == length { Ok(part.freeze()) } else { Err(broken(&"a range has the wrong length")) }
         }
         .boxed()
     })

@@ -1,10 +1,9 @@
-//! Indexes that make a mirror quick to read, written by git: where each object is in which pack, what each
-//! commit leads to (a bitmap), and the graph of commits.
+//! Writes the multi-pack index, reachability bitmap and commit graph of mirrors in the background.
 //!
-//! With them, a clone copies packs instead of walking through all trees. To write them takes about as long as one
-//! clone without them. So git does it after an update, when the clients that waited have been served, or a minute later,
-//! for one mirror at a time, and only when much has arrived since the last time: over many updates, each byte that
-//! arrives costs the same. It goes on during updates that only add packs.
+//! These let a clone reuse packs instead of walking all trees, but writing them takes about as long as one such walk.
+//! So indexing waits up to a minute for readers to finish, handles one mirror at a time, and runs only after a mirror
+//! has grown by a fixed fraction, which keeps the amortized cost per byte constant. It continues during updates that
+//! only add packs.
 
 use std::{
     collections::BTreeMap,
@@ -25,35 +24,35 @@ use crate::{
     durable::Durable,
     provider::UpdateError,
     providers::{
-        git::process::{program::Program, progress::has_room},
+        git::process::{program::Program, progress::has_free_space},
         key_store::KeyStore,
     },
     util::ttl_map::TtlMap,
 };
 
-/// The packs of smaller mirrors are read as quickly without.
+/// Smaller mirrors gain nothing from indexes.
 const BYTES_MIN: u64 = 1 << 20;
-/// Indexes are written anew when this part of all packed bytes has arrived since.
+/// Indexes are rewritten when new packs make up 1/N of a mirror.
 const NEW_SHARE: u64 = 8;
-/// The index of all packs; its bitmap has a name that begins with this, too.
-const OF_PACKS: &str = "multi-pack-index";
-/// How often to look whether clients still read the mirror, and for how long to wait for that.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const LOOKS: u32 = 60;
-/// Pause after a failure: the next attempt would cost as much.
-const FAILURE_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+/// The file name of the multi-pack index, and the prefix of its bitmap's name.
+const MULTI_PACK_INDEX: &str = "multi-pack-index";
+/// How often, and how many times, to poll for a moment without readers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS_MAX: u32 = 60;
+/// The backoff after a failure. It is long because each attempt is expensive.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(24 * 60 * 60);
 /// Mirrors whose failure is remembered.
 const FAILURES_MAX: usize = 4_096;
 
-/// The mirrors that are being indexed, or wait for it.
+/// The running and queued indexing jobs.
 #[derive(Debug)]
 pub(crate) struct Indexing {
     program: Program,
     store: Arc<KeyStore>,
     readers: Readers,
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
     tasks: Mutex<BTreeMap<PathBuf, AbortOnDropHandle<()>>>,
-    /// The mirrors that could not be indexed, and when.
+    /// The mirrors whose indexing failed recently.
     failed: Arc<Mutex<TtlMap<PathBuf, (), Instant>>>,
 }
 
@@ -64,49 +63,49 @@ impl Indexing {
             program,
             store,
             readers,
-            turn: Arc::new(Semaphore::new(1)),
+            permit: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
             failed: Arc::new(Mutex::new(TtlMap::new(FAILURES_MAX))),
         }
     }
 
-    /// Indexes the mirror in `slot` soon, if that is due and not under way. Without indexes it is read more slowly.
-    pub(crate) fn begin(&self, slot: PathBuf) {
-        let failed = lock(&self.failed).get(&slot, Instant::now()).is_some();
-        if failed || self.is_under_way(&slot) {
+    /// Schedules indexing of a mirror, unless it is already scheduled or failed recently.
+    pub(crate) fn begin(&self, key_dir: PathBuf) {
+        let failed = lock(&self.failed).get(&key_dir, Instant::now()).is_some();
+        if failed || self.is_running(&key_dir) {
             return;
         }
         let (program, store, readers) = (self.program.clone(), self.store.clone(), self.readers.clone());
-        let (turn, failed, folder) = (self.turn.clone(), self.failed.clone(), slot.clone());
+        let (permit, failed, folder) = (self.permit.clone(), self.failed.clone(), key_dir.clone());
         let task = tokio::spawn(async move {
-            for _ in 0..LOOKS {
-                tokio::time::sleep(LOOK_INTERVAL).await;
-                if readers.alone(&folder, || ()).is_some() {
+            for _ in 0..POLLS_MAX {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if readers.if_idle(&folder, || ()).is_some() {
                     break;
                 }
             }
-            let _turn = turn.acquire().await;
+            let _permit = permit.acquire().await;
             match index(&program, &store, &folder).await {
                 Ok(()) => _ = lock(&failed).remove(&folder),
                 Err(error) => {
-                    tracing::debug!(folder = %folder.display(), %error, "a mirror is not indexed");
-                    lock(&failed).insert(folder, (), Instant::now(), FAILURE_PAUSE);
+                    tracing::debug!(folder = %folder.display(), %error, "cannot index the mirror");
+                    lock(&failed).insert(folder, (), Instant::now(), FAILURE_BACKOFF);
                 }
             }
         });
         let mut tasks = lock(&self.tasks);
         tasks.retain(|_, task| !task.is_finished());
-        tasks.insert(slot, AbortOnDropHandle::new(task));
+        tasks.insert(key_dir, AbortOnDropHandle::new(task));
     }
 
-    /// Ends what is under way for the mirror in `slot`. Call this before packs or the mirror are removed or replaced.
-    pub(crate) fn stop(&self, slot: &Path) {
-        lock(&self.tasks).remove(slot);
+    /// Cancels indexing of a mirror. Call this before removing or replacing it or its packs.
+    pub(crate) fn stop(&self, key_dir: &Path) {
+        lock(&self.tasks).remove(key_dir);
     }
 
-    /// Whether git may be writing indexes of the mirror in `slot`.
-    pub(crate) fn is_under_way(&self, slot: &Path) -> bool {
-        lock(&self.tasks).get(slot).is_some_and(|task| !task.is_finished())
+    /// Returns whether git may be writing indexes of a mirror.
+    pub(crate) fn is_running(&self, key_dir: &Path) -> bool {
+        lock(&self.tasks).get(key_dir).is_some_and(|task| !task.is_finished())
     }
 }
 
@@ -114,16 +113,16 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().expect("no panic under this lock")
 }
 
-/// Whether a file with this name in the folder of packs may be an index that git still writes.
+/// Returns whether a file in `objects/pack` may be an index that git is still writing.
 pub(crate) fn is_unfinished_index(name: &str) -> bool {
-    [OF_PACKS, "tmp_bitmap", "tmp_rev"].iter().any(|begin| name.starts_with(begin))
+    [MULTI_PACK_INDEX, "tmp_bitmap", "tmp_rev"].iter().any(|begin| name.starts_with(begin))
 }
 
 async fn index(program: &Program, store: &KeyStore, folder: &Path) -> Result<(), UpdateError> {
-    let looked = folder.to_owned();
-    let Some(largest) = store.durable.run(move |durable| due(durable, &looked)).await? else { return Ok(()) };
-    if !has_room(store.capacity().await?) {
-        return Err(UpdateError::NoRoom("there is little space on the disk".to_owned()));
+    let dir = folder.to_owned();
+    let Some(largest) = store.durable.run(move |durable| due(durable, &dir)).await? else { return Ok(()) };
+    if !has_free_space(store.capacity().await?) {
+        return Err(UpdateError::NoRoom("the disk is nearly full".to_owned()));
     }
     let (path, preferred) = (folder.to_string_lossy(), format!("--preferred-pack={largest}.pack"));
     let jobs: [&[&str]; 2] =
@@ -137,9 +136,9 @@ async fn index(program: &Program, store: &KeyStore, folder: &Path) -> Result<(),
     Ok(())
 }
 
-/// The largest pack of a mirror that is due to be indexed.
+/// Returns the largest pack of a mirror, if indexing is due.
 fn due(durable: &Durable, folder: &Path) -> io::Result<Option<String>> {
-    let indexed = match durable.system().about(&folder.join("objects/pack").join(OF_PACKS)) {
+    let indexed = match durable.system().about(&folder.join("objects/pack").join(MULTI_PACK_INDEX)) {
         Ok(index) => index.modified,
         Err(error) if error.kind() == io::ErrorKind::NotFound => SystemTime::UNIX_EPOCH,
         Err(error) => return Err(error),
@@ -151,10 +150,11 @@ fn due(durable: &Durable, folder: &Path) -> io::Result<Option<String>> {
     Ok(packs.into_iter().filter(|_| is_due).max_by_key(|(_, pack)| pack.bytes).map(|(name, _)| name))
 }
 
-/// Moves the indexes of a mirror to `away`, because packs or commits are about to go. Blocks.
-pub(crate) fn take_out_indexes(durable: &Durable, folder: &Path, away: &Path) -> io::Result<()> {
-    let of_packs = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(OF_PACKS));
-    // The index goes first, because git finds the bitmap by it.
+/// Moves a mirror's indexes to `target`, before packs or commits are removed. Blocks.
+pub(crate) fn move_indexes(durable: &Durable, folder: &Path, target: &Path) -> io::Result<()> {
+    let of_packs =
+        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MULTI_PACK_INDEX));
+    // Move the index first, because git finds the bitmap through it.
     let mut going: Vec<PathBuf> = files(durable, &folder.join("objects/pack"))?.into_iter().filter(of_packs).collect();
     going.sort();
     let graph = folder.join("objects/info/commit-graph");
@@ -162,7 +162,7 @@ pub(crate) fn take_out_indexes(durable: &Durable, folder: &Path, away: &Path) ->
         going.push(graph);
     }
     for path in going {
-        durable.system().rename(&path, &away.join(path.file_name().unwrap_or_default()))?;
+        durable.system().rename(&path, &target.join(path.file_name().unwrap_or_default()))?;
     }
     Ok(())
 }

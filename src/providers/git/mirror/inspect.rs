@@ -40,7 +40,7 @@ impl Mirrors {
             return Ok(Validation::Unchanged(version));
         }
         // The digests also differ if the mirror has hidden references, or the origin sorts differently.
-        let path = path_text(&self.store.slot(key))?;
+        let path = path_text(&self.store.key_dir(key))?;
         let ours = self.queries.listing(key, version, async { self.list_local(&path).await.ok() }).await;
         let is_current = ours.is_some_and(|ours| ours.matches(theirs, Source::Origin) && ours.excluded.is_empty());
         Ok(if is_current { Validation::Unchanged(version) } else { changed })
@@ -68,7 +68,7 @@ impl Mirrors {
     }
 
     async fn digest(&self, key: &Key) -> Result<[u8; 32], ProviderError> {
-        Ok(self.list_local(&path_text(&self.store.slot(key))?).await.map_err(ProviderError::new)?.digest)
+        Ok(self.list_local(&path_text(&self.store.key_dir(key))?).await.map_err(ProviderError::new)?.digest)
     }
 
     /// Returns whether the mirror has the object `id`, and references that are at least as new. During an update, only
@@ -79,7 +79,7 @@ impl Mirrors {
         }
         let version = self.store.settled_version(key).await;
         let query = async {
-            let path = path_text(&self.store.slot(key))?;
+            let path = path_text(&self.store.key_dir(key))?;
             let run = self.program.command(["--git-dir", &path, "cat-file", "-e", id], None);
             let outcome = self.program.run(run).await.map_err(ProviderError::new)?;
             if is_shortage(&outcome.stderr) {
@@ -93,7 +93,7 @@ impl Mirrors {
 
     /// Returns whether `remote` is a repository with a HEAD.
     pub(crate) async fn has_head(&self, key: &Key, remote: &Remote) -> Result<bool, UpdateError> {
-        let path = path_text(&self.store.slot(key))?;
+        let path = path_text(&self.store.key_dir(key))?;
         let run = self.program.to_remote(["--git-dir", &path, "ls-remote", "--", &remote.url, "HEAD"], remote);
         let has_head = !self.program.run(run).await?.checked()?.stdout.trim().is_empty();
         if !has_head {

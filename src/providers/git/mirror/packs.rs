@@ -1,4 +1,4 @@
-//! The files of a mirror, and the packs among them.
+//! Lists the files and packs of a mirror.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 
 use crate::durable::Durable;
 
-/// The files directly in `dir`, or none if it does not exist. Blocks.
+/// Lists the files directly in `dir`, which need not exist. Blocks.
 pub(crate) fn files(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
     if !durable.exists(dir)? {
         return Ok(Vec::new());
@@ -18,7 +18,7 @@ pub(crate) fn files(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(listed.filter(|entry| !entry.is_folder).map(|entry| dir.join(entry.name)).collect())
 }
 
-/// The files in `dir` and in all folders below it. Blocks.
+/// Lists the files in `dir` recursively. Blocks.
 pub(crate) fn files_below(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = files(durable, dir)?;
     if durable.exists(dir)? {
@@ -38,10 +38,10 @@ pub(crate) struct Pack {
     pub(crate) bytes: u64,
 }
 
-/// The packs of a mirror, by their names without an ending. Blocks.
-pub(crate) fn packs(durable: &Durable, slot: &Path) -> io::Result<BTreeMap<String, Pack>> {
+/// Returns the packs of a mirror by file stem. Blocks.
+pub(crate) fn packs(durable: &Durable, key_dir: &Path) -> io::Result<BTreeMap<String, Pack>> {
     let mut found = BTreeMap::new();
-    for file in files(durable, &slot.join("objects/pack"))? {
+    for file in files(durable, &key_dir.join("objects/pack"))? {
         if file.extension().is_some_and(|end| end == "pack")
             && let Some(name) = file.file_stem().and_then(|name| name.to_str())
         {

@@ -1,4 +1,4 @@
-//! Deleting objects that no reference leads to any more, some time after that was found.
+//! Deletes unreachable objects after a grace period.
 //!
 //! ```text
 //!   a refresh drops a reference --> the mirror is marked
@@ -6,11 +6,9 @@
 //!   two weeks after that        --> a new cruft pack is made without them, and the old packs go
 //! ```
 //!
-//! git would date an unreachable object by the pack that it came in, which may be years old when
-//! the object becomes unreachable. So packs are touched before their unreachable objects are split
-//! off. New packs are made while clients read; the old ones go at a moment when no client reads the
-//! mirror, for git fails if an object that it has seen is then in no pack. Needs git 2.37; with an
-//! older git everything stays.
+//! git dates an unreachable object by its pack, which may be years old, so packs are touched before their unreachable
+//! objects are split off. Repacking runs while clients read. The old packs are removed only when the mirror has no
+//! readers, because git fails if an object disappears under it. Before git 2.37, nothing is pruned.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +19,7 @@ use std::{
 };
 
 use super::{
-    indexing::take_out_indexes,
+    indexing::move_indexes,
     packs::{Pack, files, packs},
     store::Mirrors,
 };
@@ -29,47 +27,45 @@ use crate::{
     durable::{Durable, OpenAs},
     key::Key,
     provider::{Capacity, UpdateContext, UpdateError},
-    providers::git::process::progress::has_room,
+    providers::git::process::progress::has_free_space,
 };
 
-/// The file in a mirror that marks since when there may be unreachable objects.
+/// A marker file. Its modification time is when objects may first have become unreachable.
 const MARK: &str = "datad-dropped";
-/// The mirror is checked after this part of the time for which objects are kept: a day of two
-/// weeks.
-const LOOK_SHARE: u32 = 14;
-/// How often to try for a moment without readers, and how long to wait in between.
-const MOMENTS: u32 = 100;
-const MOMENT_PAUSE: Duration = Duration::from_millis(100);
+/// A marked mirror is repacked after 1/N of the grace period: one day by default.
+const REPACK_DELAY_SHARE: u32 = 14;
+/// How many times, and how often, to poll for a moment without readers.
+const POLLS_MAX: u32 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Mirrors {
     /// Records that references of the mirror were deleted or rewound.
     pub(super) async fn schedule_prune(&self, key: &Key) -> io::Result<()> {
-        let slot = self.store.slot(key);
-        self.store.durable.run(move |durable| Self::mark(durable, &slot)).await
+        let key_dir = self.store.key_dir(key);
+        self.store.durable.run(move |durable| Self::mark(durable, &key_dir)).await
     }
 
-    fn mark(durable: &Durable, slot: &Path) -> io::Result<()> {
-        durable.system().open(&slot.join(MARK), OpenAs::Log).map(drop)
+    fn mark(durable: &Durable, key_dir: &Path) -> io::Result<()> {
+        durable.system().open(&key_dir.join(MARK), OpenAs::Log).map(drop)
     }
 
-    /// Deletes what has been unreachable for long enough, if the check is due. If this fails, the
-    /// update does not fail.
+    /// Prunes the mirror if that is due. A failure is logged and does not fail the update.
     pub(crate) async fn prune(&self, key: &Key, path: &str, context: &UpdateContext) {
-        let (slot, kept) = (self.store.slot(key), self.unreachable_kept);
-        match self.store.durable.run(move |durable| is_due(durable, &slot, kept)).await {
+        let (key_dir, kept) = (self.store.key_dir(key), self.unreachable_kept);
+        match self.store.durable.run(move |durable| is_due(durable, &key_dir, kept)).await {
             Ok(true) => {}
             Ok(false) => return,
-            Err(error) => return tracing::warn!(%key, %error, "a mirror cannot be checked"),
+            Err(error) => return tracing::warn!(%key, %error, "cannot check whether pruning is due"),
         }
         if let Err(error) = self.repack(key, path, context).await {
-            tracing::warn!(%key, %error, "unreachable objects of a mirror stay for now");
+            tracing::warn!(%key, %error, "cannot prune unreachable objects; will retry");
         }
     }
 
     async fn repack(&self, key: &Key, path: &str, context: &UpdateContext) -> Result<(), UpdateError> {
-        let slot = self.store.slot(key);
-        // Whatever the result, the next check is a day away.
-        let marked = slot.clone();
+        let key_dir = self.store.key_dir(key);
+        // Postpone the next attempt, even if this one fails.
+        let marked = key_dir.clone();
         let before = self.store.durable.run(move |durable| {
             Self::mark(durable, &marked)?;
             durable.system().touch(&marked.join(MARK))?;
@@ -78,88 +74,88 @@ impl Mirrors {
         let before = before.await?;
         let Capacity { used, total } = self.store.capacity().await?;
         let bytes: u64 = before.values().map(|pack| pack.bytes).sum();
-        if !has_room(Capacity { used: used + bytes, total }) {
-            return Err(UpdateError::NoRoom("there is no space for a second copy of it while it is repacked".into()));
+        if !has_free_space(Capacity { used: used + bytes, total }) {
+            return Err(UpdateError::NoRoom("not enough disk space to repack the mirror".into()));
         }
-        self.indexing.stop(&slot);
+        self.indexing.stop(&key_dir);
         let expiry = format!("--cruft-expiration={}.seconds.ago", self.unreachable_kept.as_secs());
         let args = ["--git-dir", path, "repack", "-a", "--quiet", "--cruft", &expiry];
-        let outcome = self.watched(self.program.run(self.program.command(args, None)), &slot, context).await?;
+        let outcome = self.monitored(self.program.run(self.program.command(args, None)), &key_dir, context).await?;
         if !outcome.success {
             return Err(UpdateError::Failed(outcome.stderr.trim().to_owned()));
         }
-        let looked = slot.clone();
-        let after = self.store.durable.run(move |durable| packs(durable, &looked)).await?;
-        // A new pack may have the name of an old one, which it then replaced.
+        let dir = key_dir.clone();
+        let after = self.store.durable.run(move |durable| packs(durable, &dir)).await?;
+        // A new pack may have replaced an old one with the same name.
         let (old, new): (Vec<_>, Vec<_>) =
             after.into_iter().partition(|(name, pack)| before.get(name).is_some_and(|old| old.made == pack.made));
-        // All reachable objects are in one pack now, unless this git works differently.
+        // Keep the old packs unless git has written a pack of the reachable objects.
         let is_whole = |(_, pack): &(String, Pack)| !pack.is_cruft;
         let old = if new.iter().any(is_whole) { old } else { Vec::new() };
-        self.retire(&slot, old.into_iter().map(|(name, _)| name).collect()).await?;
+        self.retire(&key_dir, old.into_iter().map(|(name, _)| name).collect()).await?;
         self.invalidate(key);
-        self.make_bundle(&slot).await
+        self.make_bundle(&key_dir).await
     }
 
-    /// Removes packs from a mirror once no request reads it.
-    async fn retire(&self, slot: &Path, names: Vec<String>) -> Result<(), UpdateError> {
-        for _ in 0..MOMENTS {
+    /// Removes packs from a mirror once it has no readers.
+    async fn retire(&self, key_dir: &Path, names: Vec<String>) -> Result<(), UpdateError> {
+        for _ in 0..POLLS_MAX {
             let (readers, store) = (self.readers.clone(), Arc::clone(&self.store));
-            let (slot, names) = (slot.to_owned(), names.clone());
+            let (key_dir, names) = (key_dir.to_owned(), names.clone());
             let retired = self.store.durable.run(move |durable| {
-                let scratch = store.scratch()?;
-                // The files are moved first, because deleting large files takes a while. The index
-                // goes first, because git finds a pack by it.
-                let moved = readers.alone(&slot, || {
-                    take_out_indexes(durable, &slot, scratch.path())?;
-                    take_out(durable, &slot.join("objects/pack"), &names, scratch.path())
+                let staging = store.staging()?;
+                // Only rename while readers are locked out, because deleting large files is slow. Indexes move first,
+                // because git finds packs through them.
+                let moved = readers.if_idle(&key_dir, || {
+                    move_indexes(durable, &key_dir, staging.path())?;
+                    move_packs(durable, &key_dir.join("objects/pack"), &names, staging.path())
                 });
                 let moved = moved.transpose()?;
                 if moved.is_some() {
-                    durable.sync(&slot.join("objects/pack"))?;
-                    durable.system().remove_file(&slot.join(MARK))?;
+                    durable.sync(&key_dir.join("objects/pack"))?;
+                    durable.system().remove_file(&key_dir.join(MARK))?;
                 }
                 Ok(moved.is_some())
             });
             if retired.await? {
                 return Ok(());
             }
-            tokio::time::sleep(MOMENT_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(UpdateError::Unavailable("clients read it all the time".into()))
+        Err(UpdateError::Unavailable("the mirror always has readers".into()))
     }
 }
 
-fn is_due(durable: &Durable, slot: &Path, kept: Duration) -> io::Result<bool> {
-    let (look, now) = (kept / LOOK_SHARE, durable.system().now());
+fn is_due(durable: &Durable, key_dir: &Path, kept: Duration) -> io::Result<bool> {
+    let (delay, now) = (kept / REPACK_DELAY_SHARE, durable.system().now());
     let older = |path: &Path, age: Duration| match durable.system().about(path) {
-        // A time in the future comes from a clock that was wrong, and would be old enough only much later.
+        // A future time comes from a wrong clock, and must not postpone pruning.
         Ok(file) => Ok(now.duration_since(file.modified).unwrap_or(Duration::MAX) >= age),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     };
-    if durable.exists(&slot.join(MARK))? {
-        return older(&slot.join(MARK), look);
+    if durable.exists(&key_dir.join(MARK))? {
+        return older(&key_dir.join(MARK), delay);
     }
-    for file in files(durable, &slot.join("objects/pack"))? {
-        if file.extension().is_some_and(|end| end == "mtimes") && older(&file, kept + look)? {
+    for file in files(durable, &key_dir.join("objects/pack"))? {
+        if file.extension().is_some_and(|end| end == "mtimes") && older(&file, kept + delay)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// As [`packs`], after those that are not cruft got the present time.
-fn touched_packs(durable: &Durable, slot: &Path) -> io::Result<BTreeMap<String, Pack>> {
-    let folder = slot.join("objects/pack");
-    for (name, _) in packs(durable, slot)?.into_iter().filter(|(_, pack)| !pack.is_cruft) {
+/// Touches all packs except cruft packs, and lists the packs.
+fn touched_packs(durable: &Durable, key_dir: &Path) -> io::Result<BTreeMap<String, Pack>> {
+    let folder = key_dir.join("objects/pack");
+    for (name, _) in packs(durable, key_dir)?.into_iter().filter(|(_, pack)| !pack.is_cruft) {
         durable.system().touch(&folder.join(format!("{name}.pack")))?;
     }
-    packs(durable, slot)
+    packs(durable, key_dir)
 }
 
-/// Moves all files of the packs `names` from `folder` to `away`.
-fn take_out(durable: &Durable, folder: &Path, names: &[String], away: &Path) -> io::Result<()> {
+/// Moves all files of the packs `names` from `folder` to `target`.
+fn move_packs(durable: &Durable, folder: &Path, names: &[String], target: &Path) -> io::Result<()> {
     let of = |file: &Path| {
         file.file_stem().and_then(|name| name.to_str()).is_some_and(|name| names.iter().any(|n| n == name))
     };
@@ -167,7 +163,7 @@ fn take_out(durable: &Durable, folder: &Path, names: &[String], away: &Path) -> 
     going.sort_by_key(|file| file.extension().is_none_or(|end| end != "idx"));
     for file in going {
         if let Some(name) = file.file_name() {
-            durable.system().rename(&file, &away.join(name))?;
+            durable.system().rename(&file, &target.join(name))?;
         }
     }
     Ok(())

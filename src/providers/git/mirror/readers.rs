@@ -1,4 +1,4 @@
-//! The mirrors that requests are reading, so that packs are removed only when no request reads.
+//! Counts the requests that read each mirror, so that packs are never removed under a reader.
 
 use std::{
     collections::BTreeMap,
@@ -10,34 +10,33 @@ use std::{
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Readers(Arc<Mutex<BTreeMap<PathBuf, usize>>>);
 
-/// A reader of one mirror, until it is dropped.
+/// Counts as a reader of one mirror until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub(crate) struct ReadGuard {
     readers: Readers,
-    slot: PathBuf,
+    key_dir: PathBuf,
 }
 
 impl Readers {
-    pub(crate) fn enter(&self, slot: &Path) -> Reading {
-        *self.0.lock().expect("no panic under this lock").entry(slot.to_owned()).or_default() += 1;
-        Reading { readers: self.clone(), slot: slot.to_owned() }
+    pub(crate) fn enter(&self, key_dir: &Path) -> ReadGuard {
+        *self.0.lock().expect("no panic under this lock").entry(key_dir.to_owned()).or_default() += 1;
+        ReadGuard { readers: self.clone(), key_dir: key_dir.to_owned() }
     }
 
-    /// Runs `work`, which is short, if no request reads the mirror in `slot`; none starts to read
-    /// meanwhile.
-    pub(crate) fn alone<T>(&self, slot: &Path, work: impl FnOnce() -> T) -> Option<T> {
+    /// Runs `work` if the mirror has no readers. It blocks all new readers, so it must be short.
+    pub(crate) fn if_idle<T>(&self, key_dir: &Path, work: impl FnOnce() -> T) -> Option<T> {
         let readers = self.0.lock().expect("no panic under this lock");
-        (!readers.contains_key(slot)).then(work)
+        (!readers.contains_key(key_dir)).then(work)
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         let mut readers = self.readers.0.lock().expect("no panic under this lock");
-        if let Some(count) = readers.get_mut(&self.slot) {
+        if let Some(count) = readers.get_mut(&self.key_dir) {
             *count -= 1;
             if *count == 0 {
-                readers.remove(&self.slot);
+                readers.remove(&self.key_dir);
             }
         }
     }

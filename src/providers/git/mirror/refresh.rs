@@ -1,13 +1,11 @@
-//! Refreshing bare mirrors.
+//! Updates mirrors from an origin or a peer.
 //!
-//! A new mirror is made beside the store (`fresh`) and moved into it when it is complete and on disk. An
-//! existing one is first compared with the remote, which costs one request and usually ends there;
-//! otherwise git fetches into it in place, in one reference transaction, so that readers see either
-//! the old or the new references. Objects that are no longer reachable stay for a while (`prune`):
-//! a client may be reading them.
+//! A new mirror is built in a staging directory and published once it is durable. An existing one is first compared
+//! with the remote, which is usually all that is needed. Otherwise git fetches in place, in one reference transaction.
+//! Unreachable objects stay for a while (`prune`), because a client may be reading them.
 //!
-//! A killed git leaves lock files and partial packs behind. Only one update of a key runs at a time
-//! and nothing else writes to the store, so each update begins by deleting them.
+//! A killed git leaves lock files and partial packs behind. Updates of a key never overlap, so each one starts by
+//! deleting them.
 
 use std::{
     io,
@@ -26,7 +24,7 @@ use crate::{
     providers::{
         git::{
             origin::template::Remote,
-            process::{program::Outcome, progress::watched, stderr::is_reference_conflict, tools::Run},
+            process::{program::Outcome, progress::monitored, stderr::is_reference_conflict, tools::Run},
             protocol::{
                 listing::{Head, Listing, Source},
                 references::Format,
@@ -37,11 +35,9 @@ use crate::{
     },
 };
 
-/// Each refresh adds a pack; with more than this number they are combined, so that reading stays
-/// fast.
+/// Each fetch adds a pack. Above this number they are merged, to keep reads fast.
 const PACKS_MAX: usize = 24;
-/// Each refresh writes new references into files of their own; with more than this number they are
-/// packed into one.
+/// Each fetch writes loose references. Above this number they are packed.
 const LOOSE_MAX: usize = 256;
 /// A refresh fetches once more if HEAD moved during the fetch, because the default branch may have changed.
 const FETCH_ROUNDS_MAX: usize = 2;
@@ -73,7 +69,7 @@ impl Mirrors {
         if !context.is_damaged() && self.store.holds(key, KEY_FILE).await? {
             match self.refresh(key, remote, context).await {
                 Err(UpdateError::NoRoom(reason)) => {
-                    self.sweep(self.store.slot(key)).await?;
+                    self.sweep(self.store.key_dir(key)).await?;
                     return Err(UpdateError::NoRoom(reason));
                 }
                 // The mirror itself may be corrupt.
@@ -93,12 +89,12 @@ impl Mirrors {
         remote: &Remote,
         context: &UpdateContext,
     ) -> Result<(Listing, bool), UpdateError> {
-        let (slot, source) = (self.store.slot(key), source_of(context));
-        let path = path_text(&slot)?;
-        self.sweep(slot.clone()).await?;
+        let (key_dir, source) = (self.store.key_dir(key), source_of(context));
+        let path = path_text(&key_dir)?;
+        self.sweep(key_dir.clone()).await?;
         let (mut ours, mut changed) = (self.list_local(&path).await?, false);
         for _ in 0..FETCH_ROUNDS_MAX {
-            let theirs = self.watched(self.list_remote(&path, remote, source), &slot, context).await?;
+            let theirs = self.monitored(self.list_remote(&path, remote, source), &key_dir, context).await?;
             if ours.matches(&theirs, source) {
                 tracing::debug!(%key, "the mirror is up to date");
                 self.settle(key, self.next_version(key, &ours, context).await).await?;
@@ -122,8 +118,8 @@ impl Mirrors {
         theirs: &Listing,
         context: &UpdateContext,
     ) -> Result<Listing, UpdateError> {
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
+        let key_dir = self.store.key_dir(key);
+        let path = path_text(&key_dir)?;
         let head = match theirs.head() {
             // HEAD moves first, so that it never names a missing branch: clones would have no files.
             Some(Head::Branch(branch)) if ours.head() != theirs.head() => {
@@ -142,11 +138,11 @@ impl Mirrors {
             // The fetch may delete the branch that HEAD still names.
             self.point_head(&path, ours.head_id.as_deref().map(Head::Detached)).await?;
         }
-        if self.watched(self.fetch(&path, remote, head, source_of(context)), &slot, context).await? {
+        if self.monitored(self.fetch(&path, remote, head, source_of(context)), &key_dir, context).await? {
             self.schedule_prune(key).await?;
         }
         self.point_head(&path, detached).await?;
-        self.tidy(&slot, &path).await?;
+        self.compact(&key_dir, &path).await?;
         self.commit(key, version).await
     }
 
@@ -158,11 +154,11 @@ impl Mirrors {
         branch: &str,
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
+        let key_dir = self.store.key_dir(key);
+        let path = path_text(&key_dir)?;
         self.announce_partial_change(key).await?;
         let refspec = format!("+{branch}:{branch}");
-        let exists = self.watched(self.fetch_one(&path, remote, &refspec), &slot, context).await?.success;
+        let exists = self.monitored(self.fetch_one(&path, remote, &refspec), &key_dir, context).await?.success;
         self.point_head(&path, exists.then_some(Head::Branch(branch))).await?;
         self.commit(key, self.current_version(key).await?).await?;
         Ok(exists)
@@ -197,28 +193,28 @@ impl Mirrors {
     }
 
     async fn announce(&self, key: &Key, version: DataVersion) -> io::Result<()> {
-        let slot = self.store.slot(key);
-        self.store.durable.run(move |durable| announce_version(durable, &slot, version)).await
+        let key_dir = self.store.key_dir(key);
+        self.store.durable.run(move |durable| announce_version(durable, &key_dir, version)).await
     }
 
     /// Completes an announced change: syncs the references, and records them with the time of `version`.
     pub(super) async fn commit(&self, key: &Key, version: DataVersion) -> Result<Listing, UpdateError> {
-        let slot = self.store.slot(key);
-        let path = path_text(&slot)?;
-        self.store.durable.run(move |durable| sync_references(durable, &slot)).await?;
+        let key_dir = self.store.key_dir(key);
+        let path = path_text(&key_dir)?;
+        self.store.durable.run(move |durable| sync_references(durable, &key_dir)).await?;
         let listing = self.list_local(&path).await?;
         self.settle(key, version.with_data(listing.digest)).await?;
         Ok(listing)
     }
 
     async fn settle(&self, key: &Key, version: DataVersion) -> io::Result<()> {
-        let slot = self.store.slot(key);
+        let key_dir = self.store.key_dir(key);
         if !self.store.settled_version(key).await.is_some_and(|current| current.is_same_data(version)) {
             // A request that races with an update caches the new references under the old digest, and that digest
             // comes back if a push is undone.
-            self.pack_cache.forget(&slot);
+            self.pack_cache.forget(&key_dir);
         }
-        self.store.durable.run(move |durable| settle_version(durable, &slot, version)).await
+        self.store.durable.run(move |durable| settle_version(durable, &key_dir, version)).await
     }
 
     /// Fetches a single refspec or object id.
@@ -227,15 +223,15 @@ impl Mirrors {
         self.program.run(self.program.to_remote(args, remote)).await
     }
 
-    /// Makes an empty repository at `path`, unless it exists.
+    /// Creates an empty repository at `path`, unless it exists.
     pub(crate) async fn init(&self, path: &Path, format: Format) -> Result<(), UpdateError> {
         let (path, format) = (path_text(path)?, format!("--object-format={}", format.name()));
         let init = ["init", "--quiet", "--bare", "--template=", &format, "--", &path];
         self.program.run(self.program.command(init, None)).await?.checked().map(drop)
     }
 
-    /// Fetches new objects, and what `head`, to which the mirror's HEAD points, is at the origin. Returns whether there
-    /// may be unreachable objects now.
+    /// Fetches all mirrored references. `head` is the target of the mirror's HEAD, and receives the remote's HEAD.
+    /// Returns whether objects may have become unreachable.
     pub(crate) async fn fetch(
         &self,
         path: &str,
@@ -244,10 +240,10 @@ impl Mirrors {
         source: Source,
     ) -> Result<bool, UpdateError> {
         let mut refspecs = match head {
-            // The origin may choose another default branch at any time, and delete this one. It stays here until HEAD
-            // has changed as well: without it, clients would get no files.
+            // The origin may switch its default branch and delete this one at any time. Keep it until HEAD has moved,
+            // or clones would have no files.
             Some(Head::Branch(branch)) => vec![format!("^{branch}"), format!("+HEAD:{branch}")],
-            // It may point outside all references.
+            // It may be unreachable from all references.
             Some(Head::Detached(_)) => vec!["HEAD".to_owned()],
             None => Vec::new(),
         };
@@ -268,7 +264,7 @@ impl Mirrors {
         self.program.run(self.program.to_remote(args("--no-atomic"), remote)).await?.checked().map(|_| true)
     }
 
-    /// Points HEAD to the target of the remote's HEAD in the output of `ls-remote --symref`.
+    /// Points HEAD at `head`, if there is one.
     pub(crate) async fn point_head(&self, path: &str, head: Option<Head<'_>>) -> Result<(), UpdateError> {
         let args = match head {
             Some(Head::Branch(branch)) => vec!["--git-dir", path, "symbolic-ref", "HEAD", branch],
@@ -278,35 +274,35 @@ impl Mirrors {
         let outcome = self.program.run(self.program.command(args, None)).await?;
         if !outcome.success {
             // The mirror is usable without it.
-            tracing::debug!(path, complaint = outcome.stderr.trim(), "HEAD stays where it was");
+            tracing::debug!(path, stderr = outcome.stderr.trim(), "cannot update HEAD");
         }
         Ok(())
     }
 
     /// Runs `work`, which fetches into `repository`, and reports its progress.
-    pub(crate) async fn watched<T>(
+    pub(crate) async fn monitored<T>(
         &self,
         work: impl Future<Output = Result<T, UpdateError>>,
         repository: &Path,
         context: &UpdateContext,
     ) -> Result<T, UpdateError> {
-        watched(Box::pin(work), repository, &self.store, &self.program.tools, context).await
+        monitored(Box::pin(work), repository, &self.store, &self.program.tools, context).await
     }
 
     /// Deletes what git leaves behind in a repository when it is killed.
     pub(crate) async fn sweep(&self, repository: PathBuf) -> io::Result<()> {
-        let is_indexed = self.indexing.is_under_way(&repository);
-        self.store.durable.run(move |durable| sweep(durable, &repository, is_indexed)).await
+        let is_indexing = self.indexing.is_running(&repository);
+        self.store.durable.run(move |durable| sweep(durable, &repository, is_indexing)).await
     }
 
     /// Keeps the number of packs and of loose references small.
-    pub(super) async fn tidy(&self, slot: &Path, path: &str) -> Result<(), UpdateError> {
-        let (packs, references) = (slot.join("objects/pack"), slot.join("refs"));
+    pub(super) async fn compact(&self, key_dir: &Path, path: &str) -> Result<(), UpdateError> {
+        let (packs, references) = (key_dir.join("objects/pack"), key_dir.join("refs"));
         let count =
             move |durable: &Durable| Ok((count_packs(durable, &packs)?, files_below(durable, &references)?.len()));
         let (packs, loose) = self.store.durable.run(count).await?;
         if packs > PACKS_MAX {
-            self.indexing.stop(slot);
+            self.indexing.stop(key_dir);
         }
         let jobs: [(bool, &[&str]); 2] = [
             (packs > PACKS_MAX, &["repack", "--quiet", "-d", "--geometric=2"]),
@@ -316,34 +312,34 @@ impl Mirrors {
             let job: Run = self.program.command([&["--git-dir", path], job].concat(), None);
             let outcome = self.program.run(job).await?;
             if !outcome.success {
-                tracing::warn!(path, complaint = outcome.stderr.trim(), "tidying a mirror failed");
+                tracing::warn!(path, stderr = outcome.stderr.trim(), "cannot compact the mirror");
             }
         }
-        if packs > PACKS_MAX { self.make_bundle(slot).await } else { Ok(()) }
+        if packs > PACKS_MAX { self.make_bundle(key_dir).await } else { Ok(()) }
     }
 }
 
-/// Deletes what killed runs of git have left. `is_indexed`: one may be writing indexes now.
-fn sweep(durable: &Durable, slot: &Path, is_indexed: bool) -> io::Result<()> {
+/// Deletes stale locks and partial packs, but spares index files if indexing is running.
+fn sweep(durable: &Durable, key_dir: &Path, is_indexing: bool) -> io::Result<()> {
     let locked = |path: &PathBuf| path.extension().is_some_and(|end| end == "lock");
-    let of_graph = if is_indexed { Vec::new() } else { files(durable, &slot.join("objects/info"))? };
-    let with_locks = [files(durable, slot)?, of_graph];
-    for path in with_locks.into_iter().flatten().chain(files_below(durable, &slot.join("refs"))?).filter(locked) {
+    let of_graph = if is_indexing { Vec::new() } else { files(durable, &key_dir.join("objects/info"))? };
+    let with_locks = [files(durable, key_dir)?, of_graph];
+    for path in with_locks.into_iter().flatten().chain(files_below(durable, &key_dir.join("refs"))?).filter(locked) {
         durable.system().remove_file(&path)?;
     }
-    for path in files(durable, &slot.join("objects/pack"))? {
+    for path in files(durable, &key_dir.join("objects/pack"))? {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let is_left = name.starts_with("tmp_") || name.starts_with(".tmp-") || name.ends_with(".lock");
-        if is_left && !(is_indexed && is_unfinished_index(&name)) {
+        if is_left && !(is_indexing && is_unfinished_index(&name)) {
             durable.system().remove_file(&path)?;
         }
     }
     Ok(())
 }
 
-fn sync_references(durable: &Durable, slot: &Path) -> io::Result<()> {
-    durable.sync_tree(&slot.join("refs"))?;
-    ["objects/pack", "objects", ""].iter().try_for_each(|dir| durable.sync(&slot.join(dir)))
+fn sync_references(durable: &Durable, key_dir: &Path) -> io::Result<()> {
+    durable.sync_tree(&key_dir.join("refs"))?;
+    ["objects/pack", "objects", ""].iter().try_for_each(|dir| durable.sync(&key_dir.join(dir)))
 }
 
 fn count_packs(durable: &Durable, dir: &Path) -> io::Result<usize> {

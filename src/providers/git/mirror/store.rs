@@ -37,7 +37,7 @@ pub(crate) struct Mirrors {
 impl Mirrors {
     /// Drops everything that is cached about a mirror, after it was removed or replaced, or has lost objects.
     pub(crate) fn invalidate(&self, key: &Key) {
-        self.pack_cache.forget(&self.store.slot(key));
+        self.pack_cache.forget(&self.store.key_dir(key));
         self.queries.invalidate(key);
     }
 }

@@ -1,8 +1,7 @@
-//! Finding damage in a mirror.
+//! Detects corruption in a mirror.
 //!
-//! Each file that git packs objects into, and each index of such a file, ends with a hash of all before it
-//! (gitformat-pack(5)); so a mirror is checked as fast as its disk reads, without unpacking anything.
-//! References are compared with the version of the data. git itself checks objects that are not packed.
+//! Packs and their indexes end with a checksum (gitformat-pack(5)), so they are verified at disk speed without
+//! unpacking. References are compared with the stored version. `git fsck` checks loose objects.
 
 use std::{
     io,
@@ -24,13 +23,13 @@ use crate::{
     providers::key_store::KEY_FILE,
 };
 
-/// The endings of files that end with a hash.
+/// The extensions of files that end with a checksum.
 const HASHED: [&str; 6] = ["pack", "idx", "rev", "bitmap", "mtimes", "graph"];
-/// And the names of those that have no ending.
+/// The names of such files that have no extension.
 const HASHED_NAMES: [&str; 2] = ["multi-pack-index", "commit-graph"];
 
 impl Mirrors {
-    /// Compares the mirror of `key` with what was written.
+    /// Verifies the mirror of `key`.
     ///
     /// # Errors
     /// It is damaged, or not held.
@@ -38,15 +37,15 @@ impl Mirrors {
         if !self.store.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
-        self.store.mend_name(key).await?;
-        let slot = self.store.slot(key);
-        let looked = slot.clone();
+        self.store.repair_name(key).await?;
+        let key_dir = self.store.key_dir(key);
+        let dir = key_dir.clone();
         let look = move |durable: &Durable| {
-            let config = String::from_utf8_lossy(&durable.read(&looked.join("config"))?).to_ascii_lowercase();
-            let objects = files_below(durable, &looked.join("objects"))?;
+            let config = String::from_utf8_lossy(&durable.read(&dir.join("config"))?).to_ascii_lowercase();
+            let objects = files_below(durable, &dir.join("objects"))?;
             let (hashed, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|path: &PathBuf| is_hashed(path));
             let loose = |path: &PathBuf| path.parent().is_some_and(|folder| is_loose(&folder.to_string_lossy()));
-            let packs = files(durable, &looked.join("objects/pack"))?;
+            let packs = files(durable, &dir.join("objects/pack"))?;
             let lacks_pack = |index: &&PathBuf| {
                 index.extension().is_some_and(|end| end == "idx") && !packs.contains(&index.with_extension("pack"))
             };
@@ -55,7 +54,7 @@ impl Mirrors {
         };
         let (is_sha256, hashed, has_loose, lost) = self.store.durable.run(look).await?;
         if let Some(lost) = lost {
-            return Err(damaged(&lost, "is gone"));
+            return Err(damaged(&lost, "is missing"));
         }
         for path in hashed {
             let file = match self.store.durable.open(path.clone()).await {
@@ -65,12 +64,12 @@ impl Mirrors {
             };
             match ends_with_its_hash(file, is_sha256, reading).await {
                 Ok(true) => {}
-                Ok(false) => return Err(damaged(&path, "differs from its hash")),
+                Ok(false) => return Err(damaged(&path, "has a wrong checksum")),
                 Err(error) if is_shortage(&error) => return Err(error.into()),
                 Err(error) => return Err(damaged(&path, &error.to_string())),
             }
         }
-        let path = slot.to_string_lossy();
+        let path = key_dir.to_string_lossy();
         if has_loose {
             let check = ["--git-dir", &path, "fsck", "--no-dangling", "--no-progress"];
             let checked = self.program.run(self.program.command(check, None)).await;
@@ -82,7 +81,7 @@ impl Mirrors {
         let references = self.list_local(&path).await.map_err(|error| ServeError::Failed(error.into()))?;
         match self.store.settled_version(key).await {
             Some(version) if !version.is_of(references.digest) => {
-                Err(ServeError::Failed("its references differ from those that were written".into()))
+                Err(ServeError::Failed("the references do not match the stored version".into()))
             }
             _ => Ok(()),
         }
@@ -99,7 +98,7 @@ fn is_hashed(path: &Path) -> bool {
     is_one(&HASHED, path.extension()) || is_one(&HASHED_NAMES, path.file_name())
 }
 
-/// Whether this is the folder of objects that are not packed, which has the first two digits of their names.
+/// Returns whether `folder` holds loose objects.
 fn is_loose(folder: &str) -> bool {
     let name = folder.rsplit('/').next().unwrap_or_default();
     name.len() == 2 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -108,10 +107,10 @@ fn is_loose(folder: &str) -> bool {
 async fn ends_with_its_hash(file: FileReader, is_sha256: bool, reading: &ScrubThrottle) -> io::Result<bool> {
     let mut hash: Box<dyn DynDigest + Send> = if is_sha256 { Box::new(Sha256::new()) } else { Box::new(Sha1::new()) };
     let Some(end) = file.length.checked_sub(hash.output_size() as u64) else { return Ok(false) };
-    let mut pieces = std::pin::pin!(file.clone().bytes(0..end));
-    while let Some(piece) = pieces.try_next().await? {
-        hash.update(&piece);
-        reading.note(piece.len()).await;
+    let mut chunks = std::pin::pin!(file.clone().bytes(0..end));
+    while let Some(chunk) = chunks.try_next().await? {
+        hash.update(&chunk);
+        reading.note(chunk.len()).await;
     }
     Ok(file.read(end..file.length).await? == *hash.finalize())
 }

@@ -11,8 +11,8 @@ use crate::{
     providers::{
         AllowList, OriginCredentials,
         credentials::Secret,
+        egress_policy::{REDIRECTS_MAX, REFUSED, is_proxied, is_same_host, public_addresses},
         git::{app::Tokens, path, process::program::Program},
-        reach::{REDIRECTS_MAX, REFUSED, is_proxied, is_same_host, public_addresses},
     },
 };
 
@@ -31,17 +31,17 @@ pub(crate) struct OriginClient {
 }
 
 impl OriginClient {
-    /// The remote of a repository that may be fetched.
+    /// Returns the remote of a repository.
     ///
     /// # Errors
-    /// A rule forbids it.
+    /// The allow list or the template forbids the key.
     pub(crate) fn allowed(&self, repository: &Key) -> Result<Remote, UpdateError> {
         self.allow.check(repository)?;
         let remote = path::check(repository).and_then(|()| self.origins.remote(repository));
         remote.map_err(|error| UpdateError::Forbidden(error.to_string()))
     }
 
-    /// Adds the addresses that `remote` may have, and the node's credentials for it. Returns its URL.
+    /// Adds pinned addresses and the node's credentials to `remote`. Returns its URL.
     pub(crate) async fn prepare(&self, remote: &mut Remote) -> Result<Url, UpdateError> {
         let url = self.pin_host(remote).await?;
         if remote.scheme.is_http() && remote.authorization.is_none() {
@@ -68,17 +68,16 @@ impl OriginClient {
         }
     }
 
-    /// Sends the secret with the request, because it is for the remote's host; but not over HTTP if
-    /// the remote uses HTTPS.
+    /// Sends a request with the remote's credentials. The caller ensures that it goes to the remote's host.
     async fn ask(&self, mut request: Request<Bytes>, remote: &Remote) -> Result<Response<Body>, String> {
         request.headers_mut().extend(remote.authorization.clone().map(|own| (header::AUTHORIZATION, own)));
         self.program.tools.ask(request, &remote.addresses).await
     }
 
-    /// The origin's answer to `request`, and the URL where it gave it.
+    /// Sends `request`, following redirects on the same host. Returns the final URL and its response.
     ///
     /// # Errors
-    /// It has none, or redirects to another host.
+    /// The request failed, or was redirected to another host or a web page.
     pub(crate) async fn exchange(
         &self,
         mut request: Request<Bytes>,
@@ -92,26 +91,26 @@ impl OriginClient {
             }
             let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
             let next = location.and_then(|location| at.join(location).ok());
-            let next = next.ok_or_else(|| redirected("it has no target"))?;
+            let next = next.ok_or_else(|| redirected("it has no valid Location header"))?;
             // The URL of a repository that has moved ends in the same endpoint.
             if next.path().rsplit('/').next() != at.path().rsplit('/').next() {
                 return Err(UpdateError::Forbidden(SIGN_IN.to_owned()));
             }
             if !is_same_host(&at, &next) || !next.username().is_empty() || next.password().is_some() {
-                return Err(redirected("to another host or port, which this node does not follow"));
+                return Err(redirected("it leads to another host or port"));
             }
-            *request.uri_mut() = next.as_str().parse().map_err(|_| redirected("its target is not valid"))?;
+            *request.uri_mut() = next.as_str().parse().map_err(|_| redirected("its target is not a valid URL"))?;
             at = next;
         }
-        Err(redirected("too often"))
+        Err(redirected("too many redirects"))
     }
 }
 
-pub(crate) fn redirected(where_to: &str) -> UpdateError {
-    UpdateError::Unavailable(format!("the origin redirects: {where_to}"))
+pub(crate) fn redirected(reason: &str) -> UpdateError {
+    UpdateError::Unavailable(format!("cannot follow the origin's redirect: {reason}"))
 }
 
-/// The addresses of the host in a key, for git to connect to; none if a proxy resolves it.
+/// Resolves an untrusted host to public addresses. Returns none if a proxy resolves it.
 pub(crate) async fn pin(url: &Url) -> Result<Vec<std::net::SocketAddr>, UpdateError> {
     if is_proxied(url) {
         return Ok(Vec::new());
@@ -119,16 +118,18 @@ pub(crate) async fn pin(url: &Url) -> Result<Vec<std::net::SocketAddr>, UpdateEr
     let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
     public_addresses(host, port).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::PermissionDenied => UpdateError::Forbidden(REFUSED.to_owned()),
-        _ => UpdateError::Unavailable(format!("{host} cannot be resolved")),
+        _ => UpdateError::Unavailable(format!("cannot resolve {host}")),
     })
 }
 
-/// An error about a host that a stranger chose: its reason would reveal what is there.
+/// Moves the details of an error to the log, so that clients cannot use the node to probe hosts.
 pub(crate) fn redact(key: &Key, error: UpdateError) -> UpdateError {
     match error {
         UpdateError::Unavailable(reason) | UpdateError::Failed(reason) => {
             tracing::info!(%key, reason, "fetching from the origin failed");
-            UpdateError::Unavailable("its host did not give it; see the log of the node that asked".to_owned())
+            UpdateError::Unavailable(
+                "the request to the origin failed; see the log of the node that sent it".to_owned(),
+            )
         }
         other => other,
     }

@@ -92,6 +92,6 @@ impl OriginClient {
             remote.scheme = if at.scheme() == "https" { Scheme::Https } else { Scheme::Http };
             tracing::debug!(from = %url, to = remote.url, "the repository has moved");
         }
-        Err(redirected("too often"))
+        Err(redirected("too many redirects"))
     }
 }

@@ -1,10 +1,8 @@
-//! From a key to the URL of its origin, which the key cannot change beyond its own place in the
-//! template.
+//! Maps a key to the URL of its origin. Pure.
 //!
-//! The operator writes a template such as `https://{key}.git` (the key starts with a host) or
-//! `file:///srv/git/{key}` (it does not). Keys come from strangers, so the resulting URL is parsed
-//! again, and used only if scheme, user, host, port and path are exactly those of the template.
-//! Pure.
+//! The operator writes a template such as `https://{key}.git` (the key includes the host) or `file:///srv/git/{key}`.
+//! Keys are untrusted, so the resulting URL is parsed again, and rejected if the key changed anything outside its
+//! placeholder.
 
 use std::net::SocketAddr;
 
@@ -16,24 +14,24 @@ use crate::{
     key::{Key, KeyError},
     providers::{
         credentials::take_user,
+        egress_policy::{REFUSED, is_private_host},
         git::config::GitError,
-        reach::{REFUSED, is_private_host},
     },
 };
 
-const PLACE: &str = "{key}";
+const PLACEHOLDER: &str = "{key}";
 
-/// The scheme that a host of ssh is checked with.
+/// ssh URLs are validated under this scheme, for which the URL parser normalizes hosts.
 const HTTP: &str = "http";
 
-/// A checked template.
+/// A validated template.
 #[derive(Clone)]
 pub(crate) struct Template {
     scheme: Scheme,
-    /// With ssh, who signs in.
+    /// The ssh user.
     user: Option<String>,
-    /// Scheme, host and port without user information, such as `https://host:81`; empty after `://`
-    /// if the key starts with the host. With ssh it is written as if it were `http`, which has rules for hosts.
+    /// Scheme, host and port, such as `https://host:81`; only the scheme if the key includes the host. For ssh, the
+    /// scheme is [`HTTP`].
     origin: String,
     /// The text between the origin and the key, and after the key.
     before: String,
@@ -60,12 +58,12 @@ impl Scheme {
     }
 }
 
-/// A place to fetch one repository from.
+/// The location and credentials of one remote repository.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Remote {
-    /// The URL without user information, but for the user of ssh.
+    /// The URL without credentials. An ssh URL keeps its user.
     pub(crate) url: String,
-    /// The part of the URL that the authorization belongs to.
+    /// The URL prefix that the credentials are valid for.
     pub(crate) origin: String,
     /// A value for the `Authorization` header.
     pub(crate) authorization: Option<HeaderValue>,
@@ -74,45 +72,45 @@ pub(crate) struct Remote {
     pub(crate) addresses: Vec<SocketAddr>,
     /// Whether the environment's proxies apply.
     pub(crate) proxied: bool,
-    /// Whether the key has chosen the host.
+    /// Whether the host comes from the key, and so is untrusted.
     pub(crate) host_from_key: bool,
 }
 
 impl Template {
-    /// Checks the operator's template.
+    /// Parses and validates a template.
     ///
     /// # Errors
     /// [`GitError::Template`] with the rule that is broken.
     pub(crate) fn parse(text: &str) -> Result<Self, GitError> {
-        let wrong = |reason: &str| GitError::Template(reason.to_owned());
-        let (name, rest) = text.split_once("://").ok_or_else(|| wrong("a URL such as https://{key}.git is needed"))?;
+        let invalid = |reason: &str| GitError::Template(reason.to_owned());
+        let (name, rest) = text.split_once("://").ok_or_else(|| invalid("expected a URL such as https://{key}.git"))?;
         let scheme = match name {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
             "ssh" => Scheme::Ssh,
             "file" => Scheme::File,
-            _ => return Err(wrong("only http, https, ssh and file URLs can be mirrored")),
+            _ => return Err(invalid("only http, https, ssh and file URLs can be mirrored")),
         };
         let (name, user, rest) = match (scheme, rest.split_once('@')) {
             (Scheme::Ssh, Some((user, rest))) if is_user(user) => (HTTP, Some(user.to_owned()), rest),
-            (Scheme::Ssh, _) => return Err(wrong("ssh needs a user, and no password: ssh://git@host/{key}.git")),
+            (Scheme::Ssh, _) => return Err(invalid("ssh needs a user, and no password: ssh://git@host/{key}.git")),
             _ => (name, None, rest),
         };
-        let Some((before, after)) = rest.split_once(PLACE) else {
-            return Err(wrong("{key} has to stand where the key belongs"));
+        let Some((before, after)) = rest.split_once(PLACEHOLDER) else {
+            return Err(invalid("it must contain {key}"));
         };
-        if after.contains(PLACE) {
-            return Err(wrong("{key} may stand there only once"));
+        if after.contains(PLACEHOLDER) {
+            return Err(invalid("it must contain {key} only once"));
         }
         if rest.contains(['?', '#']) {
-            return Err(wrong("a query or fragment is not allowed"));
+            return Err(invalid("a query or fragment is not allowed"));
         }
         let host_in_key = before.is_empty();
         if host_in_key && scheme == Scheme::File {
-            return Err(wrong("a file URL has no host: write file:///directory/{key}"));
+            return Err(invalid("a file URL has no host: write file:///directory/{key}"));
         }
         if host_in_key && after.starts_with(':') {
-            return Err(wrong("a key that starts with the host leaves no place for a port"));
+            return Err(invalid("a port is not supported if the key includes the host"));
         }
         let mut template = Self {
             scheme,
@@ -125,7 +123,7 @@ impl Template {
             authorization: None,
         };
         if !host_in_key {
-            template.take_authority(name, before).map_err(wrong)?;
+            template.take_authority(name, before).map_err(invalid)?;
         }
         template.check_sample()?;
         Ok(template)
@@ -139,7 +137,7 @@ impl Template {
 
     /// Splits off host, port and user information, which must end before the key begins.
     fn take_authority(&mut self, scheme: &str, before: &str) -> Result<(), &'static str> {
-        let slash = before.find('/').ok_or("{key} may be the start of the host or stand in the path, nowhere else")?;
+        let slash = before.find('/').ok_or("{key} must directly follow :// or be in the path")?;
         let mut url = Url::parse(&format!("{scheme}://{}/", &before[..slash])).map_err(|_| "the host is not valid")?;
         if self.scheme == Scheme::File && slash != 0 {
             return Err("a file URL has no host: write file:///directory/{key}");
@@ -153,22 +151,20 @@ impl Template {
         Ok(())
     }
 
-    /// An ordinary key must come out unchanged; if not, the template itself is not in plain form
-    /// (`..`, a space, ...).
+    /// Rejects a template that is not normalized, by expanding it with an ordinary key.
     fn check_sample(&self) -> Result<(), GitError> {
         let sample = Key::new("sample.example/repository").expect("this is a key");
-        let oddity =
-            |_| GitError::Template("write the URL in its plain form, without `..` and with escapes".to_owned());
-        self.remote(&sample).map(drop).map_err(oddity)
+        let not_normalized =
+            |_| GitError::Template("the URL must be normalized: percent-encoded, and without `..`".to_owned());
+        self.remote(&sample).map(drop).map_err(not_normalized)
     }
 
-    /// Whether the first component of a key is a host; hosts are written in lower case.
+    /// Returns whether the first component of a key is a lower-case host name.
     pub(crate) fn host_in_key(&self) -> bool {
         self.host_in_key
     }
 
-    /// The text in `url` at the place of the key, whatever its scheme and user, and with or without
-    /// `.git` at its end. `None` if the URL does not match.
+    /// Returns the part of `url` that matches `{key}`, ignoring the scheme, the user and a `.git` suffix.
     pub(crate) fn name_in(&self, url: &Url) -> Option<String> {
         let path = url.path().trim_end_matches('/');
         let path = path.strip_suffix(self.after.trim_end_matches('/')).unwrap_or(path);
@@ -182,34 +178,33 @@ impl Template {
         (is_own && before.eq_ignore_ascii_case(&self.before)).then(|| name.to_owned())
     }
 
-    /// Whether it is fetched by HTTP.
+    /// Returns whether the origin uses HTTP or HTTPS.
     pub(crate) fn is_http(&self) -> bool {
         self.scheme.is_http()
     }
 
-    /// The remote of `key`.
+    /// Returns the remote of `key`.
     ///
     /// # Errors
-    /// The key would lead outside the template.
+    /// The key would escape from the template.
     pub(crate) fn remote(&self, key: &Key) -> Result<Remote, KeyError> {
         let refused = |reason: &str| KeyError::Refused(reason.to_owned());
         if key.as_str().contains('%') {
-            return Err(refused("it has an escape, which a program further on might decode"));
+            return Err(refused("it contains a percent sign"));
         }
         let text = format!("{}{}{}{}", self.origin, self.before, url_encoded(key), self.after);
-        let url = Url::parse(&text).map_err(|_| refused("it does not make a valid URL"))?;
+        let url = Url::parse(&text).map_err(|_| refused("the resulting URL is invalid"))?;
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
             return Err(refused("it would add a user, a query or a fragment to the URL"));
         }
-        // A URL in its plain form reads the same before and after parsing: nothing was resolved,
-        // folded or escaped.
+        // Parsing leaves a normalized URL unchanged.
         if url.as_str() != text {
-            return Err(refused("it makes a URL that is not in its plain form"));
+            return Err(refused("the resulting URL is not normalized"));
         }
         if self.host_in_key {
             check_host(&url, key, self.private).map_err(refused)?;
         } else if !url.path().starts_with(&self.before) || !url.as_str().starts_with(&format!("{}/", self.origin)) {
-            return Err(refused("it leads out of the template"));
+            return Err(refused("the resulting URL is outside the template"));
         }
         Ok(Remote {
             origin: format!("{}/", &url[..Position::BeforePath]),
@@ -226,25 +221,24 @@ impl Template {
     }
 }
 
-/// Whether `text` can be the name of a user, and nothing else.
+/// Returns whether `text` is a user name that ssh cannot take for an option.
 fn is_user(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
 }
 
-/// The key as it is in a URL: with escapes only for characters that names of repositories have and
-/// URLs must not have.
+/// Percent-encodes the characters that are valid in repository names but not in URLs.
 pub(crate) fn url_encoded(key: &Key) -> PercentEncode<'_> {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'(').add(b')');
     utf8_percent_encode(key.as_str(), ESCAPED)
 }
 
-/// The host must be exactly the key's first component, be followed by a path, and must not be this
-/// machine or an address in a private network, unless that is allowed.
+/// Checks that the host is exactly the key's first component, is followed by a path, and is public unless `private` is
+/// set.
 fn check_host(url: &Url, key: &Key, private: bool) -> Result<(), &'static str> {
     let first = key.components().next();
     if first != url.host_str() || key.components().count() < 2 || url.port().is_some() {
-        return Err("its first component has to be a host name in lower case, followed by a path");
+        return Err("it must start with a lower-case host name, followed by a path");
     }
     match url.host() {
         Some(host) if private || !is_private_host(&host) => Ok(()),

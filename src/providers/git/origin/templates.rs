@@ -1,8 +1,7 @@
-//! The templates of a provider: which of them a key has. Pure.
+//! Selects the template for a key. Pure.
 //!
-//! Most keys have the same one. Keys that begin with certain words may have others, for which the key is what follows:
-//! with `git.corp/` and `ssh://git@git.corp:2222/{key}.git`, the origin of `git.corp/a/b` is
-//! `ssh://git@git.corp:2222/a/b.git`.
+//! A prefix can override the default template, and is then removed from the key. With `git.corp/` and
+//! `ssh://git@git.corp:2222/{key}.git`, the origin of `git.corp/a/b` is `ssh://git@git.corp:2222/a/b.git`.
 
 use url::Url;
 
@@ -12,72 +11,71 @@ use crate::{
     providers::git::config::GitError,
 };
 
-/// Checked templates.
+/// The validated templates of a provider.
 #[derive(Clone)]
 pub(crate) struct Origins {
-    usual: Template,
+    default: Template,
     /// The longest prefix first.
-    others: Vec<(String, Template)>,
+    overrides: Vec<(String, Template)>,
 }
 
 impl Origins {
-    /// Checks the operator's templates: the usual one, and others by prefix. `private`: whether hosts in keys may be in
-    /// private networks.
+    /// Parses the default template and its overrides. `private` allows hosts in keys to have private addresses.
     ///
     /// # Errors
     /// [`GitError::Template`] with the rule that is broken.
-    pub(crate) fn parse(usual: &str, others: &[(String, String)], private: bool) -> Result<Self, GitError> {
+    pub(crate) fn parse(default: &str, overrides: &[(String, String)], private: bool) -> Result<Self, GitError> {
         let other = |(prefix, template): &(String, String)| {
-            let wrong = |reason: &str| GitError::Template(format!("{prefix}: {reason}"));
+            let invalid = |reason: &str| GitError::Template(format!("{prefix}: {reason}"));
             let is_prefix = prefix.strip_suffix('/').is_some_and(|name| Key::new(name).is_ok());
             if !is_prefix {
-                return Err(wrong("a prefix is the beginning of keys, with a slash at its end"));
+                return Err(invalid("expected a key prefix that ends with a slash"));
             }
             let template = Template::parse(template)?;
             if template.host_in_key() {
-                return Err(wrong("the key is what follows the prefix, so the template needs a host"));
+                return Err(invalid("the template for a prefix must name a host"));
             }
             Ok((prefix.clone(), template))
         };
-        let mut others: Vec<(String, Template)> = others.iter().map(other).collect::<Result<_, _>>()?;
-        others.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
-        Ok(Self { usual: Template::parse(usual)?.with_private(private), others })
+        let mut overrides: Vec<(String, Template)> = overrides.iter().map(other).collect::<Result<_, _>>()?;
+        overrides.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
+        Ok(Self { default: Template::parse(default)?.with_private(private), overrides })
     }
 
-    /// Whether the first component of a key is a host; hosts are written in lower case.
+    /// Returns whether the first component of a key is a lower-case host name.
     pub(crate) fn host_in_key(&self) -> bool {
-        self.usual.host_in_key()
+        self.default.host_in_key()
     }
 
-    /// A name for the origin of `key`: its prefix, or the host if keys begin with one. Empty for all other keys.
+    /// Returns a name for the origin of `key`: its prefix, its host, or else the empty string.
     pub(crate) fn name_of<'k>(&'k self, key: &'k Key) -> &'k str {
-        let own = self.others.iter().find(|(prefix, _)| key.as_str().starts_with(prefix)).map(|(prefix, _)| &**prefix);
+        let own =
+            self.overrides.iter().find(|(prefix, _)| key.as_str().starts_with(prefix)).map(|(prefix, _)| &**prefix);
         own.or_else(|| key.components().next().filter(|_| self.host_in_key())).unwrap_or_default()
     }
 
-    /// Whether any key is fetched by HTTP.
+    /// Returns whether any template uses HTTP or HTTPS.
     pub(crate) fn is_any_http(&self) -> bool {
-        self.usual.is_http() || self.others.iter().any(|(_, template)| template.is_http())
+        self.default.is_http() || self.overrides.iter().any(|(_, template)| template.is_http())
     }
 
-    /// The remote of `key`.
+    /// Returns the remote of `key`.
     ///
     /// # Errors
-    /// The key would lead outside its template.
+    /// The key would escape from its template.
     pub(crate) fn remote(&self, key: &Key) -> Result<Remote, KeyError> {
-        let with_own = self.others.iter().find_map(|(prefix, template)| {
+        let with_own = self.overrides.iter().find_map(|(prefix, template)| {
             let rest = key.as_str().strip_prefix(prefix)?;
             Some(Key::new(rest).and_then(|rest| template.remote(&rest)))
         });
-        with_own.unwrap_or_else(|| self.usual.remote(key))
+        with_own.unwrap_or_else(|| self.default.remote(key))
     }
 
-    /// The name of the key whose origin is `url`, whatever the scheme and user, and with or without `.git` at its
-    /// end. `None` if no template makes such a URL.
+    /// Returns the key whose origin is `url`, ignoring the scheme, the user and a `.git` suffix.
     pub(crate) fn name_in(&self, url: &Url) -> Option<String> {
         let with_own =
-            self.others.iter().find_map(|(prefix, template)| Some(format!("{prefix}{}", template.name_in(url)?)));
-        with_own.or_else(|| self.usual.name_in(url))
+            self.overrides.iter().find_map(|(prefix, template)| Some(format!("{prefix}{}", template.name_in(url)?)));
+        with_own.or_else(|| self.default.name_in(url))
     }
 }
 
@@ -85,9 +83,10 @@ impl Origins {
 mod tests {
     use super::*;
 
-    fn origins(others: &[(&str, &str)]) -> Result<Origins, GitError> {
-        let others: Vec<_> = others.iter().map(|(prefix, template)| ((*prefix).into(), (*template).into())).collect();
-        Origins::parse("https://{key}.git", &others, false)
+    fn origins(overrides: &[(&str, &str)]) -> Result<Origins, GitError> {
+        let overrides: Vec<_> =
+            overrides.iter().map(|(prefix, template)| ((*prefix).into(), (*template).into())).collect();
+        Origins::parse("https://{key}.git", &overrides, false)
     }
 
     #[test]
@@ -117,8 +116,9 @@ mod tests {
 
     #[test]
     fn a_prefix_is_whole_components_and_its_template_has_a_host() {
-        for wrong in [("git.corp", "https://h/{key}"), ("/", "https://h/{key}"), ("a/", "https://{key}"), ("a/", "x")] {
-            assert!(origins(&[wrong]).is_err(), "{wrong:?}");
+        for invalid in [("git.corp", "https://h/{key}"), ("/", "https://h/{key}"), ("a/", "https://{key}"), ("a/", "x")]
+        {
+            assert!(origins(&[invalid]).is_err(), "{invalid:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Runs of git: with an almost empty environment, and never for longer than their caller lives.
+//! Runs git in a controlled environment. A process never outlives its caller.
 //!
-//! Settings come from one file that is written at start; the system's and the user's are not read,
-//! prompts and credential helpers are off, and only the protocol of the remote is allowed. The output
-//! of a run is read to its end but kept only in part.
+//! git reads one configuration file, written at startup, instead of the system's and the user's. Prompts and credential
+//! helpers are off, and only the remote's protocol is allowed. Output is read completely, but only a bounded part is
+//! kept.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -46,16 +46,16 @@ use crate::{
     util::trace,
 };
 
-/// How much of a run's standard output is kept, from its beginning.
+/// How much of the start of stdout is kept.
 const STDOUT_BYTES_KEPT: usize = 8 << 10;
-/// How git reports that a reference was deleted or moved back.
+/// How git reports a rewound or deleted reference.
 const DROPPED: [&str; 2] = ["(forced update)", "[deleted]"];
-/// Longest line that is parsed as a whole: longer than the name of any reference.
+/// Longer lines are split. No reference name is this long.
 const LINE_BYTES_MAX: u64 = 128 << 10;
-/// How much of a run's standard error is kept, from its end.
+/// How much of the end of stderr is kept.
 pub(crate) const STDERR_BYTES_KEPT: usize = 16 << 10;
 
-/// git and its settings. A handle.
+/// A cloneable handle for running git.
 #[derive(Debug, Clone)]
 pub(crate) struct Program {
     pub(crate) tools: Arc<dyn Tools>,
@@ -64,11 +64,11 @@ pub(crate) struct Program {
     /// The system's CA certificates and the private ones, if any are configured.
     ca_bundle: Option<PathBuf>,
     ssh: Ssh,
-    /// How many processes run.
+    /// The number of running processes.
     running: Arc<AtomicU64>,
 }
 
-/// A process that counts as running.
+/// A process that is counted until it is dropped.
 #[derive(Debug)]
 struct Counted {
     process: Box<dyn Process>,
@@ -112,12 +112,12 @@ impl Program {
         Ok(Running { process, stdin, stdout, stderr })
     }
 
-    /// How many processes run.
+    /// The number of running processes.
     pub(crate) fn running(&self) -> u64 {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// A run of `git` with `args` that may use only `scheme`.
+    /// Builds a git command that may only use `scheme`.
     pub(crate) fn command<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, scheme: Option<Scheme>) -> Run {
         let protocols = match scheme {
             Some(Scheme::Http | Scheme::Https) => "http:https",
@@ -138,8 +138,8 @@ impl Program {
         run
     }
 
-    /// A run that connects to `remote`; credentials are in the environment, where other users
-    /// cannot read them.
+    /// Builds a git command that connects to `remote`. Credentials go in the environment, which other users cannot
+    /// read.
     pub(crate) fn to_remote<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, remote: &Remote) -> Run {
         let mut run = self.command(args, Some(remote.scheme));
         run.is_proxied = remote.proxied;
@@ -155,11 +155,11 @@ impl Program {
             let header = [OsStr::new("Authorization: "), value].join(OsStr::new(""));
             settings.push((format!("http.{}.extraHeader", remote.origin), header));
         }
-        let mut fields = HeaderMap::new();
-        trace::pass_on(&Span::current(), &mut fields);
-        for (name, value) in &fields {
-            let field = format!("{name}: {}", value.to_str().unwrap_or_default());
-            settings.push((format!("http.{}.extraHeader", remote.origin), field.into()));
+        let mut headers = HeaderMap::new();
+        trace::pass_on(&Span::current(), &mut headers);
+        for (name, value) in &headers {
+            let header = format!("{name}: {}", value.to_str().unwrap_or_default());
+            settings.push((format!("http.{}.extraHeader", remote.origin), header.into()));
         }
         if let Ok(url) = Url::parse(&remote.origin)
             && let (Some(host), false) = (url.host_str(), remote.addresses.is_empty())
@@ -176,23 +176,23 @@ impl Program {
         run
     }
 
-    /// The authorization that the credential helper `helper` has for the host of `url`.
+    /// Asks a credential helper for the `Authorization` header for the host of `url`.
     ///
     /// # Errors
-    /// It has none.
+    /// The helper failed or returned no password.
     pub(crate) async fn credential(&self, helper: &str, url: &Url) -> Result<HeaderValue, UpdateError> {
         let mut run = self.command(["credential", "fill"], None);
         // A helper may be a shell command with a secret in it.
         configure(&mut run, vec![("credential.helper".to_owned(), helper.into())]);
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().map(|port| format!(":{port}")));
         let port = port.unwrap_or_default();
-        let question = format!("protocol={}\nhost={host}{port}\n\n", url.scheme());
-        let outcome = self.run_with_input(run, question.into()).await?;
-        let said = |name: &str| outcome.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        let header = said("password").map(|password| basic(said("username").unwrap_or_default(), password));
+        let request = format!("protocol={}\nhost={host}{port}\n\n", url.scheme());
+        let outcome = self.run_with_input(run, request.into()).await?;
+        let attribute = |name: &str| outcome.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        let header = attribute("password").map(|password| basic(attribute("username").unwrap_or_default(), password));
         match header {
             Some(Ok(header)) if outcome.success => Ok(header),
-            _ => Err(UpdateError::Unavailable(format!("the credential helper has nothing for {host}"))),
+            _ => Err(UpdateError::Unavailable(format!("the credential helper returned no credentials for {host}"))),
         }
     }
 
@@ -219,10 +219,10 @@ impl Program {
         self.feed(run, stream::once(ready(Ok(input)))).await
     }
 
-    /// As [`Self::run`], with `input` on its standard input.
+    /// Like [`Self::run`], and streams `input` to stdin.
     ///
     /// # Errors
-    /// Also those of `input`.
+    /// git cannot be started, or `input` failed.
     pub(crate) async fn feed(
         &self,
         mut run: Run,
@@ -239,17 +239,17 @@ impl Program {
         input: impl Stream<Item = Result<Bytes, UpdateError>> + Send,
         on_line: OnLine<'_>,
     ) -> Result<Outcome, UpdateError> {
-        let cannot = |error: io::Error| {
-            let passes = is_shortage(&error);
-            let reason = format!("git cannot be run: {error}");
-            if passes { UpdateError::Unavailable(reason) } else { UpdateError::Failed(reason) }
+        let spawn_error = |error: io::Error| {
+            let is_transient = is_shortage(&error);
+            let reason = format!("cannot run git: {error}");
+            if is_transient { UpdateError::Unavailable(reason) } else { UpdateError::Failed(reason) }
         };
-        let Running { mut process, stdin, stdout, stderr } = self.start(&run).map_err(cannot)?;
+        let Running { mut process, stdin, stdout, stderr } = self.start(&run).map_err(spawn_error)?;
         let write = async move {
             let (Some(mut stdin), mut input) = (stdin, pin!(input)) else { return Ok(()) };
-            while let Some(piece) = input.try_next().await? {
-                if stdin.write_all(&piece).await.is_err() {
-                    // A program that does not read its input reports that with its status.
+            while let Some(chunk) = input.try_next().await? {
+                if stdin.write_all(&chunk).await.is_err() {
+                    // The exit status tells why git stopped reading.
                     break;
                 }
             }
@@ -257,10 +257,10 @@ impl Program {
             Ok::<_, UpdateError>(())
         };
         let (written, out, (stderr, drops), status) =
-            tokio::join!(write, read_stdout(stdout, on_line), complaints(stderr), process.wait());
+            tokio::join!(write, read_stdout(stdout, on_line), read_stderr(stderr), process.wait());
         written?;
-        let stdout = out.map_err(cannot)?;
-        Ok(Outcome { success: status.map_err(cannot)?.success(), stdout, stderr, drops })
+        let stdout = out.map_err(spawn_error)?;
+        Ok(Outcome { success: status.map_err(spawn_error)?.success(), stdout, stderr, drops })
     }
 }
 
@@ -274,9 +274,8 @@ pub(crate) fn configure(run: &mut Run, settings: Vec<(String, OsString)>) {
 
 fn settings_text(stall: Duration) -> String {
     let seconds = stall.as_secs().max(1);
-    // Mirrors carry the objects that the origin has: objects are hashed and checked for
-    // completeness as they arrive, but not checked by fsck's rules (transfer.fsckObjects), which
-    // many well-known repositories break.
+    // Objects are hashed and checked for connectivity on arrival. transfer.fsckObjects stays off, because many
+    // well-known repositories violate its rules.
     format!(
         "# Written at every start; changes are lost.\n\
          [core]\n\tfsync = all\n\tfsyncMethod = fsync\n\thooksPath = /dev/null\n\
@@ -292,14 +291,14 @@ fn settings_text(stall: Duration) -> String {
     )
 }
 
-/// The outcome of a run. Its output may be secret.
+/// The result of a git process. Its output may contain secrets.
 pub(crate) struct Outcome {
     pub(crate) success: bool,
     /// The beginning of its standard output.
     pub(crate) stdout: String,
     /// The end of its standard error.
     pub(crate) stderr: String,
-    /// Whether it reported a reference that was deleted, or moved to something that is not newer.
+    /// Whether a reference was deleted or rewound.
     pub(crate) drops: bool,
 }
 
@@ -322,18 +321,18 @@ async fn read_stdout(stdout: impl AsyncRead + Unpin, on_line: OnLine<'_>) -> io:
     Ok(String::from_utf8_lossy(&kept).into_owned())
 }
 
-/// The last [`STDERR_BYTES_KEPT`] bytes of a stream, up to its end or an error.
+/// Reads a stream to its end, and returns the last [`STDERR_BYTES_KEPT`] bytes.
 pub(crate) async fn tail(from: impl AsyncRead + Unpin) -> String {
-    complaints(from).await.0
+    read_stderr(from).await.0
 }
 
-/// As [`tail`], and whether any line reports that a reference was dropped.
-async fn complaints(mut from: impl AsyncRead + Unpin) -> (String, bool) {
+/// Like [`tail`], and also returns whether a reference was deleted or rewound.
+async fn read_stderr(mut from: impl AsyncRead + Unpin) -> (String, bool) {
     let (mut kept, mut buffer, mut drops) = (Vec::new(), vec![0; 4 << 10], false);
     while let Ok(read) = from.read(&mut buffer).await
         && read > 0
     {
-        // Words may be split between this piece and the one before.
+        // A phrase may span two reads.
         let from = kept.len().saturating_sub(DROPPED.map(str::len).into_iter().sum());
         kept.extend_from_slice(&buffer[..read]);
         drops |= DROPPED.iter().any(|words| kept[from..].windows(words.len()).any(|part| part == words.as_bytes()));

@@ -1,13 +1,10 @@
-//! The progress of a git that fetches, by its growth on disk and its processor time; and when it
-//! uses too much.
+//! Monitors a fetch: reports its progress, and aborts it before it exhausts disk or memory.
 //!
-//! git reports its progress only as text, mixed with its complaints. What it receives grows in
-//! `objects`; while it resolves the deltas of a large pack nothing grows for minutes, but it uses a
-//! processor. An origin that hangs does neither.
+//! git reports progress only as text on stderr, so this measures the growth of `objects` and the CPU time instead.
+//! Resolving deltas writes nothing for minutes but uses CPU. A stalled transfer does neither.
 //!
-//! git does not announce how much it will send. So a fetch ends when the disk has hardly any space
-//! left, before other writers find none; and when git uses much memory before the first object
-//! arrives: then the list of references has no end.
+//! The size of a fetch is unknown in advance. It is aborted when the disk is nearly full, or when git uses too much
+//! memory before the first object arrives, which indicates an endless advertisement.
 
 use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
@@ -17,24 +14,22 @@ use crate::{
     provider::{Capacity, UpdateContext, UpdateError},
     providers::{
         key_store::{KeyStore, tree_bytes},
-        programs::memory_of_children,
+        programs::child_memory_limit,
     },
 };
 
-/// Pause between two checks.
+/// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// This part of the disk is left to other writers.
-const ROOM_LEFT: u64 = 64;
-/// Memory that a list of references may use, within the limit of a program: about a kilobyte for
-/// each, so two million.
+/// 1/N of the disk is reserved for other writers.
+const RESERVED_SHARE: u64 = 64;
+/// The memory limit for an advertisement: two million references at about a kilobyte each.
 const REFERENCES_BYTES_MAX: u64 = 2 << 30;
 
-/// Runs `work`, in which git clones or fetches into `repository` on `store`, and reports its
-/// progress.
+/// Runs `work`, which clones or fetches into `repository`, and reports its progress.
 ///
 /// # Errors
-/// The errors of `work`; or it uses too much, and is dropped.
-pub(crate) async fn watched<T>(
+/// `work` failed, or was aborted for exceeding a limit.
+pub(crate) async fn monitored<T>(
     work: impl Future<Output = Result<T, UpdateError>>,
     repository: &Path,
     store: &KeyStore,
@@ -42,51 +37,52 @@ pub(crate) async fn watched<T>(
     context: &UpdateContext,
 ) -> Result<T, UpdateError> {
     let mut work = pin!(work);
-    let references_bytes_max = memory_of_children().min(REFERENCES_BYTES_MAX);
-    let begun = seen_of(repository, &store.durable, tools).await;
-    let mut seen = begun;
+    let references_bytes_max = child_memory_limit().min(REFERENCES_BYTES_MAX);
+    let initial = sample(repository, &store.durable, tools).await;
+    let mut previous = initial;
     loop {
         tokio::select! {
             outcome = &mut work => return outcome,
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        let sees = seen_of(repository, &store.durable, tools).await;
-        let (grown, computed) = (sees.bytes.saturating_sub(seen.bytes), sees.usage.ticks > seen.usage.ticks);
-        // What comes from another node is counted as it is sent.
+        let current = sample(repository, &store.durable, tools).await;
+        let (grown, computed) =
+            (current.bytes.saturating_sub(previous.bytes), current.usage.ticks > previous.usage.ticks);
+        // Bytes from a peer are already counted by the context.
         if context.peers().is_empty() {
             context.note_progress(grown);
         }
         if grown > 0 || computed {
             context.note_work();
         }
-        if sees.bytes <= begun.bytes && sees.usage.memory > references_bytes_max {
-            return Err(UpdateError::Unavailable("the list of its references has no end".to_owned()));
+        if current.bytes <= initial.bytes && current.usage.memory > references_bytes_max {
+            return Err(UpdateError::Unavailable("the origin's reference listing exceeds the memory limit".to_owned()));
         }
-        if grown > 0 && !has_room(store.capacity().await?) {
-            return Err(UpdateError::NoRoom("No space left on the disk for all of it".to_owned()));
+        if grown > 0 && !has_free_space(store.capacity().await?) {
+            return Err(UpdateError::NoRoom("No space left on the disk for the repository".to_owned()));
         }
-        seen = sees;
+        previous = current;
     }
 }
 
-pub(crate) fn has_room(Capacity { used, total }: Capacity) -> bool {
-    total - used.min(total) > total / ROOM_LEFT
+pub(crate) fn has_free_space(Capacity { used, total }: Capacity) -> bool {
+    total - used.min(total) > total / RESERVED_SHARE
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct Sample {
     /// The size of `objects`.
     bytes: u64,
     usage: Usage,
 }
 
-async fn seen_of(repository: &Path, durable: &Durable, tools: &Arc<dyn Tools>) -> Seen {
+async fn sample(repository: &Path, durable: &Durable, tools: &Arc<dyn Tools>) -> Sample {
     let (repository, tools) = (repository.to_owned(), tools.clone());
-    let look = move |durable: &Durable| {
+    let measure = move |durable: &Durable| {
         let bytes = tree_bytes(durable, &repository.join("objects")).unwrap_or(0);
-        Ok(Seen { bytes, usage: tools.usage(&repository) })
+        Ok(Sample { bytes, usage: tools.usage(&repository) })
     };
-    durable.run(look).await.unwrap_or_default()
+    durable.run(measure).await.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -105,7 +101,7 @@ mod tests {
         Arc::new(System::new(&GitConfig::new("", ""), false).unwrap())
     }
 
-    /// The progress that is reported within some seconds while `program` runs in place of git.
+    /// Returns the progress reported within a few seconds while `program` runs in place of git.
     async fn progress(program: &str) -> u64 {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("objects")).unwrap();
@@ -116,7 +112,7 @@ mod tests {
         let context = alone();
         let store = KeyStore::open(&dir.path().join("shelf")).unwrap();
         let tools = tools();
-        let watch = watched(pending::<Result<(), UpdateError>>(), dir.path(), &store, &tools, &context);
+        let watch = monitored(pending::<Result<(), UpdateError>>(), dir.path(), &store, &tools, &context);
         let moved = async {
             while context.progress().mark() == 0 {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -152,8 +148,8 @@ mod tests {
                 fs::write(&file, vec![0; usize::try_from(length).unwrap() + (32 << 10)])?;
             }
         };
-        let ended: Result<(), UpdateError> = watched(grows, &repository, &store, &tools(), &alone()).await;
+        let ended: Result<(), UpdateError> = monitored(grows, &repository, &store, &tools(), &alone()).await;
         assert!(matches!(ended, Err(UpdateError::NoRoom(_))), "{ended:?}");
-        assert!(!has_room(Capacity { used: 63, total: 64 }) && has_room(Capacity { used: 62, total: 64 }));
+        assert!(!has_free_space(Capacity { used: 63, total: 64 }) && has_free_space(Capacity { used: 62, total: 64 }));
     }
 }

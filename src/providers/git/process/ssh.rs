@@ -1,4 +1,4 @@
-//! How git reaches an origin by ssh: with the keys, the known hosts and the proxies of ssh's own configuration. Pure.
+//! Builds the ssh command for git. Keys, known hosts and proxies come from ssh's own configuration. Pure.
 
 use std::{ffi::OsString, path::Path};
 
@@ -6,7 +6,7 @@ use url::Url;
 
 use crate::providers::git::origin::template::Remote;
 
-/// ssh never asks, and connects only to hosts whose keys it knows. It gives a host up that has not answered for a minute.
+/// Never prompt, connect only to known hosts, and disconnect after a minute of silence.
 const OPTIONS: &str = "-o BatchMode=yes -o StrictHostKeyChecking=yes -o ConnectTimeout=20 -o ServerAliveInterval=20";
 
 /// The program `ssh` and its configuration.
@@ -14,7 +14,7 @@ const OPTIONS: &str = "-o BatchMode=yes -o StrictHostKeyChecking=yes -o ConnectT
 pub(crate) struct Ssh(OsString);
 
 impl Ssh {
-    /// With this file instead of the configuration of the user and the machine.
+    /// Uses `config`, if given, instead of the user's and the system's configuration.
     pub(crate) fn new(config: Option<&Path>) -> Self {
         let mut command = OsString::from("ssh");
         if let Some(config) = config {
@@ -26,19 +26,19 @@ impl Ssh {
         Self(command)
     }
 
-    /// The command for `remote`, which git has a shell run.
+    /// Returns the shell command for `remote`.
     pub(crate) fn command(&self, remote: &Remote) -> OsString {
         let mut command = self.0.clone();
         let url = Url::parse(&remote.url).ok();
         if let (Some(address), Some(host)) = (remote.addresses.first(), url.as_ref().and_then(Url::host_str)) {
-            // The address that was checked, and the key of the host that was named.
+            // Connect to the pinned address, but verify the key of the named host.
             command.push(format!(" -o HostName={} -o HostKeyAlias={}", address.ip(), quoted(host)));
         }
         command
     }
 }
 
-/// `text` as one word of a shell.
+/// Quotes `text` for a shell.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -1,15 +1,13 @@
-//! The reason why git failed, read from its output. Pure.
+//! Classifies git's failures by its stderr. Pure.
 //!
-//! git has one exit status for every failure, so its messages decide what the cluster does next:
-//! remember that there is no such repository, try again soon, or give up. It runs with `LC_ALL=C`,
-//! with which these messages have been the same for years. Lines that begin with `remote:` come
-//! from the other side and are ignored.
+//! git has one exit status for all failures, so only its messages tell a missing repository from a denial or an outage.
+//! They are stable under `LC_ALL=C`. Lines that start with `remote:` come from the server and are ignored.
 
 use http::StatusCode;
 
 use crate::{provider::UpdateError, providers::credentials::scrub};
 
-/// Longest part of git's messages that is passed on.
+/// The maximum length of an error message.
 const MESSAGE_CHARS_MAX: usize = 600;
 
 /// The origin has no such repository.
@@ -43,7 +41,7 @@ const OBJECT_REFUSED: &[&str] = &[
 
 const DISK_FULL: &[&str] = &["no space left", "quota exceeded"];
 
-/// The origin may answer later.
+/// The origin is unavailable, and a retry may help.
 const TEMPORARY: &[&str] = &[
     "unable to access",
     "could not read from remote repository",
@@ -69,7 +67,7 @@ const TEMPORARY: &[&str] = &[
     "remote error:",
 ];
 
-/// This machine lacks open files, processes or memory.
+/// This machine is out of file descriptors, processes or memory.
 const SHORTAGE: &[&str] = &[
     "too many open files",
     "cannot allocate memory",

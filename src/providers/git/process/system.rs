@@ -1,4 +1,4 @@
-//! The machine's own git, its loopback interface, and its way to origins.
+//! The real implementation of [`Tools`]: the installed git, the loopback interface and an HTTP client.
 
 use std::{
     ffi::OsString,
@@ -29,15 +29,15 @@ use crate::{
     },
 };
 
-/// The environment variables that git gets: how to find programs, certificates and proxies.
-const PASSED_ON: &[&str] = &["PATH", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "GIT_EXEC_PATH"];
+/// The environment variables that git always inherits.
+const INHERITED: &[&str] = &["PATH", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "GIT_EXEC_PATH"];
 /// git's CA variables default to those that the node's own HTTP client reads.
 const CA_DEFAULTS: [(&str, &str); 2] = [("GIT_SSL_CAINFO", "SSL_CERT_FILE"), ("GIT_SSL_CAPATH", "SSL_CERT_DIR")];
-/// How to reach origins: proxies, and a program that holds the keys for ssh.
-const OF_ORIGINS: &[&str] =
+/// The variables that git inherits when it contacts an origin: proxies and the ssh agent.
+const INHERITED_FOR_ORIGINS: &[&str] =
     &["SSH_AUTH_SOCK", "http_proxy", "https_proxy", "all_proxy", "no_proxy", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
 
-/// The git of this machine.
+/// The installed git.
 #[derive(Debug)]
 pub(crate) struct System {
     program: PathBuf,
@@ -73,9 +73,9 @@ impl Tools for System {
         };
         command.args(&run.arguments).env_clear();
         command.envs(CA_DEFAULTS.iter().filter_map(|(name, from)| Some((name, std::env::var_os(from)?))));
-        command.envs(passed_on(PASSED_ON));
+        command.envs(inherited(INHERITED));
         if run.is_proxied {
-            command.envs(passed_on(OF_ORIGINS));
+            command.envs(inherited(INHERITED_FOR_ORIGINS));
         }
         command
             .envs(&run.variables)
@@ -86,7 +86,7 @@ impl Tools for System {
             .kill_on_drop(true);
         let mut group = Group::spawn(&mut command)?;
         if run.gives_way {
-            group.give_way();
+            group.lower_priority();
         }
         let stdin = group.child.stdin.take();
         let stdout = group.child.stdout.take().expect("it is piped");
@@ -140,7 +140,7 @@ fn check_version(output: &str) -> Result<(), GitError> {
     Ok(())
 }
 
-/// Those of these variables that this process has.
-fn passed_on(names: &[&'static str]) -> Vec<(&'static str, OsString)> {
+/// Returns the variables among `names` that are set.
+fn inherited(names: &[&'static str]) -> Vec<(&'static str, OsString)> {
     names.iter().filter_map(|name| Some((*name, std::env::var_os(name)?))).collect()
 }

@@ -1,5 +1,4 @@
-//! What mirrors need of a machine besides its files: git itself, a port for it to connect to, and plain
-//! requests to origins. `system` has the real ones; the simulator replaces them.
+//! The interface to processes and the network. `system` implements it, and the simulator replaces it.
 
 use std::{collections::BTreeMap, ffi::OsString, fmt, io, net::SocketAddr, path::Path, pin::Pin, process::ExitStatus};
 
@@ -10,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{provider::Body, providers::programs::Port};
 
-/// The programs and the network that a [`Git`](super::Git) uses.
+/// The processes and network access that a [`Git`](crate::providers::Git) provider uses.
 #[async_trait]
 pub trait Tools: fmt::Debug + Send + Sync + 'static {
     /// Starts git.
@@ -19,36 +18,36 @@ pub trait Tools: fmt::Debug + Send + Sync + 'static {
     /// It cannot be started.
     fn start(&self, run: &Run) -> io::Result<Running>;
 
-    /// What the git that clones or fetches into `repository` has used so far, with all that it
-    /// started. Nothing if there is none. Blocks.
+    /// Returns the resource usage of the process group that fetches into `repository`, or zero if there is none.
+    /// Blocks.
     fn usage(&self, repository: &Path) -> Usage;
 
-    /// Opens a port that only programs on this machine reach.
+    /// Listens on a loopback port.
     ///
     /// # Errors
-    /// There is no free one.
+    /// No port is available.
     async fn listen(&self) -> io::Result<Box<dyn Port>>;
 
-    /// Sends a request to an origin; follows no redirect. `addresses` are those of its host, if that must not be
-    /// resolved again.
+    /// Sends a request to an origin without following redirects. If `addresses` is not empty, it is used instead of
+    /// DNS.
     ///
     /// # Errors
-    /// There is no response; the reason does not contain the URL.
+    /// The request failed. The message may name the host, but not the full URL.
     async fn ask(&self, request: Request<Bytes>, addresses: &[SocketAddr]) -> Result<Response<Body>, String>;
 }
 
-/// A run of git.
+/// A git command.
 #[derive(Default)]
 pub struct Run {
     /// Its arguments.
     pub arguments: Vec<OsString>,
-    /// Its environment, besides what git needs to find its parts. The values may be secret.
+    /// Environment variables, in addition to inherited ones such as `PATH`. Values may be secret.
     pub variables: BTreeMap<String, OsString>,
-    /// Whether the proxies in the environment of this process apply to it.
+    /// Whether it inherits the proxy variables.
     pub is_proxied: bool,
-    /// Whether it gets an input.
+    /// Whether stdin is a pipe.
     pub has_input: bool,
-    /// Whether other programs get the processors first.
+    /// Whether it runs at low CPU priority.
     pub gives_way: bool,
 }
 
@@ -60,21 +59,21 @@ impl Run {
 }
 
 impl fmt::Debug for Run {
-    /// Leaves out the values of variables.
+    /// Omits the values of variables.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let variables: Vec<&String> = self.variables.keys().collect();
         f.debug_struct("Run").field("arguments", &self.arguments).field("variables", &variables).finish_non_exhaustive()
     }
 }
 
-/// What a program writes.
+/// An output stream of a process.
 pub type Output = Pin<Box<dyn AsyncRead + Send>>;
-/// What a program reads.
+/// The input stream of a process.
 pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// A git that runs.
+/// A running git process and its pipes.
 pub struct Running {
-    /// The process. Dropping it kills it, with all that it started.
+    /// The process. Dropping it kills the process group.
     pub process: Box<dyn Process>,
     /// Its standard input, if it has one.
     pub stdin: Option<Input>,
@@ -90,20 +89,20 @@ impl fmt::Debug for Running {
     }
 }
 
-/// A process that runs. Dropping it kills it, with all that it started.
+/// A running process. Dropping it kills the process group.
 #[async_trait]
 pub trait Process: fmt::Debug + Send {
-    /// Waits for its end. Cancel safe.
+    /// Waits for it to exit. Cancel safe.
     ///
     /// # Errors
-    /// The system does not know it any more.
+    /// Its exit status is unavailable.
     async fn wait(&mut self) -> io::Result<ExitStatus>;
 }
 
-/// What processes have used.
+/// The resource usage of a process group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time, in any unit.
+    /// CPU time, in any unit.
     pub ticks: u64,
     /// Bytes of private memory.
     pub memory: u64,

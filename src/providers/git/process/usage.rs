@@ -1,10 +1,10 @@
-//! What a git that fetches uses, as the kernel counts it.
+//! Reads the resource usage of a fetch from `/proc`.
 
 use std::{fs, path::Path};
 
 use super::tools::Usage;
 
-/// What the process that clones or fetches into `repository` uses, with its whole group. Blocks.
+/// Returns the usage of the process group that clones or fetches into `repository`. Blocks.
 pub(crate) fn of(repository: &Path) -> Option<Usage> {
     let Process { ticks, memory, .. } = group(repository)?;
     Some(Usage { ticks, memory })
@@ -46,14 +46,14 @@ impl Process {
 
     /// Parses `/proc/NUMBER/stat` and `statm`; the name in parentheses may have any character.
     fn parse(number: i32, stat: &str, statm: &str) -> Option<Self> {
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
-        // Its own time, and that of its children that have ended.
+        let headers: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ticks = |at: usize| headers.get(at)?.parse::<u64>().ok();
+        // Includes the CPU time of children that have exited.
         let ticks = ticks(11)? + ticks(12)? + ticks(13)? + ticks(14)?;
         let mut pages = statm.split_whitespace().skip(1).map_while(|field| field.parse::<u64>().ok());
         let (resident, shared) = (pages.next()?, pages.next()?);
         let memory = resident.saturating_sub(shared) * rustix::param::page_size() as u64;
-        Some(Self { number, group: fields.get(2)?.parse().ok()?, ticks, memory })
+        Some(Self { number, group: headers.get(2)?.parse().ok()?, ticks, memory })
     }
 }
 

@@ -1,17 +1,15 @@
-//! The head of a CGI response (RFC 3875, section 6): header lines up to an empty one, with the
-//! status among them. Pure.
+//! Parses the status and headers of a CGI response (RFC 3875, section 6). Pure.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
-/// Longest head; git's have a few hundred bytes.
+/// The maximum size of a response head. git's take a few hundred bytes.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 
-/// Reads a head from the beginning of what a CGI program wrote so far. `None`: the head is not
-/// complete yet.
+/// Parses the head at the start of `bytes`, and returns it with its length, or `None` if it is incomplete.
 ///
 /// # Errors
-/// It is not a head, or longer than [`HEAD_BYTES_MAX`].
+/// The head is malformed, or exceeds [`HEAD_BYTES_MAX`].
 pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<(response::Parts, usize)>, String> {
     let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let (length, lines) = match httparse::parse_headers(bytes, &mut slots).map_err(|error| error.to_string())? {
@@ -22,7 +20,7 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<(response::Parts, usize)
     let (mut status, mut headers) = (StatusCode::OK, HeaderMap::new());
     for line in lines {
         if line.name.eq_ignore_ascii_case("status") {
-            status = line.value.get(..3).and_then(|code| StatusCode::from_bytes(code).ok()).ok_or("a wrong status")?;
+            status = line.value.get(..3).and_then(|code| StatusCode::from_bytes(code).ok()).ok_or("invalid status")?;
             continue;
         }
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|error| error.to_string())?;

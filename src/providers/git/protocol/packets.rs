@@ -1,5 +1,4 @@
-//! git's packet lines (gitprotocol-common(5)) and the requests of protocol version 2 that are made
-//! of them (gitprotocol-v2(5)). Pure.
+//! The pkt-line format (gitprotocol-common(5)), and the commands of protocol version 2 (gitprotocol-v2(5)). Pure.
 
 use std::{borrow::Cow, io::Read};
 
@@ -9,38 +8,37 @@ use http::{HeaderValue, Response, header, request::Parts};
 
 use crate::provider::Body;
 
-/// The longest request that is parsed, after unpacking, and the most arguments. Larger requests are
-/// left to git: parsing takes processor time, and a request that is kept hardly ever unpacks to
-/// more.
+/// Limits on the decompressed size and the arguments of a parsed request, to bound CPU time. Larger ones go to git
+/// unparsed.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const ARGUMENTS_MAX: usize = 20_000;
 /// The name of a command is expected within this many bytes.
 const CAPABILITIES_BYTES_MAX: u64 = 4 << 10;
-/// Longest text of one packet; git allows a little more.
+/// The maximum payload of a packet that the node writes. git allows slightly more.
 const TEXT_BYTES_MAX: usize = 60_000;
-/// Bytes of the length that a packet begins with.
+/// The size of a packet's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 /// Ends a list of packets.
 pub(crate) const FLUSH: &[u8] = b"0000";
-/// A packet of the pack's channel with nothing in it, which git sends to keep a connection.
+/// An empty packet on the data channel.
 pub(crate) const KEEP_ALIVE: &[u8] = b"0005\x01";
-/// Begins the section of a response that has the pack.
+/// Starts the packfile section of a response.
 pub(crate) const PACKFILE: &[u8] = b"000dpackfile\n";
 
 const RESULT: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, max-age=0, must-revalidate");
 
-/// The channels of a response besides the pack.
+/// The sideband channels other than the pack data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Channel {
     /// Messages for the user.
     Progress = 2,
-    /// Why the response ends here.
+    /// An error that ends the response.
     Fatal = 3,
 }
 
-/// One packet, or a mark between packets.
+/// A data packet or a special packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Packet<'b> {
     Data(&'b [u8]),
@@ -49,7 +47,7 @@ pub(crate) enum Packet<'b> {
     End,
 }
 
-/// The first packet of `bytes`, and the rest. `None`: it is incomplete or invalid.
+/// Splits off the first packet. Returns `None` if it is incomplete or invalid.
 pub(crate) fn first(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
     let (length, rest) = bytes.split_at_checked(LENGTH_BYTES)?;
     let length = std::str::from_utf8(length).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
@@ -62,7 +60,7 @@ pub(crate) fn first(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
     }
 }
 
-/// A packet with `text`, which is cut if it is too long.
+/// Encodes a packet, truncating `text` if necessary.
 pub(crate) fn packet(text: &[u8]) -> Vec<u8> {
     let text = &text[..text.len().min(TEXT_BYTES_MAX)];
     let mut packet = format!("{:04x}", text.len() + LENGTH_BYTES).into_bytes();
@@ -70,12 +68,12 @@ pub(crate) fn packet(text: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// A packet with `text` on `channel`.
+/// Encodes a sideband packet.
 pub(crate) fn on(channel: Channel, text: &str) -> Bytes {
     packet(&[&[channel as u8], text.as_bytes()].concat()).into()
 }
 
-/// The response to a command of protocol version 2.
+/// Builds the response to a command.
 pub(crate) fn result(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, RESULT);
@@ -83,7 +81,7 @@ pub(crate) fn result(body: Body) -> Response<Body> {
     response
 }
 
-/// Whether a client uses protocol version 2.
+/// Returns whether the client uses protocol version 2.
 pub(crate) fn speaks_version_2(request: &Parts) -> bool {
     let said = request.headers.get("git-protocol").and_then(|value| value.to_str().ok()).unwrap_or_default();
     said.split(':').any(|part| part == "version=2")
@@ -141,19 +139,18 @@ impl Command {
         }
     }
 
-    /// Whether the command has this argument, which has no value.
+    /// Returns whether the command has this flag.
     pub(crate) fn has(&self, argument: &str) -> bool {
         self.arguments.iter().any(|given| given == argument)
     }
 
-    /// The values of an argument that takes one.
+    /// Returns all values of an argument.
     pub(crate) fn values<'c>(&'c self, argument: &'c str) -> impl Iterator<Item = &'c str> {
         self.arguments.iter().filter_map(move |given| given.strip_prefix(argument)?.strip_prefix(' '))
     }
 
-    /// Whether the response to this `fetch` begins with the pack, whatever the repository holds.
-    /// Sections before it would have common commits, the ends of a shallow history, or locations of
-    /// packs.
+    /// Returns whether the response to this `fetch` always starts with the pack, without acknowledgments, shallow
+    /// information or packfile URIs.
     pub(crate) fn begins_with_pack(&self) -> bool {
         const PLAIN: [&str; 8] =
             ["want", "have", "done", "thin-pack", "no-progress", "include-tag", "ofs-delta", "filter"];

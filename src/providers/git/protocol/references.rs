@@ -1,19 +1,16 @@
-//! The references of a repository as `git ls-remote --symref` prints them, and as a client gets
-//! them (gitprotocol-v2(5), `ls-refs`). Pure.
+//! Parses the output of `git ls-remote --symref`, and serves it as an `ls-refs` response (gitprotocol-v2(5)). Pure.
 
 use std::collections::BTreeMap;
 
 use super::packets::{Command, FLUSH, packet};
 
-/// With more prefixes than this a client gets all references, as the protocol allows: each
-/// reference is compared with each prefix.
+/// Bounds the cost of filtering. With more prefixes a client gets all references, which the protocol allows.
 const PREFIXES_MAX: usize = 64;
-/// A piece of a response ends with the reference that makes it this long, or after a number of
-/// references that were checked.
-const PIECE_BYTES: usize = 64 << 10;
-const PIECE_REFERENCES: usize = 4_096;
+/// A response chunk ends at this size, or after this many references were examined.
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_REFERENCES: usize = 4_096;
 
-/// The hash that names a repository's objects.
+/// The hash algorithm of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Format {
     Sha1,
@@ -21,7 +18,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Its name in git.
+    /// Returns git's name for it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Sha1 => "sha1",
@@ -29,7 +26,7 @@ impl Format {
         }
     }
 
-    /// The format of an object with this name.
+    /// Returns the format of a full object id.
     pub(crate) fn of(id: &str) -> Option<Self> {
         let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());
         match id.len() {
@@ -58,8 +55,8 @@ struct Reference {
 }
 
 impl References {
-    /// Parses git's output. `None`: it is invalid, or lacks what a client may want: git does not
-    /// print the target of `HEAD` in a repository without that branch.
+    /// Parses git's output. Returns `None` if it is invalid or HEAD is unborn, because git does not print the target
+    /// then.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (mut references, mut targets) = (Vec::<Reference>::new(), BTreeMap::new());
         for line in text.lines() {
@@ -83,8 +80,8 @@ impl References {
         Some(Self { format, references })
     }
 
-    /// What a bundle has before its pack (gitformat-bundle(5)).
-    pub(crate) fn before_a_pack(&self) -> String {
+    /// Returns the header of a bundle with these references (gitformat-bundle(5)).
+    pub(crate) fn bundle_header(&self) -> String {
         let version = match self.format {
             Format::Sha1 => "# v2 git bundle\n",
             Format::Sha256 => "# v3 git bundle\n@object-format=sha256\n",
@@ -93,27 +90,26 @@ impl References {
         std::iter::once(version.to_owned()).chain(references).chain(["\n".to_owned()]).collect()
     }
 
-    /// The next piece of the response to a client's `ls-refs`, which may be empty. `None`: it has
-    /// ended.
-    pub(crate) fn piece(&self, answer: &mut Answer) -> Option<Vec<u8>> {
-        let rest = self.references.get(answer.next?..).unwrap_or_default();
-        let mut piece = Vec::new();
+    /// Returns the next, possibly empty, chunk of an `ls-refs` response, or `None` at its end.
+    pub(crate) fn chunk(&self, cursor: &mut LsRefsCursor) -> Option<Vec<u8>> {
+        let rest = self.references.get(cursor.next?..).unwrap_or_default();
+        let mut chunk = Vec::new();
         for (number, reference) in rest.iter().enumerate() {
-            if number >= PIECE_REFERENCES || piece.len() >= PIECE_BYTES {
-                answer.next = answer.next.map(|next| next + number);
-                return Some(piece);
+            if number >= CHUNK_REFERENCES || chunk.len() >= CHUNK_BYTES {
+                cursor.next = cursor.next.map(|next| next + number);
+                return Some(chunk);
             }
-            answer.tell(reference, &mut piece);
+            cursor.append(reference, &mut chunk);
         }
-        answer.next = None;
-        piece.extend_from_slice(FLUSH);
-        Some(piece)
+        cursor.next = None;
+        chunk.extend_from_slice(FLUSH);
+        Some(chunk)
     }
 }
 
-/// The state of a response to an `ls-refs`.
+/// The options and position of an `ls-refs` response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct LsRefsCursor {
     /// Empty for all references.
     prefixes: Vec<String>,
     symrefs: bool,
@@ -121,22 +117,22 @@ pub(crate) struct Answer {
     next: Option<usize>,
 }
 
-impl Answer {
-    /// The response to `command`, from its beginning.
+impl LsRefsCursor {
+    /// Starts the response to `command`.
     pub(crate) fn to(command: &Command) -> Self {
         let prefixes: Vec<String> = command.values("ref-prefix").take(PREFIXES_MAX + 1).map(str::to_owned).collect();
         let prefixes = if prefixes.len() > PREFIXES_MAX { Vec::new() } else { prefixes };
         Self { prefixes, symrefs: command.has("symrefs"), peel: command.has("peel"), next: Some(0) }
     }
 
-    fn tell(&self, Reference { name, id, target, peeled }: &Reference, piece: &mut Vec<u8>) {
+    fn append(&self, Reference { name, id, target, peeled }: &Reference, chunk: &mut Vec<u8>) {
         if !self.prefixes.is_empty() && !self.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
             return;
         }
         let target = target.as_ref().filter(|_| self.symrefs).map(|target| format!(" symref-target:{target}"));
         let peeled = peeled.as_ref().filter(|_| self.peel).map(|peeled| format!(" peeled:{peeled}"));
         let line = format!("{id} {name}{}{}\n", target.unwrap_or_default(), peeled.unwrap_or_default());
-        piece.extend(packet(line.as_bytes()));
+        chunk.extend(packet(line.as_bytes()));
     }
 }
 
@@ -152,26 +148,26 @@ mod tests {
             "ref: refs/heads/main\tHEAD\n{A}\tHEAD\n{A}\trefs/heads/main\n{B}\trefs/tags/v1\n{A}\trefs/tags/v1^{{}}\n"
         );
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        let mut answer = Answer::to(&Command { name: "ls-refs".to_owned(), arguments });
+        let mut cursor = LsRefsCursor::to(&Command { name: "ls-refs".to_owned(), arguments });
         let references = References::parse(&text).unwrap();
-        String::from_utf8(std::iter::from_fn(|| references.piece(&mut answer)).flatten().collect()).unwrap()
+        String::from_utf8(std::iter::from_fn(|| references.chunk(&mut cursor)).flatten().collect()).unwrap()
     }
 
     #[test]
     fn a_long_response_comes_in_pieces_and_each_piece_is_limited_work() {
         let lines: String = (0..10_000).map(|number| format!("{A}\trefs/heads/{number:05}\n")).collect();
         let references = References::parse(&format!("{A}\tHEAD\n{lines}")).unwrap();
-        let pieces = |arguments: Vec<String>| {
-            let mut answer = Answer::to(&Command { name: "ls-refs".to_owned(), arguments });
-            std::iter::from_fn(|| references.piece(&mut answer)).collect::<Vec<_>>()
+        let chunks = |arguments: Vec<String>| {
+            let mut cursor = LsRefsCursor::to(&Command { name: "ls-refs".to_owned(), arguments });
+            std::iter::from_fn(|| references.chunk(&mut cursor)).collect::<Vec<_>>()
         };
-        let all = pieces(Vec::new());
-        assert!(all.len() > 8 && all.iter().all(|piece| piece.len() < PIECE_BYTES + 1_000), "{}", all.len());
+        let all = chunks(Vec::new());
+        assert!(all.len() > 8 && all.iter().all(|chunk| chunk.len() < CHUNK_BYTES + 1_000), "{}", all.len());
         assert_eq!(all.concat().len(), "0032".len() + 46 + 10_000 * 0x3e + FLUSH.len());
         let prefixes = |count: usize| (0..count).map(|number| format!("ref-prefix x{number}")).collect();
-        let few = pieces(prefixes(PREFIXES_MAX));
+        let few = chunks(prefixes(PREFIXES_MAX));
         assert_eq!((few.len(), few.concat()), (3, FLUSH.to_vec()), "references that are left out count as work too");
-        assert_eq!(pieces(prefixes(PREFIXES_MAX + 1)), all, "too many to compare each with each");
+        assert_eq!(chunks(prefixes(PREFIXES_MAX + 1)), all, "too many to compare each with each");
     }
 
     #[test]

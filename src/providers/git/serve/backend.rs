@@ -1,12 +1,11 @@
-//! Serving a mirror through `git http-backend`, git's own CGI program.
+//! Serves a mirror through the CGI program `git http-backend`.
 //!
 //! ```text
 //!  request body --> stdin  [ http-backend -> upload-pack -> pack-objects ]  stdout --> head, response body
 //! ```
 //!
-//! Both bodies are streamed, so a repository of any size takes a few buffers. Each exchange is a
-//! process group that lives exactly as long as the response body: it ends when the client goes
-//! away. A limit applies to the number at a time; further requests wait for their turn.
+//! Both bodies are streamed. Each request gets a process group that is killed when the response body is dropped. A fair
+//! queue limits how many run at once.
 
 use std::{io, path::Path, time::Duration};
 
@@ -27,7 +26,7 @@ use crate::{
     provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty},
     providers::{
         git::{
-            mirror::readers::{Readers, Reading},
+            mirror::readers::{ReadGuard, Readers},
             process::{
                 program::{Program, configure, tail},
                 stderr::is_shortage,
@@ -41,64 +40,69 @@ use crate::{
             },
             resource::Caller,
         },
-        programs::{Asker, Priority, Turn, Turns},
+        programs::{FairQueue, Permit, Priority, Requester},
     },
     util::body::buffer_prefix,
 };
 
-/// A request's body is read up to this length before it gets its turn, so that a slow client does
-/// not hold a turn. The bodies of git's negotiation are shorter.
-pub(crate) const AHEAD_BYTES_MAX: usize = 256 << 10;
-/// Size of the pieces that the response is read in.
+/// This much of a request is buffered before it takes a permit, so that a slow client holds none. Negotiation requests
+/// are shorter.
+pub(crate) const PREBUFFER_BYTES_MAX: usize = 256 << 10;
+/// The read size for responses.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How long to wait for the beginning of a pack. git reports at once that it lacks an object, and soon that
-/// it cannot read one.
-const FIRST_WORDS: Duration = Duration::from_secs(1);
-/// The size that a request may have besides its references: git's own limit for a whole request.
+/// How long to wait for the start of a pack. git reports a missing or unreadable object sooner.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
+/// git's default limit for a request. Space for the mirror's references is added to it.
 const REQUEST_BYTES: u64 = 10 << 20;
-/// Longest header value that is passed to git.
+/// The maximum length of a header value that is passed to git.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
-/// Runs `http-backend`, with a limit on the number at a time.
+/// Runs `http-backend` with limited concurrency.
 #[derive(Debug)]
 pub(crate) struct Backend {
     pub(super) caller: Caller,
     program: Program,
     durable: Durable,
-    turns: Turns,
+    queue: FairQueue,
     readers: Readers,
 }
 
 impl Backend {
-    pub(crate) fn new(caller: Caller, program: Program, durable: Durable, at_once: usize, readers: Readers) -> Self {
-        Self { caller, program, durable, turns: Turns::new(at_once), readers }
+    pub(crate) fn new(
+        caller: Caller,
+        program: Program,
+        durable: Durable,
+        concurrency: usize,
+        readers: Readers,
+    ) -> Self {
+        Self { caller, program, durable, queue: FairQueue::new(concurrency), readers }
     }
 
-    /// The priority of a run for this client, if it began now.
+    /// Returns the priority that a new process for this client would get.
     pub(crate) fn priority_of(&self, client: Option<&HeaderValue>) -> Priority {
-        self.turns.priority_of(client)
+        self.queue.priority_of(client)
     }
 
-    /// Answers `request` for the mirror in `slot`, which has checked that it is a fetch. `service`
-    /// is the tail of the path, such as `/info/refs`.
+    /// Serves a request that the caller has classified as a fetch. `service` is the end of its path, such as
+    /// `/info/refs`.
     ///
     /// # Errors
     /// git cannot be run, or cannot read the mirror.
     pub(crate) async fn exchange(
         &self,
-        slot: &Path,
+        key_dir: &Path,
         service: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
         let (head, request_body) = request.into_parts();
-        let request_body = buffer_prefix(request_body, AHEAD_BYTES_MAX)
+        let request_body = buffer_prefix(request_body, PREBUFFER_BYTES_MAX)
             .await
             .map_err(|error| ServeError::Failed(error.0))?
             .into_body();
-        let asker = Asker { client: head.headers.get(CLIENT).cloned(), slot: slot.to_owned() };
-        let (turn, priority) = self.turns.take(asker).await?;
-        let reading = self.readers.enter(slot);
-        let run = Run { gives_way: priority == Priority::Low, ..self.run(slot, service, &head).await };
+        let requester = Requester { client: head.headers.get(CLIENT).cloned(), key_dir: key_dir.to_owned() };
+        let (permit, priority) = self.queue.take(requester).await?;
+        let reading = self.readers.enter(key_dir);
+        let run = Run { gives_way: priority == Priority::Low, ..self.run(key_dir, service, &head).await };
         let Running { process, stdin, stdout, stderr } = self.program.start(&run)?;
         let stdin = stdin.expect("`run` asks for it");
         let mut reply = Reply {
@@ -106,59 +110,63 @@ impl Backend {
             stdout,
             buffer: BytesMut::new(),
             request: AbortOnDropHandle::new(tokio::spawn(pump(request_body, stdin))),
-            complaints: Some(AbortOnDropHandle::new(tokio::spawn(tail(stderr)))),
+            stderr: Some(AbortOnDropHandle::new(tokio::spawn(tail(stderr)))),
             refused: false,
-            _turn: turn,
+            _permit: permit,
             _reading: reading,
         };
         let mut parts = reply.head().await?;
         if parts.status.is_server_error() || parts.status == http::StatusCode::NOT_FOUND {
-            let complaints = reply.complaints().await;
-            return Err(failed(&complaints, format!("git answered {}: {complaints}", parts.status)));
+            let stderr = reply.stderr().await;
+            return Err(failed(&stderr, format!("git responded with {}: {stderr}", parts.status)));
         }
-        let first = if head.method == Method::POST { reply.first_words().await? } else { FirstWords::Data };
-        if first == FirstWords::Fatal {
-            return Err(suspect(&String::from_utf8_lossy(&reply.buffer), "git cannot make a pack".to_owned()));
+        let first = if head.method == Method::POST { reply.response_start().await? } else { ResponseStart::Data };
+        if first == ResponseStart::Fatal {
+            return Err(suspect(&String::from_utf8_lossy(&reply.buffer), "git cannot create a pack".to_owned()));
         }
-        if first == FirstWords::Refusal {
-            let complaints = reply.complaints().await;
-            if complaints.contains("error: ") {
-                // It has the object, and cannot read it.
-                return Err(suspect(&complaints, complaints.clone()));
+        if first == ResponseStart::Refusal {
+            let stderr = reply.stderr().await;
+            if stderr.contains("error: ") {
+                // The object exists but is unreadable.
+                return Err(suspect(&stderr, stderr.clone()));
             }
-            // Most likely the client wants an object that no update has brought here yet.
+            // The client most likely wants an object that has not been fetched yet.
             let wanted = wanted(&reply.buffer).map(|object| object.to_value());
             parts.headers.insert(SECOND_OPINION, wanted.unwrap_or(HeaderValue::from_static("?1")));
         }
         let reply = if head.method == Method::HEAD { empty() } else { body(StreamBody::new(reply.frames())) };
         let response = Response::from_parts(parts, reply);
-        // Here, so that it is a part of the answer that clients share.
-        let is_told = head.method == Method::GET && speaks_version_2(&head);
-        if is_told && Bundle::is_offered(&self.durable, slot).await? { offer(response).await } else { Ok(response) }
+        // Added here so that it is part of the cached response.
+        let lists_capabilities = head.method == Method::GET && speaks_version_2(&head);
+        if lists_capabilities && Bundle::is_offered(&self.durable, key_dir).await? {
+            offer(response).await
+        } else {
+            Ok(response)
+        }
     }
 
-    async fn run(&self, slot: &Path, service: &str, head: &request::Parts) -> Run {
+    async fn run(&self, key_dir: &Path, service: &str, head: &request::Parts) -> Run {
         let mut run = self.program.command(["http-backend"], None);
         run.has_input = true;
         if self.caller == Caller::Client {
             configure(&mut run, vec![("uploadpack.hideRefs".to_owned(), HIDDEN_REFS.into())]);
         }
-        let name = slot.file_name().expect("a slot has a name").to_string_lossy();
-        run.set("GIT_PROJECT_ROOT", slot.parent().expect("a slot has a parent"))
+        let name = key_dir.file_name().expect("a mirror's path has a name").to_string_lossy();
+        run.set("GIT_PROJECT_ROOT", key_dir.parent().expect("a mirror's path has a parent"))
             .set("GIT_HTTP_EXPORT_ALL", "1")
-            .set("GIT_HTTP_MAX_REQUEST_BUFFER", self.request_bytes_max(slot).await.to_string())
+            .set("GIT_HTTP_MAX_REQUEST_BUFFER", self.request_bytes_max(key_dir).await.to_string())
             .set("GATEWAY_INTERFACE", "CGI/1.1")
             .set("SERVER_PROTOCOL", "HTTP/1.1")
             .set("PATH_INFO", format!("/{name}{service}"))
             .set("REQUEST_METHOD", head.method.as_str())
             .set("QUERY_STRING", head.uri.query().unwrap_or(""));
-        let passed_on = [
+        let inherited = [
             ("CONTENT_TYPE", "content-type"),
             ("CONTENT_LENGTH", "content-length"),
             ("HTTP_CONTENT_ENCODING", "content-encoding"),
             ("GIT_PROTOCOL", "git-protocol"),
         ];
-        for (variable, name) in passed_on {
+        for (variable, name) in inherited {
             if let Some(value) = plain(&head.headers, name) {
                 run.set(variable, value);
             }
@@ -166,74 +174,71 @@ impl Backend {
         run
     }
 
-    /// How long a request for the mirror in `slot` may be: git keeps it in memory. A clone names every
-    /// object that a reference points to, in 50 bytes; in `packed-refs`, which has all but some hundred
-    /// references, each takes more than that.
-    async fn request_bytes_max(&self, slot: &Path) -> u64 {
-        let packed = slot.join("packed-refs");
+    /// Returns the size limit for a request, which git buffers in memory. A clone sends 50 bytes for each reference,
+    /// which is less than each takes in `packed-refs`.
+    async fn request_bytes_max(&self, key_dir: &Path) -> u64 {
+        let packed = key_dir.join("packed-refs");
         let found = self.durable.run(move |durable| durable.system().about(&packed)).await;
         REQUEST_BYTES + found.map_or(0, |file| file.length).saturating_mul(2)
     }
 }
 
-/// The error for a failed exchange: git's complaints show whether the mirror is at fault.
-fn failed(complaints: &str, reason: String) -> ServeError {
-    if is_shortage(complaints) { ServeError::shortage(reason) } else { ServeError::Failed(reason.into()) }
+/// Blames the mirror for a failure, unless git ran out of resources.
+fn failed(stderr: &str, reason: String) -> ServeError {
+    if is_shortage(stderr) { ServeError::shortage(reason) } else { ServeError::Failed(reason.into()) }
 }
 
-/// The error for an exchange that fails because of the objects that the client wants, or of the way in which it wants
-/// them.
-fn suspect(words: &str, reason: String) -> ServeError {
-    if is_shortage(words) { ServeError::shortage(reason) } else { ServeError::Suspect(reason) }
+/// Reports a failure that may be caused by either the mirror or the request.
+fn suspect(output: &str, reason: String) -> ServeError {
+    if is_shortage(output) { ServeError::shortage(reason) } else { ServeError::Suspect(reason) }
 }
 
-/// How git begins its response to a request for objects.
+/// The start of git's response to a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FirstWords {
-    /// With acknowledgements and messages; the pack may follow.
+enum ResponseStart {
+    /// Acknowledgments or progress; the pack may follow.
     Preface,
-    /// With a part of the pack, or with something else that a client understands.
+    /// Pack data, or another valid response.
     Data,
-    /// With an error packet (gitprotocol-common(5), `error-line`).
+    /// An error packet (gitprotocol-common(5), `error-line`).
     Refusal,
-    /// With a message that it has to give up.
+    /// A fatal error on the sideband.
     Fatal,
 }
 
-fn first_words(mut bytes: &[u8]) -> FirstWords {
+fn response_start(mut bytes: &[u8]) -> ResponseStart {
     loop {
         match first(bytes) {
-            // A part of the pack may be longer than what was read.
-            None if bytes.get(4) == Some(&1) => return FirstWords::Data,
-            None => return FirstWords::Preface,
-            Some((Packet::Data(data), _)) if data.starts_with(b"ERR ") => return FirstWords::Refusal,
-            Some((Packet::Data([1, ..]), _)) => return FirstWords::Data,
-            Some((Packet::Data([3, ..]), _)) => return FirstWords::Fatal,
-            Some((Packet::Flush | Packet::End, _)) => return FirstWords::Data,
+            // A data packet need not be complete yet.
+            None if bytes.get(4) == Some(&1) => return ResponseStart::Data,
+            None => return ResponseStart::Preface,
+            Some((Packet::Data(data), _)) if data.starts_with(b"ERR ") => return ResponseStart::Refusal,
+            Some((Packet::Data([1, ..]), _)) => return ResponseStart::Data,
+            Some((Packet::Data([3, ..]), _)) => return ResponseStart::Fatal,
+            Some((Packet::Flush | Packet::End, _)) => return ResponseStart::Data,
             Some((_, rest)) => bytes = rest,
         }
     }
 }
 
-/// The object that a client wants and git does not have, by its error packet.
+/// Extracts the missing object from an error packet.
 fn wanted(refusal: &[u8]) -> Option<AtLeast> {
     let (_, rest) = std::str::from_utf8(refusal).ok()?.split_once("not our ref ")?;
     rest.split_whitespace().next().filter(|name| Format::of(name).is_some())?.parse().ok()
 }
 
-/// The value of a header if it is short, printable text.
+/// Returns a header value if it is short and printable.
 fn plain<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok().filter(|value| value.len() <= VALUE_BYTES_MAX)
 }
 
-/// Copies the request body into the process. A body that breaks off makes the answer fail, whatever
-/// git returned.
+/// Copies the request body to stdin. A truncated body fails the response, whatever git returned.
 async fn pump(mut body: Body, mut stdin: Input) -> Result<(), BoxError> {
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data()
             && stdin.write_all(&data).await.is_err()
         {
-            // git has read as much as it needs; any error is in its answer.
+            // git has stopped reading. Its response reports any error.
             return Ok(());
         }
     }
@@ -241,24 +246,24 @@ async fn pump(mut body: Body, mut stdin: Input) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// A running exchange. Dropping it kills the processes first.
+/// A response in progress. Dropping it kills the processes before the permit is released.
 struct Reply {
     process: Box<dyn Process>,
     stdout: Output,
     /// Bytes that were read and not yet passed on.
     buffer: BytesMut,
     request: AbortOnDropHandle<Result<(), BoxError>>,
-    complaints: Option<AbortOnDropHandle<String>>,
-    /// Whether git's answer begins with an error packet. git then ends with a failure status.
+    stderr: Option<AbortOnDropHandle<String>>,
+    /// Whether the response starts with an error packet, in which case a non-zero exit status is expected.
     refused: bool,
-    _turn: Turn,
-    _reading: Reading,
+    _permit: Permit,
+    _reading: ReadGuard,
 }
 
 impl Reply {
     async fn head(&mut self) -> Result<http::response::Parts, ServeError> {
         loop {
-            let wrong = |reason| ServeError::Failed(format!("git's answer cannot be read: {reason}").into());
+            let wrong = |reason| ServeError::Failed(format!("cannot parse git's response: {reason}").into());
             if let Some((mut parts, length)) = parse_head(&self.buffer).map_err(wrong)? {
                 let _ = self.buffer.split_to(length);
                 parts.headers.remove(header::CONNECTION);
@@ -266,26 +271,26 @@ impl Reply {
             }
             self.buffer.reserve(HEAD_BYTES_MAX);
             if self.stdout.read_buf(&mut self.buffer).await? == 0 {
-                let complaints = self.complaints().await;
-                return Err(failed(&complaints, format!("git did not answer: {complaints}")));
+                let stderr = self.stderr().await;
+                return Err(failed(&stderr, format!("git exited without a response: {stderr}")));
             }
         }
     }
 
-    /// Waits a moment for the beginning of the pack, or for the reason why there is none. Once a byte was
-    /// sent, the request cannot go to another node any more.
-    async fn first_words(&mut self) -> Result<FirstWords, ServeError> {
-        let until = Instant::now() + FIRST_WORDS;
-        let mut first = first_words(&self.buffer);
-        while first == FirstWords::Preface && self.buffer.len() < CHUNK_BYTES {
+    /// Briefly waits for pack data or an error. Once a byte is sent, the request can no longer fail over to another
+    /// node.
+    async fn response_start(&mut self) -> Result<ResponseStart, ServeError> {
+        let until = Instant::now() + START_TIMEOUT;
+        let mut first = response_start(&self.buffer);
+        while first == ResponseStart::Preface && self.buffer.len() < CHUNK_BYTES {
             self.buffer.reserve(CHUNK_BYTES);
             let read = tokio::time::timeout_at(until, self.stdout.read_buf(&mut self.buffer)).await;
             if read.is_err() || read.is_ok_and(|read| matches!(read, Ok(0))) {
                 break;
             }
-            first = first_words(&self.buffer);
+            first = response_start(&self.buffer);
         }
-        self.refused = first == FirstWords::Refusal;
+        self.refused = first == ResponseStart::Refusal;
         Ok(first)
     }
 
@@ -305,7 +310,7 @@ impl Reply {
         Ok(Some(self.buffer.split().freeze()))
     }
 
-    /// The body is complete only if both git and the request ended well.
+    /// Fails the response body unless both git and the request body completed.
     async fn end(&mut self) -> Result<(), BoxError> {
         let status = self.process.wait().await?;
         if self.request.is_finished() {
@@ -314,13 +319,13 @@ impl Reply {
         if status.success() || self.refused && status.code().is_some() {
             return Ok(());
         }
-        Err(format!("git http-backend ended with {status}: {}", self.complaints().await).into())
+        Err(format!("git http-backend failed with {status}: {}", self.stderr().await).into())
     }
 
-    async fn complaints(&mut self) -> String {
-        let Some(complaints) = self.complaints.take() else { return String::new() };
-        let text = complaints.await.unwrap_or_default();
-        tracing::debug!(complaints = text.trim(), "git http-backend");
+    async fn stderr(&mut self) -> String {
+        let Some(stderr) = self.stderr.take() else { return String::new() };
+        let text = stderr.await.unwrap_or_default();
+        tracing::debug!(stderr = text.trim(), "git http-backend");
         text.trim().to_owned()
     }
 }

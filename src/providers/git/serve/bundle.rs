@@ -1,4 +1,4 @@
-//! Most of a mirror as one file: a bundle (gitformat-bundle(5)).
+//! Serves a mirror's main pack as a bundle (gitformat-bundle(5)).
 //!
 //! ```text
 //!   # v2 git bundle          `datad-bundle`: the references when this was the only pack
@@ -7,11 +7,11 @@
 //!   PACK...                  objects/pack/pack-HASH.pack
 //! ```
 //!
-//! A clone leaves one pack, with all that the references lead to, and it stays until git combines packs. So the bundle
-//! takes no space of its own, costs no processor time, and can be read in parts. Nodes that copied the mirror
-//! from each other have the same one. Who has it fetches what is newer as usual.
+//! A clone leaves one pack with all reachable objects, which stays until the next repack. So the bundle needs no extra
+//! space or CPU time, supports range requests, and is identical on nodes that copied it from each other. Its reader
+//! then fetches newer objects as usual.
 //!
-//! git asks for it by protocol version 2 (`bundle-uri`, gitprotocol-v2(5)) if its user wants that.
+//! Clients that opt in find it with the `bundle-uri` command (gitprotocol-v2(5)).
 
 use std::{io, ops::Range, path::Path};
 
@@ -36,59 +36,60 @@ use crate::{
     util::body::buffer_prefix,
 };
 
-/// The file in a mirror with the name of the bundle, which begins with the hash of its pack, and what comes before that.
+/// The file with the bundle's name, which starts with the hash of its pack, followed by the bundle's header.
 const RECORD: &str = "datad-bundle";
-/// Longest name of a bundle, with the end of its line.
+/// The maximum length of that name, including the newline.
 const NAME_BYTES_MAX: u64 = 100;
-/// git is told only of larger bundles: it fetches the others as quickly with one request less.
+/// Smaller bundles are not worth the extra request, and are not advertised.
 const OFFERED_BYTES_MIN: u64 = 1 << 20;
-/// Longest request for bundles, and longest list of what a server can do.
+/// The maximum size of a `bundle-uri` request or a capability advertisement.
 const COMMAND_BYTES_MAX: usize = 4 << 10;
 
-/// A bundle that can be read.
+/// An open bundle.
 pub(crate) struct Bundle {
     record: FileReader,
-    /// Where the part before the pack begins in the record.
-    begin: u64,
+    /// The offset of the header in the record.
+    header_offset: u64,
     pack: FileReader,
     etag: ETag,
 }
 
 impl Bundle {
-    /// That of the mirror in `slot`, if it has one.
+    /// Opens the bundle of a mirror, if it has one.
     ///
     /// # Errors
     /// The disk fails.
-    pub(crate) async fn of(durable: &Durable, slot: &Path) -> io::Result<Option<Self>> {
-        let Some(record) = there(durable.open(slot.join(RECORD)).await)? else { return Ok(None) };
+    pub(crate) async fn of(durable: &Durable, key_dir: &Path) -> io::Result<Option<Self>> {
+        let Some(record) = if_exists(durable.open(key_dir.join(RECORD)).await)? else { return Ok(None) };
         let start = record.read(0..record.length.min(NAME_BYTES_MAX)).await?;
         let name = start.split(|byte| *byte == b'\n').next().and_then(|line| std::str::from_utf8(line).ok());
         let hash = name.and_then(|name| name.split_once('-')).map(|(hash, _)| hash);
         let (Some(name), Some(hash)) = (name, hash.filter(|hash| Format::of(hash).is_some())) else { return Ok(None) };
-        let pack = there(durable.open(slot.join(format!("objects/pack/pack-{hash}.pack"))).await)?;
+        let pack = if_exists(durable.open(key_dir.join(format!("objects/pack/pack-{hash}.pack"))).await)?;
         let (Some(pack), Ok(etag)) = (pack, format!("\"{name}\"").parse()) else { return Ok(None) };
-        Ok(Some(Self { begin: name.len() as u64 + 1, record, pack, etag }))
+        Ok(Some(Self { header_offset: name.len() as u64 + 1, record, pack, etag }))
     }
 
-    /// The size of what comes before the pack.
-    fn before(&self) -> u64 {
-        self.record.length.saturating_sub(self.begin)
+    /// Returns the size of the header.
+    fn header_bytes(&self) -> u64 {
+        self.record.length.saturating_sub(self.header_offset)
     }
 
     fn size(&self) -> u64 {
-        self.before() + self.pack.length
+        self.header_bytes() + self.pack.length
     }
 
     fn bytes(self, range: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + Send {
-        let before = self.before();
-        let first = self.begin + range.start.min(before)..self.begin + range.end.min(before);
-        let rest = range.start.saturating_sub(before)..range.end.saturating_sub(before);
+        let header_bytes = self.header_bytes();
+        let first =
+            self.header_offset + range.start.min(header_bytes)..self.header_offset + range.end.min(header_bytes);
+        let rest = range.start.saturating_sub(header_bytes)..range.end.saturating_sub(header_bytes);
         self.record.bytes(first).chain(self.pack.bytes(rest))
     }
 
-    /// Answers a GET or HEAD for the bundle of the mirror in `slot`.
-    pub(crate) async fn respond(durable: &Durable, slot: &Path, request: &Parts) -> io::Result<Response<Body>> {
-        let Some(bundle) = Self::of(durable, slot).await? else {
+    /// Serves a GET or HEAD request for the bundle of a mirror.
+    pub(crate) async fn respond(durable: &Durable, key_dir: &Path, request: &Parts) -> io::Result<Response<Body>> {
+        let Some(bundle) = Self::of(durable, key_dir).await? else {
             let mut response = plain(StatusCode::NOT_FOUND, "this mirror has no bundle: clone without it\n");
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
             return Ok(response);
@@ -106,30 +107,30 @@ impl Bundle {
         Ok(response)
     }
 
-    /// Whether git is told of the bundle of the mirror in `slot`.
+    /// Returns whether the bundle of a mirror is advertised.
     ///
     /// # Errors
     /// The disk fails.
-    pub(crate) async fn is_offered(durable: &Durable, slot: &Path) -> io::Result<bool> {
-        Ok(Self::of(durable, slot).await?.is_some_and(|bundle| bundle.size() >= OFFERED_BYTES_MIN))
+    pub(crate) async fn is_offered(durable: &Durable, key_dir: &Path) -> io::Result<bool> {
+        Ok(Self::of(durable, key_dir).await?.is_some_and(|bundle| bundle.size() >= OFFERED_BYTES_MIN))
     }
 }
 
-/// The file, unless it is not there.
-fn there(opened: io::Result<FileReader>) -> io::Result<Option<FileReader>> {
+/// Maps "not found" to `None`.
+fn if_exists(opened: io::Result<FileReader>) -> io::Result<Option<FileReader>> {
     match opened {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened.map(Some),
     }
 }
 
-/// Records the pack with this hash and what comes before it, in a mirror. Blocks.
-pub(crate) fn write_record(durable: &Durable, slot: &Path, hash: &str, head: &[u8]) -> io::Result<()> {
+/// Records the pack hash and header of a mirror's bundle. Blocks.
+pub(crate) fn write_record(durable: &Durable, key_dir: &Path, hash: &str, head: &[u8]) -> io::Result<()> {
     let name = format!("{hash}-{}\n", hex::encode(&Sha256::digest(head)[..8]));
-    durable.replace(&slot.join(RECORD), &[name.as_bytes(), head].concat())
+    durable.replace(&key_dir.join(RECORD), &[name.as_bytes(), head].concat())
 }
 
-/// Adds to the list of what a server can do that it has a bundle.
+/// Adds `bundle-uri` to a capability advertisement.
 pub(crate) async fn offer(response: Response<Body>) -> Result<Response<Body>, ServeError> {
     let (mut head, rest) = response.into_parts();
     let start = buffer_prefix(rest, COMMAND_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
@@ -143,11 +144,11 @@ pub(crate) async fn offer(response: Response<Body>) -> Result<Response<Body>, Se
     Ok(Response::from_parts(head, full(listed)))
 }
 
-/// The same request, and whether it asks for bundles.
+/// Returns the request, and whether it is a `bundle-uri` command.
 ///
 /// # Errors
-/// It broke off.
-pub(crate) async fn asks_for_bundles(request: Request<Body>) -> Result<(Request<Body>, bool), ServeError> {
+/// The request body failed.
+pub(crate) async fn is_bundle_uri_command(request: Request<Body>) -> Result<(Request<Body>, bool), ServeError> {
     let (head, rest) = request.into_parts();
     if !packets::speaks_version_2(&head) {
         return Ok((Request::from_parts(head, rest), false));
@@ -163,7 +164,7 @@ pub(crate) async fn asks_for_bundles(request: Request<Body>) -> Result<(Request<
     Ok((Request::from_parts(head, same), asks))
 }
 
-/// Where the bundle is, for a client that asks: below the URL that it clones.
+/// Responds to `bundle-uri` with a URL relative to the repository.
 pub(crate) fn list(is_offered: bool) -> Response<Body> {
     let lines = ["bundle.version=1", "bundle.mode=all", "bundle.mirror.uri=./info/bundle"];
     let lines = lines.iter().filter(|_| is_offered).flat_map(|line| packet(line.as_bytes()));

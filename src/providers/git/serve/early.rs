@@ -1,15 +1,14 @@
-//! What git clients get while the mirror that they want is still being made, which may take longer
-//! than clients and proxies wait for an answer. Protocol version 2 allows the wait where the user
-//! sees it:
+//! Responds to clients during the first clone of a mirror, which can outlast their timeouts. With protocol version 2,
+//! the wait can move to a step that shows progress:
 //!
 //! ```text
-//!   info/refs    what this git can do: the same for every repository
-//!   ls-refs      what the origin has, from the node that makes the mirror (`pending`)
+//!   info/refs    git's capabilities, which are the same for every repository
+//!   ls-refs      the origin's references, from the node that is cloning
 //!   fetch        "packfile", then every few seconds the progress of the mirror, then the pack itself
 //! ```
 //!
-//! A fetch whose response does not begin with the pack, a shallow one for instance, gets no
-//! progress, but waits as long. Older protocols wait like any request.
+//! A fetch whose response does not start with the pack, such as a shallow one, waits without progress messages. Older
+//! protocol versions wait like any other request.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,22 +27,22 @@ use crate::{
         path::{self, GitRequest},
         protocol::{
             packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, PACKFILE, Packet, on, result},
-            references::{Answer, Format},
+            references::{Format, LsRefsCursor},
         },
         setup::Git,
     },
     route_error::RouteError,
 };
 
-/// How often a client gets a sign that its response goes on: as often as from git's own servers.
-const BEAT: Duration = Duration::from_secs(5);
-/// Longest reason that is sent to a client.
+/// The interval of progress or keep-alive packets, the same as in git's own server.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum length of an error message for a client.
 const REASON_CHARS_MAX: usize = 1_000;
-/// The first packet of a response ends within this length, as git makes packets.
+/// The maximum size of a response's first packet.
 const START_BYTES_MAX: usize = 64 << 10;
 
-/// The early response that `request` allows while the mirror is being made.
-pub(crate) fn meanwhile(request: &Parts, body: &[u8]) -> MissPolicy {
+/// Returns how `request` is handled while its mirror is being cloned.
+pub(crate) fn miss_policy(request: &Parts, body: &[u8]) -> MissPolicy {
     if !packets::speaks_version_2(request) {
         return MissPolicy::Wait;
     }
@@ -60,7 +59,7 @@ pub(crate) fn meanwhile(request: &Parts, body: &[u8]) -> MissPolicy {
 }
 
 impl Git {
-    /// Answers from what is known about a mirror that is being made: the references of its origin.
+    /// Serves the capabilities or the origin's references for a mirror that is being cloned.
     pub(crate) async fn respond_early(
         &self,
         key: &Key,
@@ -80,11 +79,11 @@ impl Git {
             return Ok(None);
         };
         let advertised = self.mirrors.pending_references(key).await;
-        Ok(advertised.map(|advertised| result(body(StreamBody::new(references(advertised, Answer::to(&command)))))))
+        Ok(advertised
+            .map(|advertised| result(body(StreamBody::new(references(advertised, LsRefsCursor::to(&command)))))))
     }
 
-    /// An empty repository, which is made when it is first needed: git's capabilities are the same
-    /// for all.
+    /// Returns an empty repository for advertising capabilities, creating it on first use.
     async fn empty_repository(&self, format: Format) -> Result<PathBuf, ServeError> {
         let path = self.mirrors.store.root().join(format!("blank-{}", format.name()));
         let make = async {
@@ -95,28 +94,27 @@ impl Git {
     }
 }
 
-/// `answer`, made while its client reads it, from references that all clients share. Yields between
-/// the pieces.
+/// Streams an `ls-refs` response, yielding between chunks.
 fn references(
     advertised: Arc<Advertised>,
-    answer: Answer,
+    cursor: LsRefsCursor,
 ) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
-    stream::unfold((advertised, answer), |(advertised, mut answer)| async move {
+    stream::unfold((advertised, cursor), |(advertised, mut cursor)| async move {
         loop {
-            let piece = advertised.references.piece(&mut answer)?;
+            let chunk = advertised.references.chunk(&mut cursor)?;
             tokio::task::yield_now().await;
-            if !piece.is_empty() {
-                return Some((Ok(Frame::data(piece.into())), (advertised, answer)));
+            if !chunk.is_empty() {
+                return Some((Ok(Frame::data(chunk.into())), (advertised, cursor)));
             }
         }
     })
 }
 
-/// Begins the response to a fetch, with the progress of the mirror.
-pub(crate) fn begin(request: &Request<Bytes>, awaited: PendingResponse) -> Result<Response<Body>, PendingResponse> {
+/// Starts the response to a fetch with progress messages.
+pub(crate) fn begin(request: &Request<Bytes>, pending: PendingResponse) -> Result<Response<Body>, PendingResponse> {
     let (parts, ()) = request.clone().map(drop).into_parts();
-    let Some(command) = Command::read(&parts, request.body()) else { return Err(awaited) };
-    let fetch = Fetch { quiet: command.has("no-progress"), step: Step::Begins(awaited) };
+    let Some(command) = Command::read(&parts, request.body()) else { return Err(pending) };
+    let fetch = Fetch { quiet: command.has("no-progress"), step: Step::Starting(pending) };
     Ok(result(body(StreamBody::new(fetch.frames()))))
 }
 
@@ -128,10 +126,10 @@ struct Fetch {
 }
 
 enum Step {
-    Begins(PendingResponse),
-    Waits(PendingResponse),
-    /// The mirror's answer is passed on.
-    Passes(Body),
+    Starting(PendingResponse),
+    Waiting(PendingResponse),
+    /// Forwarding the mirror's response.
+    Forwarding(Body),
     Ended,
 }
 
@@ -145,28 +143,28 @@ impl Fetch {
 
     async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
         match std::mem::replace(&mut self.step, Step::Ended) {
-            Step::Begins(awaited) => {
-                self.step = Step::Waits(awaited);
-                let words = self.words("Waiting for the mirror to be made\r");
-                Ok(Some([PACKFILE, &words[..]].concat().into()))
+            Step::Starting(pending) => {
+                self.step = Step::Waiting(pending);
+                let message = self.message("Waiting for the mirror to be cloned\r");
+                Ok(Some([PACKFILE, &message[..]].concat().into()))
             }
-            Step::Waits(mut awaited) => {
+            Step::Waiting(mut pending) => {
                 tokio::select! {
-                    response = awaited.response() => self.go_on(response).await.map(Some),
-                    () = tokio::time::sleep(BEAT) => {
-                        let words = match awaited.progress().await {
-                            Some(bytes) => format!("Waiting for the mirror to be made: {} received\r", ByteSize(bytes).display().iec()),
-                            None => "Waiting for the mirror to be made\r".to_owned(),
+                    response = pending.response() => self.resume(response).await.map(Some),
+                    () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
+                        let message = match pending.progress().await {
+                            Some(bytes) => format!("Waiting for the mirror to be cloned: {} received\r", ByteSize(bytes).display().iec()),
+                            None => "Waiting for the mirror to be cloned\r".to_owned(),
                         };
-                        self.step = Step::Waits(awaited);
-                        Ok(Some(self.words(&words)))
+                        self.step = Step::Waiting(pending);
+                        Ok(Some(self.message(&message)))
                     }
                 }
             }
-            Step::Passes(mut body) => {
+            Step::Forwarding(mut body) => {
                 while let Some(frame) = body.frame().await {
                     if let Ok(data) = frame?.into_data() {
-                        self.step = Step::Passes(body);
+                        self.step = Step::Forwarding(body);
                         return Ok(Some(data));
                     }
                 }
@@ -176,15 +174,15 @@ impl Fetch {
         }
     }
 
-    fn words(&self, words: &str) -> Bytes {
-        if self.quiet { Bytes::from_static(KEEP_ALIVE) } else { on(Channel::Progress, words) }
+    fn message(&self, message: &str) -> Bytes {
+        if self.quiet { Bytes::from_static(KEEP_ALIVE) } else { on(Channel::Progress, message) }
     }
 
-    /// Continues with the mirror's own response, without the beginning that was sent already.
-    async fn go_on(&mut self, response: Result<Response<Body>, RouteError>) -> Result<Bytes, BoxError> {
+    /// Switches to the mirror's response, skipping the section header that was already sent.
+    async fn resume(&mut self, response: Result<Response<Body>, RouteError>) -> Result<Bytes, BoxError> {
         let response = match response {
             Ok(response) if response.status() == StatusCode::OK => response,
-            Ok(response) => return Ok(fatal(&format!("the mirror answered {}", response.status()))),
+            Ok(response) => return Ok(fatal(&format!("the mirror responded with {}", response.status()))),
             Err(error) => return Ok(fatal(&error.to_string())),
         };
         let mut rest = response.into_body();
@@ -197,20 +195,20 @@ impl Fetch {
         }
         match packets::first(&start) {
             Some((Packet::Data(b"packfile\n"), more)) => {
-                let words = self.words("Waiting for the mirror to be made: done\n");
-                let bytes = [&words[..], more].concat();
-                self.step = Step::Passes(rest);
+                let message = self.message("Waiting for the mirror to be cloned: done\n");
+                let bytes = [&message[..], more].concat();
+                self.step = Step::Forwarding(rest);
                 Ok(bytes.into())
             }
             Some((Packet::Data(text), _)) if text.starts_with(b"ERR ") => {
                 Ok(fatal(&String::from_utf8_lossy(&text[b"ERR ".len()..])))
             }
-            _ => Ok(fatal("the mirror is here now, and cannot go on with this response; ask again")),
+            _ => Ok(fatal("the mirror is ready, but this response cannot continue; try again")),
         }
     }
 }
 
-/// Ends a response with the reason for which it cannot go on; git shows it and fails.
+/// Ends a response with an error that git shows to its user.
 fn fatal(reason: &str) -> Bytes {
     let reason: String = reason.trim().chars().take(REASON_CHARS_MAX).collect();
     [&on(Channel::Fatal, &format!("{reason}\n"))[..], FLUSH].concat().into()
@@ -236,21 +234,21 @@ mod tests {
         Response::new(body(StreamBody::new(stream::iter(frames.collect::<Vec<_>>()))))
     }
 
-    /// What a client reads if its mirror is made after twelve seconds and then has this response.
+    /// Returns what a client reads if `response` arrives after twelve seconds.
     async fn read(request: &Request<Bytes>, response: Result<Response<Body>, RouteError>) -> Result<String, BoxError> {
         let made = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
             response
         };
-        let awaited = PendingResponse::new(made, || async { Some(5 << 19) }.boxed());
-        let response = begin(request, awaited).unwrap();
+        let pending = PendingResponse::new(made, || async { Some(5 << 19) }.boxed());
+        let response = begin(request, pending).unwrap();
         Ok(String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec())?)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_the_progress_of_the_mirror_and_then_the_pack() {
         let text = read(&fetch(&[]), Ok(pack(&["000", "dpackfi", "le\n000", "bx\u{1}PACK0000"]))).await.unwrap();
-        assert!(text.starts_with("000dpackfile\n0027\u{2}Waiting for the mirror to be made\r"), "{text:?}");
+        assert!(text.starts_with("000dpackfile\n0029\u{2}Waiting for the mirror to be cloned\r"), "{text:?}");
         assert_eq!(text.matches("2.5 MiB received\r").count(), 2, "{text:?}");
         assert!(text.ends_with("done\n000bx\u{1}PACK0000"), "{text:?}");
     }
@@ -269,8 +267,8 @@ mod tests {
             (Err(gone), "there is no key a"),
             (Ok(refused), "500"),
             (Ok(pack(&["000fERR not ours"])), "not our"),
-            (Ok(pack(&["0011shallow-info\n"])), "ask again"),
-            (Ok(pack(&["000dpack"])), "ask again"),
+            (Ok(pack(&["0011shallow-info\n"])), "try again"),
+            (Ok(pack(&["000dpack"])), "try again"),
         ] {
             let text = read(&fetch(&["no-progress"]), response).await.unwrap();
             let (_, said) = text.rsplit_once('\u{3}').unwrap();
@@ -284,14 +282,14 @@ mod tests {
     async fn a_response_that_does_not_begin_with_a_packet_is_not_read_for_ever() {
         let endless = stream::repeat_with(|| Ok::<_, BoxError>(Frame::data(Bytes::from_static(b"no packet"))));
         let text = read(&fetch(&[]), Ok(Response::new(body(StreamBody::new(endless))))).await.unwrap();
-        assert!(text.contains("ask again"), "{text:?}");
+        assert!(text.contains("try again"), "{text:?}");
     }
 
     #[test]
     fn the_kind_of_early_response_follows_from_the_request() {
         let ask = |request: &Request<Bytes>| {
             let (parts, body) = request.clone().into_parts();
-            meanwhile(&parts, &body)
+            miss_policy(&parts, &body)
         };
         assert_eq!(ask(&fetch(&[])), MissPolicy::Begin);
         assert_eq!(ask(&fetch(&["deepen 1"])), MissPolicy::WaitOn);

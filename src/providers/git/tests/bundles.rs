@@ -1,4 +1,4 @@
-//! A mirror as one file, for clients and for other nodes.
+//! Bundles, for clients and peers.
 
 use headers::{ETag, HeaderMapExt};
 use http_body_util::BodyExt;
@@ -107,7 +107,7 @@ async fn a_large_mirror_is_copied_from_all_who_have_the_same_bundle() {
     let second = lab.provider("second");
     second.update(&key(REPOSITORY), with_peers(&["n1"], &peers)).await.unwrap();
     assert_eq!(tag(&first).await, tag(&second).await);
-    // What is newer comes from one of them.
+    // Newer objects are fetched from one of them.
     lab.commit("newer").await;
     lab.push("trunk").await;
     lab.git(&["-C", "work", "tag", "-a", "-m", "v1", "v1"]).await;
@@ -174,14 +174,14 @@ async fn a_mirror_of_several_packs_has_a_bundle_again_when_they_are_combined() {
     provider.update(&key(REPOSITORY), alone()).await.unwrap();
     let first = tag(&provider).await;
     assert!(first.is_some());
-    let slot = provider.path_of(&key(REPOSITORY));
+    let key_dir = provider.path_of(&key(REPOSITORY));
     lab.commit("two").await;
     lab.push("trunk").await;
     provider.update(&key(REPOSITORY), alone()).await.unwrap();
-    provider.mirrors.make_bundle(&slot).await.unwrap();
+    provider.mirrors.make_bundle(&key_dir).await.unwrap();
     assert_eq!(tag(&provider).await, first, "the first pack is still there");
-    lab.git(&["--git-dir", slot.to_str().unwrap(), "repack", "-a", "-d", "-q"]).await;
+    lab.git(&["--git-dir", key_dir.to_str().unwrap(), "repack", "-a", "-d", "-q"]).await;
     assert_eq!(tag(&provider).await, None);
-    provider.mirrors.make_bundle(&slot).await.unwrap();
+    provider.mirrors.make_bundle(&key_dir).await.unwrap();
     assert!(tag(&provider).await.is_some_and(|tag| Some(tag) != first));
 }

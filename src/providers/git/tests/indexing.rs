@@ -1,4 +1,4 @@
-//! Mirrors are indexed, and their indexes never contradict what is there.
+//! Mirrors are indexed, and indexes stay consistent with packs.
 
 use super::*;
 

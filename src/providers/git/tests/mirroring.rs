@@ -1,4 +1,4 @@
-//! Mirrors are made, refreshed, and equal to what they mirror.
+//! Cloned and refreshed mirrors equal their origin.
 
 use super::*;
 
@@ -9,9 +9,9 @@ async fn a_cold_repository_is_mirrored_whole_and_found_after_a_restart() {
     assert!(!provider.has(&key("org/repo")).await.unwrap());
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.store.slot(&key("org/repo"));
-    assert_eq!(fs::read_to_string(slot.join("HEAD")).unwrap().trim(), "ref: refs/heads/trunk");
-    assert!(!fs::read_to_string(slot.join("config")).unwrap().contains("url"));
+    let key_dir = provider.mirrors.store.key_dir(&key("org/repo"));
+    assert_eq!(fs::read_to_string(key_dir.join("HEAD")).unwrap().trim(), "ref: refs/heads/trunk");
+    assert!(!fs::read_to_string(key_dir.join("config")).unwrap().contains("url"));
     drop(provider);
     let provider = lab.provider("a");
     assert!(provider.has(&key("org/repo")).await.unwrap());
@@ -35,9 +35,9 @@ async fn many_new_references_of_a_refresh_are_kept_in_one_file() {
     assert!(command.stdin(fs::File::open(lab.path("creates")).unwrap()).status().await.unwrap().success());
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.store.slot(&key("org/repo"));
-    assert!(fs::read_to_string(slot.join("packed-refs")).unwrap().contains("refs/heads/n299"));
-    assert_eq!(fs::read_dir(slot.join("refs/heads")).unwrap().count(), 0);
+    let key_dir = provider.mirrors.store.key_dir(&key("org/repo"));
+    assert!(fs::read_to_string(key_dir.join("packed-refs")).unwrap().contains("refs/heads/n299"));
+    assert_eq!(fs::read_dir(key_dir.join("refs/heads")).unwrap().count(), 0);
 }
 
 #[tokio::test]
@@ -54,8 +54,8 @@ async fn an_update_adds_new_references_and_removes_deleted_ones() {
     lab.git(&["-C", "up/org/repo", "symbolic-ref", "HEAD", "refs/heads/main"]).await;
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let slot = provider.mirrors.store.slot(&key("org/repo"));
-    assert_eq!(fs::read_to_string(slot.join("HEAD")).unwrap().trim(), "ref: refs/heads/main");
+    let key_dir = provider.mirrors.store.key_dir(&key("org/repo"));
+    assert_eq!(fs::read_to_string(key_dir.join("HEAD")).unwrap().trim(), "ref: refs/heads/main");
 }
 
 /// A git that renames the origin's default branch just before it fetches all references, and notes where the mirror's
@@ -81,7 +81,7 @@ async fn head_leads_somewhere_although_the_origin_renames_its_default_branch_dur
     provider.update(&key("org/repo"), alone()).await.unwrap();
     let heads = fs::read_to_string(heads).unwrap();
     assert!(heads.lines().count() > 0 && !heads.contains("nowhere"), "{heads}");
-    // Once the origin stands still, so does the mirror.
+    // Once the origin stops changing, so does the mirror.
     lab.provider("a").update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
 }
@@ -117,15 +117,15 @@ async fn many_updates_do_not_pile_up_packs() {
     let lab = Lab::new().await;
     let provider = lab.provider("a");
     provider.update(&key("org/repo"), alone()).await.unwrap();
-    let slot = provider.mirrors.store.slot(&key("org/repo"));
-    let pack = fs::read_dir(slot.join("objects/pack"))
+    let key_dir = provider.mirrors.store.key_dir(&key("org/repo"));
+    let pack = fs::read_dir(key_dir.join("objects/pack"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .find(|path| path.extension().is_some_and(|end| end == "pack"));
     let pack = pack.expect("a clone leaves a pack");
     for number in 0..30 {
         for end in ["pack", "idx"] {
-            let copy = slot.join(format!("objects/pack/pack-{number:040}.{end}"));
+            let copy = key_dir.join(format!("objects/pack/pack-{number:040}.{end}"));
             fs::copy(pack.with_extension(end), copy).unwrap();
         }
     }
@@ -133,7 +133,7 @@ async fn many_updates_do_not_pile_up_packs() {
     lab.push("trunk").await;
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    let packs = fs::read_dir(slot.join("objects/pack")).unwrap();
+    let packs = fs::read_dir(key_dir.join("objects/pack")).unwrap();
     assert!(packs.filter(|entry| entry.as_ref().unwrap().path().extension().is_some_and(|e| e == "pack")).count() < 24);
 }
 

@@ -1,5 +1,4 @@
-//! The git provider against real git: origins on disk and over HTTP, clients, peers, and what must
-//! not happen.
+//! Tests of the provider with real git, against local and HTTP origins.
 
 mod bundles;
 mod indexing;
@@ -39,7 +38,7 @@ use crate::{
     },
 };
 
-/// Directories, an origin `up/org/repo` in them, and the providers made of them.
+/// A temporary directory with the origin `up/org/repo`.
 struct Lab {
     dir: TempDir,
 }
@@ -121,9 +120,9 @@ impl Lab {
     }
 
     async fn same_references(&self, provider: &Git, name: &str) -> bool {
-        let slot = provider.mirrors.store.slot(&key(name));
+        let key_dir = provider.mirrors.store.key_dir(&key(name));
         let upstream = self.path("up").join(name);
-        self.git(&["ls-remote", slot.to_str().unwrap()]).await
+        self.git(&["ls-remote", key_dir.to_str().unwrap()]).await
             == self.git(&["ls-remote", upstream.to_str().unwrap()]).await
     }
 }

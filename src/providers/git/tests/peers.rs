@@ -4,8 +4,7 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// Branches for which the request of a clone, with 50 bytes for the commit of each, is longer than
-/// 10 MiB.
+/// Enough branches for a clone request to exceed 10 MiB, at 50 bytes each.
 const MANY: usize = 215_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

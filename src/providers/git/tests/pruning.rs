@@ -9,24 +9,24 @@ async fn unreachable_objects_go_two_weeks_after_they_were_found_whatever_the_age
     let provider = lab.provider("a");
     let repo = key("org/repo");
     provider.update(&repo, alone()).await.unwrap();
-    let slot = provider.mirrors.store.slot(&repo);
-    let path = slot.to_str().unwrap();
+    let key_dir = provider.mirrors.store.key_dir(&repo);
+    let path = key_dir.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
     // Makes the pack years old.
-    age(&slot, DAY * 1000);
+    age(&key_dir, DAY * 1000);
     let old = force_push(&lab, &provider, "two").await;
-    assert!(slot.join("datad-dropped").exists());
-    age(&slot, DAY * 2);
+    assert!(key_dir.join("datad-dropped").exists());
+    age(&key_dir, DAY * 2);
     provider.update(&repo, alone()).await.unwrap();
-    assert!(has(&old).await && !slot.join("datad-dropped").exists(), "it is found");
-    assert!(walk(&slot).iter().any(|file| file.extension().is_some_and(|end| end == "mtimes")));
+    assert!(has(&old).await && !key_dir.join("datad-dropped").exists(), "it is found");
+    assert!(walk(&key_dir).iter().any(|file| file.extension().is_some_and(|end| end == "mtimes")));
     provider.update(&repo, alone()).await.unwrap();
     assert!(has(&old).await, "it is there for two weeks more");
     let newer = force_push(&lab, &provider, "three").await;
-    age(&slot, DAY * 2);
+    age(&key_dir, DAY * 2);
     provider.update(&repo, alone()).await.unwrap();
     assert!(has(&old).await && has(&newer).await);
-    assert!(lab.same_references(&provider, "org/repo").await && lab.head(&slot).await != newer);
+    assert!(lab.same_references(&provider, "org/repo").await && lab.head(&key_dir).await != newer);
     assert!(lab.same_references(&provider, "org/repo").await);
 }
 
@@ -35,13 +35,13 @@ async fn unreachable_objects_go_when_no_client_reads_the_mirror() {
     let lab = Lab::new().await;
     let mut config = GitConfig::new(lab.template(), lab.path("a"));
     config.unreachable_kept = Duration::ZERO;
-    // git answers each client itself, for as long as that one reads.
+    // Without the pack cache, git runs for as long as the client reads.
     config.cache_bytes = 0;
     let provider = Arc::new(Git::open(config).unwrap());
     let repo = key("org/repo");
     provider.update(&repo, alone()).await.unwrap();
-    let slot = provider.mirrors.store.slot(&repo);
-    let path = slot.to_str().unwrap();
+    let key_dir = provider.mirrors.store.key_dir(&repo);
+    let path = key_dir.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
     // A response that is not read to its end counts as being read.
     let asked = request(Method::GET, "/org/repo/info/refs?service=git-upload-pack");
@@ -69,8 +69,8 @@ async fn force_push(lab: &Lab, provider: &Git, text: &str) -> String {
 }
 
 /// Makes the times in the mirror older by `by`.
-fn age(slot: &Path, by: Duration) {
-    for file in walk(slot) {
+fn age(key_dir: &Path, by: Duration) {
+    for file in walk(key_dir) {
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
         if name == "datad-dropped" || file.parent().unwrap().ends_with("objects/pack") {
             let file = fs::File::open(&file).unwrap();

@@ -1,4 +1,4 @@
-//! What clients are served, and which of them are refused.
+//! Which requests are served, and which are refused.
 
 use super::*;
 use crate::{
@@ -51,14 +51,14 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
     let new = ahead.version(&key).await.unwrap().unwrap();
     assert_ne!(old, new);
 
-    let slot = store.slot(&key);
-    announce_version(&store.durable, &slot, new).unwrap();
+    let key_dir = store.key_dir(&key);
+    announce_version(&store.durable, &key_dir, new).unwrap();
     assert_eq!(named(&provider).await, Some(old));
-    lab.git(&["--git-dir", slot.to_str().unwrap(), "fetch", "-q", "up/org/repo", "+refs/*:refs/*"]).await;
+    lab.git(&["--git-dir", key_dir.to_str().unwrap(), "fetch", "-q", "up/org/repo", "+refs/*:refs/*"]).await;
     assert_eq!(named(&provider).await, Some(new));
 }
 
-/// A git that stands still after it has pointed HEAD somewhere, for as long as the file that it then makes is there.
+/// A git that creates a file after moving HEAD, and pauses until the file is deleted.
 const WAITS: &str = r#"#!/bin/sh
 case "$*" in *symbolic-ref*) ;; *) exec git "$@" ;; esac
 git "$@" && touch FILE
@@ -94,13 +94,13 @@ async fn clients_that_hold_all_turns_do_not_keep_nodes_from_copying_and_the_next
     let lab = Lab::new().await;
     let mut config = GitConfig::new(lab.template(), lab.path("a"));
     config.serving_max = 2;
-    // git answers each client itself, for as long as that one reads.
+    // Without the pack cache, git runs for as long as the client reads.
     config.cache_bytes = 0;
     let provider = Arc::new(Git::open(config).unwrap());
     let key = key("org/repo");
     provider.update(&key, alone()).await.unwrap();
     let head = || request(Method::GET, "/org/repo/info/refs?service=git-upload-pack");
-    // A response that is not read to its end holds its turn.
+    // An unread response holds its permit.
     let held = provider.serve(&key, head()).await.unwrap();
     assert_eq!(provider.export(&key, head()).await.unwrap().status(), StatusCode::OK);
     assert!(matches!(provider.serve(&key, head()).await, Err(ServeError::Overloaded { .. })));

@@ -1,4 +1,4 @@
-//! Origins that are down, refuse or never end; mirrors that are corrupt; updates that are dropped.
+//! Failing origins, corrupt mirrors and cancelled updates.
 
 use super::*;
 
@@ -34,14 +34,14 @@ async fn a_corrupt_mirror_is_made_anew_and_locks_of_a_killed_git_do_not_matter()
     let lab = Lab::new().await;
     let provider = lab.provider("a");
     provider.update(&key("org/repo"), alone()).await.unwrap();
-    let slot = provider.mirrors.store.slot(&key("org/repo"));
-    fs::write(slot.join("packed-refs.lock"), "").unwrap();
-    fs::write(slot.join("refs/heads/trunk.lock"), "").unwrap();
+    let key_dir = provider.mirrors.store.key_dir(&key("org/repo"));
+    fs::write(key_dir.join("packed-refs.lock"), "").unwrap();
+    fs::write(key_dir.join("refs/heads/trunk.lock"), "").unwrap();
     lab.commit("two").await;
     lab.push("trunk").await;
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
-    fs::remove_dir_all(slot.join("objects")).unwrap();
+    fs::remove_dir_all(key_dir.join("objects")).unwrap();
     let asked = provider.serve(&key("org/repo"), request(Method::GET, "/info/refs?service=git-upload-pack")).await;
     assert!(matches!(asked, Err(ServeError::Failed(_))));
     provider.update(&key("org/repo"), alone()).await.unwrap();
@@ -80,7 +80,7 @@ async fn a_list_of_references_without_an_end_is_given_up() {
     let provider = lab.provider_of("data", &template);
     let ended = tokio::time::timeout(Duration::from_secs(150), provider.update(&key("org/repo"), alone())).await;
     let error = ended.expect("it is given up").unwrap_err();
-    assert!(matches!(&error, UpdateError::Unavailable(why) if why.contains("no end")), "{error:?}");
+    assert!(matches!(&error, UpdateError::Unavailable(why) if why.contains("memory limit")), "{error:?}");
     let marker = lab.path("data").display().to_string();
     let runs = || children_of(&marker).into_iter().any(is_running);
     eventually("nothing is left", || lab.leftovers("data") == 0 && !runs()).await;

@@ -1,14 +1,14 @@
-//! Answers of git that clients share: for identical requests about one state of a mirror, git runs once.
+//! The pack cache: identical requests for one version of a mirror share one git process and its output.
 //!
 //! ```text
 //!   request --> mirror, its version, path, headers, body
-//!     answered before:  from memory or disk
-//!     underway:         the same bytes, while git writes them
-//!     otherwise:        git runs, for this client and for all who come meanwhile
+//!     cached:           from memory or disk
+//!     in progress:      the same bytes, while git writes them
+//!     otherwise:        git runs, for this client and all that join
 //! ```
 //!
-//! So a thousand clones of a repository cost one pack, and a client that reads slowly keeps no process. The
-//! least recently used answers go first.
+//! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings are cached too. The
+//! least recently used responses are evicted first.
 
 mod spool;
 #[cfg(test)]
@@ -35,7 +35,7 @@ use sha2::{Digest, Sha256};
 use spool::{Reader, Space, Writer};
 use tracing::Instrument;
 
-use super::backend::{AHEAD_BYTES_MAX, Backend};
+use super::backend::{Backend, PREBUFFER_BYTES_MAX};
 use crate::{
     durable::Durable,
     provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, full},
@@ -43,29 +43,29 @@ use crate::{
     util::{body::buffer_prefix, trace},
 };
 
-/// Answers up to this length stay in memory, if there is much disk space for others; and the least length.
+/// The maximum size of a response that is cached in memory.
 const MEMORY_BYTES_MAX: u64 = 64 << 10;
-/// What all of those may take.
+/// The capacity of the memory tier.
 const ALL_IN_MEMORY_BYTES: u64 = 32 << 20;
-/// An answer stays in memory if it is not larger than this part of the disk space for all.
+/// A response in memory is also limited to 1/N of the cache size.
 const MEMORY_SHARE: u64 = 1_024;
-/// What an entry takes beside its bytes.
+/// The overhead of an entry.
 const ENTRY_BYTES: u64 = 1_000;
-/// The part of the free disk space that answers may take, and those that git still writes as much again.
+/// Cached responses may use 1/N of the free disk space, and responses in progress the same amount again.
 const FREE_SHARE: u64 = 10;
 
-/// What makes two requests the same: the mirror, and a hash of its version and of everything that git gets.
+/// Identifies a response: the mirror, who reads it, and a hash of its version and of all input to git.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Same {
-    slot: PathBuf,
+pub(crate) struct CacheKey {
+    key_dir: PathBuf,
     caller: Caller,
     hash: [u8; 32],
 }
 
-impl Same {
-    /// Of a request for the mirror in `slot`, which has `version`.
+impl CacheKey {
+    /// Returns the key of a request for this version of a mirror.
     pub(crate) fn new<'b>(
-        slot: &Path,
+        key_dir: &Path,
         caller: Caller,
         version: DataVersion,
         service: &str,
@@ -83,63 +83,63 @@ impl Same {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        body.into_iter().for_each(|piece| hash.update(piece));
-        Self { slot: slot.to_owned(), caller, hash: hash.finalize().into() }
+        body.into_iter().for_each(|chunk| hash.update(chunk));
+        Self { key_dir: key_dir.to_owned(), caller, hash: hash.finalize().into() }
     }
 }
 
-/// The answers of a node. A handle; clones are the same.
+/// A cloneable handle to a node's pack cache.
 #[derive(Debug, Clone)]
 pub(crate) struct PackCache(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     durable: Durable,
-    /// For files, which lose their names at once.
+    /// The directory for spool files, which are unlinked as soon as they are open.
     folder: PathBuf,
     files: AtomicU64,
-    /// How many requests got an answer that was there, or on its way.
+    /// Requests that were served a cached or in-progress response.
     reused: AtomicU64,
     limit: u64,
-    /// For answers that git still writes.
+    /// The disk budget of responses in progress.
     space: Arc<Space>,
-    in_memory: Kept,
-    on_disk: Kept,
-    underway: Mutex<BTreeMap<Same, Underway>>,
+    in_memory: Tier,
+    on_disk: Tier,
+    in_progress: Mutex<BTreeMap<CacheKey, InProgress>>,
 }
 
-/// An answer that git still writes, or that waits for git.
+/// A response that is queued or being written.
 #[derive(Debug)]
-struct Underway {
+struct InProgress {
     writer: Weak<Writer>,
     priority: Priority,
 }
 
-/// Complete answers. Their keys are hashes already, so that a fixed hash of them is enough; a random one would make
-/// the first of several simulated runs different.
-type Kept = Cache<Same, Reader, ByBytes, BuildHasherDefault<DefaultHasher>>;
+/// Complete responses. The hasher is fixed to keep the simulator deterministic, which is safe because keys contain a
+/// SHA-256.
+type Tier = Cache<CacheKey, Reader, ByBytes, BuildHasherDefault<DefaultHasher>>;
 
-/// Counts an entry as its bytes, and as this number at least.
+/// Weighs an entry by its size, with this minimum.
 #[derive(Debug, Clone)]
 struct ByBytes(u64);
 
-impl Weighter<Same, Reader> for ByBytes {
-    fn weight(&self, _same: &Same, answer: &Reader) -> u64 {
-        answer.length().max(self.0)
+impl Weighter<CacheKey, Reader> for ByBytes {
+    fn weight(&self, _same: &CacheKey, response: &Reader) -> u64 {
+        response.length().max(self.0)
     }
 }
 
-fn cache(bytes: u64, least: u64) -> Kept {
+fn cache(bytes: u64, least: u64) -> Tier {
     let mut options = OptionsBuilder::new();
     let entries = usize::try_from(bytes / least.max(1)).unwrap_or(usize::MAX);
-    // One part, so that the largest answer fits.
+    // A single shard, so that one response can use the whole capacity.
     options.shards(1).weight_capacity(bytes).estimated_items_capacity(entries.min(1_000));
-    let options = options.build().expect("all that has no default is set");
+    let options = options.build().expect("all required options are set");
     Cache::with_options(options, ByBytes(least), BuildHasherDefault::default(), DefaultLifecycle::default())
 }
 
 impl PackCache {
-    /// Keeps up to `bytes` of answers in unnamed files in `folder`, and no more than `files_max` of them.
+    /// Creates a cache of up to `bytes`, in at most `files_max` unlinked files in `folder`.
     pub(crate) fn new(durable: &Durable, folder: PathBuf, bytes: u64, files_max: usize) -> Self {
         Self(Arc::new(Shared {
             durable: durable.clone(),
@@ -150,29 +150,30 @@ impl PackCache {
             space: Arc::new(Space::new(bytes)),
             in_memory: cache(ALL_IN_MEMORY_BYTES.min(bytes), ENTRY_BYTES.min(bytes)),
             on_disk: cache(bytes, bytes / files_max.max(1) as u64),
-            underway: Mutex::default(),
+            in_progress: Mutex::default(),
         }))
     }
 
-    /// The answer of `backend` to a request for the mirror in `slot`, which has `version` if it does not change at
-    /// this moment. Others share it if git gets the same from them.
+    /// Serves a request from the cache or from `backend`. Without a `version`, the mirror is being updated and the
+    /// cache is bypassed.
     ///
     /// # Errors
-    /// As [`Backend::exchange`].
+    /// See [`Backend::exchange`].
     pub(crate) async fn exchange(
         &self,
         backend: &Arc<Backend>,
-        slot: PathBuf,
+        key_dir: PathBuf,
         service: &'static str,
         version: Option<DataVersion>,
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
         let (head, rest) = request.into_parts();
-        let start = buffer_prefix(rest, AHEAD_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let (same, sent) = match (start.into_bytes(), version) {
+        let start = buffer_prefix(rest, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+        let (cache_key, sent) = match (start.into_bytes(), version) {
             (Ok(bytes), Some(version)) if self.0.limit > 0 => {
-                let same = Same::new(&slot, backend.caller, version, service, &head, std::iter::once(&bytes[..]));
-                (Some(same), full(bytes))
+                let cache_key =
+                    CacheKey::new(&key_dir, backend.caller, version, service, &head, std::iter::once(&bytes[..]));
+                (Some(cache_key), full(bytes))
             }
             (Ok(bytes), _) => (None, full(bytes)),
             (Err(long), _) => (None, long),
@@ -181,27 +182,26 @@ impl PackCache {
         let priority = || backend.priority_of(client.as_ref());
         let (backend, request) = (backend.clone(), Request::from_parts(head, sent));
         let span = trace::span_within!("git", service);
-        let ask = async move { backend.exchange(&slot, service, request).await }.instrument(span);
-        match same {
-            Some(same) => self.share(same, priority, ask.boxed()).await,
-            None => ask.await,
+        let produce = async move { backend.exchange(&key_dir, service, request).await }.instrument(span);
+        match cache_key {
+            Some(cache_key) => self.share(cache_key, priority, produce.boxed()).await,
+            None => produce.await,
         }
     }
 
-    /// The answer to all requests that are the `same`, which `ask` gets from git if none is there. It goes on for
-    /// as long as any client reads it. One with a lower `priority` than this request would have is for others: a client with
-    /// many requests does not make another one wait.
+    /// Returns the cached or in-progress response, or starts `produce`, which runs while any client reads it. A request
+    /// never joins a run of lower priority, so that a busy client cannot slow down another.
     ///
     /// # Errors
-    /// Those of `ask`, for all who wait.
+    /// All waiters get the error of `produce`.
     pub(crate) async fn share(
         &self,
-        same: Same,
+        cache_key: CacheKey,
         priority: impl FnOnce() -> Priority,
-        ask: BoxFuture<'static, Result<Response<Body>, ServeError>>,
+        produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
     ) -> Result<Response<Body>, ServeError> {
-        match self.0.in_memory.get(&same).or_else(|| self.0.on_disk.get(&same)) {
-            Some(known) if known.is_damaged() => _ = self.0.on_disk.remove(&same),
+        match self.0.in_memory.get(&cache_key).or_else(|| self.0.on_disk.get(&cache_key)) {
+            Some(known) if known.is_damaged() => _ = self.0.on_disk.remove(&cache_key),
             Some(known) => {
                 self.0.reused.fetch_add(1, Ordering::Relaxed);
                 return known.response().await;
@@ -209,9 +209,9 @@ impl PackCache {
             None => {}
         }
         let reader = {
-            let (mut underway, priority) = (self.0.underway(), priority());
-            let joined = underway.get(&same).filter(|underway| underway.priority >= priority);
-            match joined.and_then(|underway| underway.writer.upgrade()?.reader()) {
+            let (mut in_progress, priority) = (self.0.in_progress(), priority());
+            let joined = in_progress.get(&cache_key).filter(|in_progress| in_progress.priority >= priority);
+            match joined.and_then(|in_progress| in_progress.writer.upgrade()?.reader()) {
                 Some(reader) => {
                     self.0.reused.fetch_add(1, Ordering::Relaxed);
                     reader
@@ -220,8 +220,8 @@ impl PackCache {
                     let (path, space) = (self.0.file(), self.0.space.clone());
                     let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
                     let reader = writer.reader().expect("nothing was written yet");
-                    underway.insert(same.clone(), Underway { writer: Arc::downgrade(&writer), priority });
-                    tokio::spawn(self.0.clone().answer(same, writer, ask));
+                    in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority });
+                    tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
                     reader
                 }
             }
@@ -229,32 +229,32 @@ impl PackCache {
         reader.response().await
     }
 
-    /// Forgets all answers from the mirror in `slot`: it is gone, or was damaged.
-    pub(crate) fn forget(&self, slot: &Path) {
-        self.0.underway().retain(|same, _| same.slot != slot);
-        self.0.in_memory.retain(|same, _| same.slot != slot);
-        self.0.on_disk.retain(|same, _| same.slot != slot);
+    /// Drops all responses of a mirror. Current readers are not affected.
+    pub(crate) fn forget(&self, key_dir: &Path) {
+        self.0.in_progress().retain(|cache_key, _| cache_key.key_dir != key_dir);
+        self.0.in_memory.retain(|cache_key, _| cache_key.key_dir != key_dir);
+        self.0.on_disk.retain(|cache_key, _| cache_key.key_dir != key_dir);
     }
 
-    /// How often an answer served again, how often git had to make one, and the bytes that are kept.
+    /// Returns the cache's hits, misses and size.
     pub(crate) fn measures(&self) -> [Metric; 3] {
         let Shared { reused, files, in_memory, on_disk, .. } = &*self.0;
         let count =
             |name, help, count: &AtomicU64| Metric { name, help, value: count.load(Ordering::Relaxed), is_total: true };
         [
-            count("git_answers_reused", "Requests that got the answer which git had made for an equal one", reused),
-            count("git_answers_made", "Answers that git made for requests which others may share", files),
+            count("git_answers_reused", "Pack cache hits", reused),
+            count("git_answers_made", "Pack cache misses", files),
             Metric {
                 name: "git_answers_bytes",
-                help: "Size of the answers that are kept for further requests",
+                help: "Size of the pack cache in bytes",
                 value: in_memory.weight() + on_disk.weight(),
                 is_total: false,
             },
         ]
     }
 
-    /// Makes room if the disk has only `free` bytes left.
-    pub(crate) fn make_room(&self, free: u64) {
+    /// Resizes the cache for a disk with `free` bytes left.
+    pub(crate) fn fit_to_disk(&self, free: u64) {
         let kept = self.0.on_disk.weight();
         let most = (free.saturating_add(kept) / FREE_SHARE).min(self.0.limit);
         self.0.space.limit.store(most, Ordering::Relaxed);
@@ -265,8 +265,8 @@ impl PackCache {
 }
 
 impl Shared {
-    fn underway(&self) -> MutexGuard<'_, BTreeMap<Same, Underway>> {
-        self.underway.lock().expect("no panic under this lock")
+    fn in_progress(&self) -> MutexGuard<'_, BTreeMap<CacheKey, InProgress>> {
+        self.in_progress.lock().expect("no panic under this lock")
     }
 
     fn file(&self) -> PathBuf {
@@ -277,52 +277,52 @@ impl Shared {
         MEMORY_BYTES_MAX.min(self.limit / MEMORY_SHARE)
     }
 
-    /// Writes the answer, for as long as there is a reader, and keeps it if it is complete.
-    async fn answer(
+    /// Writes the response while it has readers, and caches it if it completes.
+    async fn fill(
         self: Arc<Self>,
-        same: Same,
+        cache_key: CacheKey,
         writer: Arc<Writer>,
-        ask: BoxFuture<'static, Result<Response<Body>, ServeError>>,
+        produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
     ) {
-        let mut written = std::pin::pin!(write(&writer, ask));
+        let mut written = std::pin::pin!(write(&writer, produce));
         let to_keep = loop {
             tokio::select! {
                 biased;
                 to_keep = &mut written => break to_keep,
                 () = writer.abandoned() => {
-                    let mut underway = self.underway();
+                    let mut in_progress = self.in_progress();
                     // No client can join while this is locked.
                     if writer.is_abandoned() {
-                        remove(&mut underway, &same, &writer);
+                        remove(&mut in_progress, &cache_key, &writer);
                         return;
                     }
                 }
             }
         };
-        let mut underway = self.underway();
-        // Without its entry, the mirror has changed.
-        if remove(&mut underway, &same, &writer)
+        let mut in_progress = self.in_progress();
+        // If the entry is gone, the mirror was invalidated.
+        if remove(&mut in_progress, &cache_key, &writer)
             && to_keep
-            && let Some(answer) = writer.reader()
+            && let Some(response) = writer.reader()
         {
-            let is_small = answer.length() <= self.in_memory_max();
-            if is_small { &self.in_memory } else { &self.on_disk }.insert(same, answer);
+            let is_small = response.length() <= self.in_memory_max();
+            if is_small { &self.in_memory } else { &self.on_disk }.insert(cache_key, response);
         }
     }
 }
 
 /// Removes the entry of `writer`. Returns whether it was there.
-fn remove(underway: &mut BTreeMap<Same, Underway>, same: &Same, writer: &Arc<Writer>) -> bool {
-    let is_there = underway.get(same).is_some_and(|entry| entry.writer.as_ptr() == Arc::as_ptr(writer));
+fn remove(in_progress: &mut BTreeMap<CacheKey, InProgress>, cache_key: &CacheKey, writer: &Arc<Writer>) -> bool {
+    let is_there = in_progress.get(cache_key).is_some_and(|entry| entry.writer.as_ptr() == Arc::as_ptr(writer));
     if is_there {
-        underway.remove(same);
+        in_progress.remove(cache_key);
     }
     is_there
 }
 
-/// Returns whether the answer is complete, and right for those who come later.
-async fn write(writer: &Writer, ask: BoxFuture<'static, Result<Response<Body>, ServeError>>) -> bool {
-    let (head, mut body) = match ask.await {
+/// Spools the response. Returns whether it is complete and cacheable.
+async fn write(writer: &Writer, produce: BoxFuture<'static, Result<Response<Body>, ServeError>>) -> bool {
+    let (head, mut body) = match produce.await {
         Ok(response) => response.into_parts(),
         Err(error) => {
             writer.begin(Err(error));

@@ -1,7 +1,7 @@
-//! An answer that many read while it is written: the last pieces from memory, the others from a file.
+//! A response that many clients read while it is written: recent chunks from memory, older ones from a file.
 //!
-//! The file has no name, so nothing is left of it after a crash. If the disk takes no more, the rest stays in
-//! memory until all readers have it, and the writer waits for the slowest one.
+//! The file is unlinked, so a crash leaves nothing behind. If the disk is full, chunks stay in memory until all readers
+//! have them, and the slowest reader applies backpressure.
 
 use std::{
     io,
@@ -26,26 +26,26 @@ use crate::{
     provider::{Body, BoxError, ServeError, body},
 };
 
-/// Bytes that wait in memory for the slowest reader if the disk takes no more.
+/// The memory buffer for the slowest reader when the disk is full.
 const HELD_BYTES_MAX: u64 = 1 << 20;
-/// How many times the length of an answer that needs no file is written to one at once.
-const PART: u64 = 4;
-/// How long the writer waits for a reader that may have gone, before it looks again.
-const LOOK: Duration = Duration::from_millis(20);
+/// The file is flushed when this multiple of the in-memory limit is pending.
+const FLUSH_FACTOR: u64 = 4;
+/// How often a blocked writer checks whether a reader has left.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Where a piece is.
+/// Where a chunk is stored.
 #[derive(Debug, Clone)]
-enum Place {
+enum Location {
     Memory(Bytes),
     Disk,
-    /// All readers have it.
+    /// Discarded after all readers had it.
     Gone,
 }
 
 #[derive(Debug, Clone)]
-struct Piece {
-    place: Place,
-    /// The number of bytes up to its end.
+struct Chunk {
+    location: Location,
+    /// The offset of its end.
     end: u64,
     checksum: u32,
 }
@@ -53,20 +53,20 @@ struct Piece {
 #[derive(Debug, Default)]
 struct State {
     head: Option<Result<Response<()>, ServeError>>,
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
     file: Option<FileReader>,
-    /// Whether any piece is gone.
-    is_part: bool,
+    /// Whether any chunk was discarded.
+    is_partial: bool,
     end: Option<Result<(), String>>,
 }
 
 impl State {
     fn length(&self) -> u64 {
-        self.pieces.last().map_or(0, |piece| piece.end)
+        self.chunks.last().map_or(0, |chunk| chunk.end)
     }
 }
 
-/// The disk space for answers that are being written.
+/// The disk budget of responses in progress.
 #[derive(Debug)]
 pub(super) struct Space {
     pub(super) limit: AtomicU64,
@@ -87,14 +87,14 @@ impl Space {
     }
 }
 
-/// What the disk has of an answer.
+/// The state of a response's spool file.
 #[derive(Debug)]
 enum Disk {
-    /// Nothing yet: small answers stay in memory.
+    /// No file yet: small responses stay in memory.
     Unused,
-    /// A file, and the number of pieces that it was given.
+    /// The file, and the number of chunks written to it.
     File(FileStream, usize),
-    /// It takes no more.
+    /// No further writes are possible.
     Full,
 }
 
@@ -102,19 +102,19 @@ enum Disk {
 #[derive(Debug)]
 pub(super) struct Writer {
     state: watch::Sender<State>,
-    /// Whether the disk has lost a part; all readers know.
+    /// Set by a reader that finds a corrupt chunk.
     is_damaged: Arc<AtomicBool>,
-    /// The number of the next piece of each reader.
-    places: Mutex<Vec<Weak<AtomicUsize>>>,
-    /// A reader has got a piece.
+    /// The index of each reader's next chunk.
+    positions: Mutex<Vec<Weak<AtomicUsize>>>,
+    /// Signals that a reader has advanced.
     moved: Arc<Notify>,
     durable: Durable,
     path: PathBuf,
-    /// The most bytes of an answer that needs no file.
+    /// The size above which a response goes to a file.
     in_memory_max: u64,
     disk: tokio::sync::Mutex<Disk>,
     space: Arc<Space>,
-    /// Bytes of that space.
+    /// This writer's share of that budget.
     taken: AtomicU64,
 }
 
@@ -125,21 +125,21 @@ impl Drop for Writer {
 }
 
 impl Writer {
-    /// A writer that uses `path` for a moment, if the answer gets longer than `in_memory_max`.
+    /// Creates a writer that spools to `path` once the response exceeds `in_memory_max`.
     pub(super) fn new(durable: &Durable, path: PathBuf, in_memory_max: u64, space: Arc<Space>) -> Self {
-        let (state, places, is_damaged, moved) = Default::default();
+        let (state, positions, is_damaged, moved) = Default::default();
         let (disk, taken) = (Disk::Unused.into(), AtomicU64::new(0));
-        Self { state, is_damaged, places, moved, durable: durable.clone(), path, in_memory_max, disk, space, taken }
+        Self { state, is_damaged, positions, moved, durable: durable.clone(), path, in_memory_max, disk, space, taken }
     }
 
-    /// A reader of the whole answer, if all of it can still be read.
+    /// Returns a new reader, if the whole response is still available.
     pub(super) fn reader(&self) -> Option<Reader> {
-        let mut places = self.places();
-        if self.state.borrow().is_part || self.is_damaged.load(Ordering::Acquire) {
+        let mut positions = self.positions();
+        if self.state.borrow().is_partial || self.is_damaged.load(Ordering::Acquire) {
             return None;
         }
         let next = Arc::new(AtomicUsize::new(0));
-        places.push(Arc::downgrade(&next));
+        positions.push(Arc::downgrade(&next));
         let (state, is_damaged, moved) = (self.state.subscribe(), self.is_damaged.clone(), self.moved.clone());
         Some(Reader { state, next, is_damaged, moved })
     }
@@ -153,33 +153,33 @@ impl Writer {
         self.state.closed().await;
     }
 
-    /// Sets the head of the answer, or why there is none.
+    /// Publishes the response head or an error.
     pub(super) fn begin(&self, head: Result<Response<()>, ServeError>) {
         self.state.send_modify(|state| state.head = Some(head));
     }
 
-    /// Adds `bytes`, which readers get at once.
+    /// Appends a chunk, which readers see immediately.
     pub(super) async fn write(&self, bytes: Bytes) {
         if bytes.is_empty() {
             return;
         }
         self.state.send_modify(|state| {
             let (end, checksum) = (state.length() + bytes.len() as u64, crc32fast::hash(&bytes));
-            state.pieces.push(Piece { place: Place::Memory(bytes), end, checksum });
+            state.chunks.push(Chunk { location: Location::Memory(bytes), end, checksum });
         });
         let mut disk = self.disk.lock().await;
         if self.state.borrow().length() > self.in_memory_max {
             self.store(&mut disk, false).await;
         }
         while matches!(*disk, Disk::Full) && self.in_memory() > HELD_BYTES_MAX {
-            let _ = tokio::time::timeout(LOOK, self.moved.notified()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.moved.notified()).await;
         }
     }
 
-    /// Gives the disk what it does not have yet; with `all`, so that all of it can be read there.
+    /// Writes pending chunks to the file, and flushes it if `all` is set.
     async fn store(&self, disk: &mut Disk, all: bool) {
         if let Err(error) = self.try_to_store(disk, all).await {
-            tracing::debug!(%error, "the rest of an answer of git stays in memory");
+            tracing::debug!(%error, "cannot spool a git response to disk; buffering in memory");
             *disk = Disk::Full;
         }
     }
@@ -191,44 +191,44 @@ impl Writer {
             *disk = Disk::File(stream, 0);
         }
         let Disk::File(stream, given) = disk else { return Ok(()) };
-        let new: Vec<Piece> = self.state.borrow().pieces[*given..].to_vec();
-        for piece in new {
-            if let Place::Memory(bytes) = piece.place {
+        let new: Vec<Chunk> = self.state.borrow().chunks[*given..].to_vec();
+        for chunk in new {
+            if let Location::Memory(bytes) = chunk.location {
                 self.space.take(bytes.len() as u64)?;
                 self.taken.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 stream.write(&bytes).await?;
             }
             *given += 1;
         }
-        if all || self.state.borrow().length() - stream.readable() > PART * self.in_memory_max {
+        if all || self.state.borrow().length() - stream.readable() > FLUSH_FACTOR * self.in_memory_max {
             stream.flush().await?;
         }
         let readable = stream.readable();
         self.state.send_if_modified(|state| {
-            let written = state.pieces.iter_mut().rev().skip_while(|piece| piece.end > readable);
-            let new = written.take_while(|piece| matches!(piece.place, Place::Memory(_)));
-            new.for_each(|piece| piece.place = Place::Disk);
+            let written = state.chunks.iter_mut().rev().skip_while(|chunk| chunk.end > readable);
+            let new = written.take_while(|chunk| matches!(chunk.location, Location::Memory(_)));
+            new.for_each(|chunk| chunk.location = Location::Disk);
             false
         });
         Ok(())
     }
 
-    /// The bytes that wait for readers, after those were dropped that all have read.
+    /// Discards the chunks that all readers have, and returns the bytes that remain in memory.
     fn in_memory(&self) -> u64 {
-        let mut places = self.places();
-        places.retain(|next| next.strong_count() > 0);
-        let slowest = places.iter().filter_map(Weak::upgrade).map(|next| next.load(Ordering::Acquire)).min();
+        let mut positions = self.positions();
+        positions.retain(|next| next.strong_count() > 0);
+        let slowest = positions.iter().filter_map(Weak::upgrade).map(|next| next.load(Ordering::Acquire)).min();
         let mut bytes = 0;
         self.state.send_if_modified(|state| {
-            let slowest = slowest.unwrap_or(state.pieces.len());
-            for (number, piece) in state.pieces.iter_mut().enumerate().rev() {
-                match &piece.place {
-                    Place::Memory(_) if number < slowest => {
-                        piece.place = Place::Gone;
-                        state.is_part = true;
+            let slowest = slowest.unwrap_or(state.chunks.len());
+            for (number, chunk) in state.chunks.iter_mut().enumerate().rev() {
+                match &chunk.location {
+                    Location::Memory(_) if number < slowest => {
+                        chunk.location = Location::Gone;
+                        state.is_partial = true;
                     }
-                    Place::Memory(held) => bytes += held.len() as u64,
-                    Place::Disk | Place::Gone => break,
+                    Location::Memory(held) => bytes += held.len() as u64,
+                    Location::Disk | Location::Gone => break,
                 }
             }
             false
@@ -236,7 +236,7 @@ impl Writer {
         bytes
     }
 
-    /// The answer is complete. Returns whether the disk has all of it, or it is small.
+    /// Completes the response. Returns whether all of it is stored.
     pub(super) async fn finish(&self) -> bool {
         let mut disk = self.disk.lock().await;
         let is_small = matches!(*disk, Disk::Unused);
@@ -249,22 +249,22 @@ impl Writer {
         is_whole
     }
 
-    /// Nothing follows.
+    /// Ends the body.
     pub(super) fn end(&self, outcome: Result<(), String>) {
         self.state.send_modify(|state| state.end = Some(outcome));
     }
 
-    fn places(&self) -> MutexGuard<'_, Vec<Weak<AtomicUsize>>> {
-        self.places.lock().expect("no panic under this lock")
+    fn positions(&self) -> MutexGuard<'_, Vec<Weak<AtomicUsize>>> {
+        self.positions.lock().expect("no panic under this lock")
     }
 }
 
-/// A reading end. A clone begins where this one is.
+/// The reading end. A clone starts at the same position.
 #[derive(Debug)]
 pub(super) struct Reader {
     state: watch::Receiver<State>,
     next: Arc<AtomicUsize>,
-    /// As in the writer.
+    /// Shared with the writer.
     is_damaged: Arc<AtomicBool>,
     moved: Arc<Notify>,
 }
@@ -278,23 +278,23 @@ impl Clone for Reader {
 }
 
 impl Reader {
-    /// Whether a reader found that a part is not what was written.
+    /// Returns whether a reader has found a corrupt chunk.
     pub(super) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
 
-    /// The bytes so far.
+    /// Returns the bytes written so far.
     pub(super) fn length(&self) -> u64 {
         self.state.borrow().length()
     }
 
-    /// The answer, as soon as it begins.
+    /// Waits for the response head.
     ///
     /// # Errors
-    /// There is none.
+    /// git failed or was cancelled.
     pub(super) async fn response(mut self) -> Result<Response<Body>, ServeError> {
         let head = match self.state.wait_for(|state| state.head.is_some()).await {
-            Ok(state) => state.head.as_ref().expect("it was waited for").as_ref().cloned().map_err(again),
+            Ok(state) => state.head.as_ref().expect("it was waited for").as_ref().cloned().map_err(clone_error),
             Err(_) => Err(ServeError::shortage("git was stopped")),
         };
         Ok(head?.map(|()| body(StreamBody::new(self.frames()))))
@@ -302,33 +302,33 @@ impl Reader {
 
     fn frames(self) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
         stream::try_unfold(self, |mut reader| async move {
-            Ok(reader.piece().await?.map(|bytes| (Frame::data(bytes), reader)))
+            Ok(reader.chunk().await?.map(|bytes| (Frame::data(bytes), reader)))
         })
     }
 
-    async fn piece(&mut self) -> Result<Option<Bytes>, BoxError> {
+    async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
         let number = self.next.load(Ordering::Acquire);
-        let (piece, file, start) = {
-            let state = self.state.wait_for(|state| state.pieces.len() > number || state.end.is_some()).await;
+        let (chunk, file, start) = {
+            let state = self.state.wait_for(|state| state.chunks.len() > number || state.end.is_some()).await;
             let state = state.map_err(|_| "git was stopped")?;
-            let Some(piece) = state.pieces.get(number) else {
+            let Some(chunk) = state.chunks.get(number) else {
                 return state.end.clone().transpose().map(|_| None).map_err(Into::into);
             };
-            let start = number.checked_sub(1).map_or(0, |before| state.pieces[before].end);
-            (piece.clone(), state.file.clone(), start)
+            let start = number.checked_sub(1).map_or(0, |before| state.chunks[before].end);
+            (chunk.clone(), state.file.clone(), start)
         };
-        let bytes = match piece.place {
-            Place::Memory(bytes) => bytes,
-            Place::Disk => {
-                let file = file.ok_or("an answer has no file")?;
-                let read = read(&file, start..piece.end).await;
-                let sound = read.ok().filter(|bytes| crc32fast::hash(bytes) == piece.checksum);
+        let bytes = match chunk.location {
+            Location::Memory(bytes) => bytes,
+            Location::Disk => {
+                let file = file.ok_or("the cached response has no spool file")?;
+                let read = read(&file, start..chunk.end).await;
+                let sound = read.ok().filter(|bytes| crc32fast::hash(bytes) == chunk.checksum);
                 sound.ok_or_else(|| {
                     self.is_damaged.store(true, Ordering::Release);
-                    "the disk has damaged an answer of git"
+                    "the cached git response is damaged on disk"
                 })?
             }
-            Place::Gone => return Err("an answer was not kept".into()),
+            Location::Gone => return Err("a chunk of the response was already discarded".into()),
         };
         self.next.store(number + 1, Ordering::Release);
         self.moved.notify_one();
@@ -345,8 +345,8 @@ async fn read(file: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
     Ok(bytes)
 }
 
-/// The same error for another client.
-fn again(error: &ServeError) -> ServeError {
+/// Copies an error for another waiter.
+fn clone_error(error: &ServeError) -> ServeError {
     match error {
         ServeError::NotHeld => ServeError::NotHeld,
         ServeError::Suspect(reason) => ServeError::Suspect(reason.clone()),

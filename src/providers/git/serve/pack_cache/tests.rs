@@ -1,4 +1,4 @@
-//! Shared answers, on disks that fail now and then.
+//! Tests of the pack cache, including disk failures.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize},
@@ -15,7 +15,7 @@ use crate::{
     provider::{self, BoxError, full},
 };
 
-/// Answers in a folder of their own, and how often git was run.
+/// A cache in its own directory, and a count of git runs.
 struct Fixture {
     pack_cache: PackCache,
     runs: Arc<AtomicUsize>,
@@ -31,9 +31,9 @@ impl Fixture {
         Self { pack_cache, runs: Arc::default(), _folder: folder }
     }
 
-    async fn ask(&self, slot: &str, content: &Bytes) -> Result<Response<Body>, ServeError> {
+    async fn produce(&self, key_dir: &str, content: &Bytes) -> Result<Response<Body>, ServeError> {
         let (runs, content) = (self.runs.clone(), content.clone());
-        let ask = async move {
+        let produce = async move {
             runs.fetch_add(1, Ordering::SeqCst);
             let (mut sender, body) = Channel::<Bytes, BoxError>::new(1);
             tokio::spawn(async move {
@@ -46,11 +46,11 @@ impl Fixture {
             });
             Ok(Response::new(provider::body(body)))
         };
-        self.pack_cache.share(same(slot), || Priority::Normal, ask.boxed()).await
+        self.pack_cache.share(cache_key(key_dir), || Priority::Normal, produce.boxed()).await
     }
 
-    async fn read(&self, slot: &str, content: &Bytes) -> Result<Bytes, String> {
-        let response = self.ask(slot, content).await.map_err(|error| error.to_string())?;
+    async fn read(&self, key_dir: &str, content: &Bytes) -> Result<Bytes, String> {
+        let response = self.produce(key_dir, content).await.map_err(|error| error.to_string())?;
         response.into_body().collect().await.map(|body| body.to_bytes()).map_err(|error| error.to_string())
     }
 
@@ -59,9 +59,9 @@ impl Fixture {
     }
 }
 
-fn same(slot: &str) -> Same {
+fn cache_key(key_dir: &str) -> CacheKey {
     let (head, ()) = http::Request::new(()).into_parts();
-    Same::new(Path::new(slot), Caller::Client, DataVersion::of_unknown_age("x"), "/git-upload-pack", &head, [])
+    CacheKey::new(Path::new(key_dir), Caller::Client, DataVersion::of_unknown_age("x"), "/git-upload-pack", &head, [])
 }
 
 fn content(length: usize) -> Bytes {
@@ -72,9 +72,9 @@ fn content(length: usize) -> Bytes {
 async fn all_who_ask_for_the_same_at_once_or_later_get_the_bytes_of_one_run() {
     let fixture = Fixture::new(&Durable::default());
     for (number, length) in [0, 500, 9_000, 400_000].into_iter().enumerate() {
-        let (slot, content) = (format!("/{length}"), content(length));
+        let (key_dir, content) = (format!("/{length}"), content(length));
         for round in 0..2 {
-            let all = join_all((0..20).map(|_| fixture.read(&slot, &content))).await;
+            let all = join_all((0..20).map(|_| fixture.read(&key_dir, &content))).await;
             assert!(all.iter().all(|read| read.as_ref() == Ok(&content)), "{length} bytes, round {round}");
             assert_eq!(fixture.runs(), number + 1, "{length} bytes, round {round}");
         }
@@ -94,7 +94,7 @@ async fn what_was_used_last_stays_within_the_space_for_all() {
         assert!(fixture.pack_cache.0.on_disk.weight() <= LIMIT);
     }
     assert!(fixture.pack_cache.0.on_disk.len() >= 2);
-    fixture.pack_cache.make_room(0);
+    fixture.pack_cache.fit_to_disk(0);
     assert!(fixture.pack_cache.0.on_disk.weight() <= LIMIT / FREE_SHARE);
 }
 
@@ -104,12 +104,12 @@ async fn git_goes_on_while_anyone_reads_and_ends_with_the_last_one() {
     let (ended, running) = (Arc::new(AtomicBool::new(false)), Channel::<Bytes, BoxError>::new(1));
     let (mut sender, body) = running;
     let first = fixture.pack_cache.share(
-        same("/a"),
+        cache_key("/a"),
         || Priority::Normal,
         async { Ok(Response::new(provider::body(body))) }.boxed(),
     );
     let first = first.await.unwrap();
-    let second = fixture.ask("/a", &Bytes::new()).await.unwrap();
+    let second = fixture.produce("/a", &Bytes::new()).await.unwrap();
     assert_eq!(fixture.runs(), 0, "it has joined the first one");
     drop(first);
     sender.send_data(Bytes::from_static(b"more")).await.unwrap();
@@ -125,7 +125,7 @@ async fn git_goes_on_while_anyone_reads_and_ends_with_the_last_one() {
     drop(second);
     tokio::time::timeout(Duration::from_secs(20), watch).await.unwrap().unwrap();
     assert!(ended.load(Ordering::SeqCst));
-    assert!(fixture.pack_cache.0.underway().is_empty());
+    assert!(fixture.pack_cache.0.in_progress().is_empty());
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ async fn an_answer_that_is_larger_than_all_space_reaches_its_readers_and_is_not_
     let fixture = Fixture::new(&Durable::default());
     let content = content(3 * LIMIT as usize);
     let slow = async {
-        let mut body = fixture.ask("/a", &content).await.unwrap().into_body();
+        let mut body = fixture.produce("/a", &content).await.unwrap().into_body();
         let mut read = Vec::new();
         while let Some(frame) = body.frame().await {
             read.extend_from_slice(&frame.unwrap().into_data().unwrap());
@@ -171,7 +171,7 @@ async fn what_the_disk_has_lost_is_asked_for_again() {
     let fixture = Fixture::new(&Durable::on(medium.clone()));
     medium.begin();
     let content = content(300_000);
-    // Whoever reads while it is written has it from memory, most likely.
+    // Concurrent readers most likely read from memory.
     let first = fixture.read("/a", &content).await;
     medium.end();
     if first.is_ok() {
@@ -186,7 +186,8 @@ async fn what_the_disk_has_lost_is_asked_for_again() {
 async fn an_error_reaches_all_who_wait_and_nobody_later() {
     let fixture = Fixture::new(&Durable::default());
     let fails = || async { Err(ServeError::Suspect("canary".to_owned())) }.boxed();
-    for error in join_all((0..3).map(|_| fixture.pack_cache.share(same("/a"), || Priority::Normal, fails()))).await {
+    for error in join_all((0..3).map(|_| fixture.pack_cache.share(cache_key("/a"), || Priority::Normal, fails()))).await
+    {
         assert!(matches!(error, Err(ServeError::Suspect(reason)) if reason == "canary"));
     }
     assert_eq!(fixture.read("/a", &content(9)).await.unwrap(), content(9));
@@ -196,7 +197,7 @@ async fn an_error_reaches_all_who_wait_and_nobody_later() {
     };
     fixture
         .pack_cache
-        .share(same("/b"), || Priority::Normal, refused())
+        .share(cache_key("/b"), || Priority::Normal, refused())
         .await
         .unwrap()
         .into_body()
