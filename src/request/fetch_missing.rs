@@ -1,12 +1,12 @@
-//! A client needs more than any holder of its key has, such as a commit that was pushed a moment ago: one
-//! holder asks the origin for it, once for all who wait.
+//! Fetches a version or part that no holder has, such as a commit that was just pushed. One holder asks the origin on
+//! behalf of all waiting requests.
 //!
 //! ```text
 //!   X (asked)                        H (first holder)              origin
 //!    |-- no holder has it             |                               |
-//!    |-- Renew{key, at_least} ------->| an update runs: it may bring it
+//!    |-- Renew{key, at_least} ------->| waits for a running update
 //!    |                                |-- refresh ------------------->|
-//!    |<-- Ready[H], or not found -----|   not again for a while
+//!    |<-- Ready[H], or not found -----|   a miss is cached
 //! ```
 
 use std::{
@@ -30,11 +30,12 @@ use crate::{
     runtime::Shared,
 };
 
-/// How often the origin is asked for something of one key that no node has, at most: so clients that make up commits
-/// cost it little, however many they are.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The minimum time between two searches for one key, so that invented commit ids cost the origin little.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How many running updates a request waits for before it queues its own. A busy key may always have one running.
+const UPDATES_AWAITED_MAX: u8 = 3;
 
-/// Whether the copy of this node has `wanted`.
+/// Returns whether the local copy has `wanted`.
 pub(crate) async fn has(provider: &dyn Provider, key: &Key, wanted: &AtLeast) -> Result<bool, ProviderError> {
     match wanted {
         AtLeast::Version(wanted) => {
@@ -45,14 +46,14 @@ pub(crate) async fn has(provider: &dyn Provider, key: &Key, wanted: &AtLeast) ->
     }
 }
 
-/// The response of a node whose copy lacks what the client demands.
+/// Builds the response for a copy that lacks what the client requires.
 pub(crate) fn lacks(key: &Key, wanted: &AtLeast) -> Response<Body> {
     let response = Response::builder().status(http::StatusCode::NOT_FOUND).header(SECOND_OPINION, wanted.to_value());
     let response = response.header(http::header::CONTENT_TYPE, "text/plain; charset=utf-8");
-    response.body(provider::full(format!("{key} has no {wanted}\n"))).expect("these fields are valid")
+    response.body(provider::full(format!("{key} has no {wanted}\n"))).expect("these headers are valid")
 }
 
-/// What became of a search for something that the holders of a key lacked.
+/// The result of a search at the origin.
 pub(crate) enum Renewed {
     /// This node has it now.
     At(NodeName),
@@ -62,26 +63,26 @@ pub(crate) enum Renewed {
     NotHeld,
 }
 
-/// Has the first of `holders` that can be reached ask the origin for `wanted`, unless it has that.
+/// Asks the first reachable holder to fetch `wanted` from the origin.
 ///
 /// # Errors
-/// The origin cannot be asked now, or takes longer than `patience`.
+/// The origin cannot be asked now, or takes longer than `timeout`.
 pub(crate) async fn renew(
     shared: &Arc<Shared>,
     key: &Key,
     wanted: &AtLeast,
     holders: Vec<NodeName>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Renewed, RouteError> {
-    let (until, mut attempts) = (Instant::now() + patience, Vec::new());
+    let (until, mut attempts) = (Instant::now() + timeout, Vec::new());
     for node in holders {
-        let patience = until.saturating_duration_since(Instant::now());
+        let timeout = until.saturating_duration_since(Instant::now());
         let outcome = if node == shared.context.name {
-            renew_here(shared, key, wanted, patience).await.map_err(CallError::Refused)
+            renew_here(shared, key, wanted, timeout).await.map_err(CallError::Refused)
         } else {
-            let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+            let patience_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
             let request = calls::Renew { key: key.clone(), at_least: wanted.clone(), patience_ms };
-            async { shared.peers.peer(&node).await?.call(request, patience).await }.await
+            async { shared.peers.peer(&node).await?.call(request, timeout).await }.await
         };
         let error = match outcome {
             Ok(Ensured::NotFound) => return Ok(Renewed::Lacking),
@@ -107,7 +108,7 @@ pub(crate) async fn renew(
     Err(RouteError::Failed { key: key.clone(), attempts, retry_after })
 }
 
-/// Why a held key is not up to date after it was to be refreshed with this outcome; `None` if it is.
+/// Returns the error of a refresh, if it failed.
 pub(crate) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
     match outcome {
         Ensured::Ready(_) => None,
@@ -120,7 +121,7 @@ pub(crate) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
     }
 }
 
-/// Makes sure that the copy of this node has `wanted`, if its origin does. [`Ensured::NotFound`]: it does not.
+/// Makes sure that the local copy has `wanted`. Returns [`Ensured::NotFound`] if the origin does not serve it.
 ///
 /// # Errors
 /// This node does not hold the key, or is stopping.
@@ -128,66 +129,68 @@ pub(crate) async fn renew_here(
     shared: &Arc<Shared>,
     key: &Key,
     wanted: &AtLeast,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Ensured, Rejection> {
     let provider = shared.context.provider.as_ref().ok_or(Rejection::NotHeld)?;
-    let has_it = async || match has(&**provider, key, wanted).await {
-        Ok(has_it) => Ok(has_it),
-        Err(error) => Err(Rejection::Failed(error.to_string())),
-    };
-    // The origin gives the newest version that there is, even if the client has heard of a later one.
-    let lacking = || match wanted {
-        AtLeast::Version(_) => Ensured::Ready(vec![shared.context.name.clone()]),
-        AtLeast::Part(_) => Ensured::NotFound,
-    };
-    let (arrived, until) = (shared.context.uptime(), Instant::now() + patience);
-    let origins = &shared.routing.origins;
-    let began = loop {
+    tokio::time::timeout(timeout, search(shared, &**provider, key, wanted)).await.unwrap_or(Ok(Ensured::Pending))
+}
+
+async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &AtLeast) -> Result<Ensured, Rejection> {
+    let (routing, ready) = (&shared.routing, || Ensured::Ready(vec![shared.context.name.clone()]));
+    let (mut registered, mut own_search, mut updates_awaited) = (None, None, 0);
+    loop {
+        // Only an update that starts after the registration asks the origin for a part by name.
+        registered = registered.or_else(|| match wanted {
+            AtLeast::Version(_) => Some((None, shared.context.uptime())),
+            AtLeast::Part(part) => {
+                routing.wanted_parts.register(key, part).map(|want| (Some(want), shared.context.uptime()))
+            }
+        });
+        require_copy(shared, provider, key).await?;
+        // Read first, because a search that ends during the lookup may have found it.
+        let searched = routing.origins.last_search(key).max(own_search);
+        if has(provider, key, wanted).await.map_err(|error| Rejection::Failed(error.to_string()))? {
+            return Ok(ready());
+        }
+        if registered.as_ref().is_some_and(|(_, since)| searched >= Some(*since)) || routing.origins.lacks(key, wanted)
+        {
+            routing.origins.record_lacking(key, wanted);
+            // The origin's version is the newest, even if the client names a later one.
+            return Ok(if matches!(wanted, AtLeast::Version(_)) { ready() } else { Ensured::NotFound });
+        }
+        let now = shared.context.uptime();
+        let allowed_at = routing.origins.last_search(key).map_or(now, |began| began + SEARCH_INTERVAL);
+        match routing.running_updates.ended(key).filter(|_| updates_awaited < UPDATES_AWAITED_MAX) {
+            Some(ended) => {
+                updates_awaited += 1;
+                ended.cancelled().await;
+            }
+            None if allowed_at > now => tokio::time::sleep(allowed_at - now).await,
+            None if registered.is_none() => tokio::time::sleep(RETRY).await,
+            None => match shared.ports.updater.renew(key.clone()).await.map_err(|_| Rejection::Stopping)? {
+                Ensured::Ready(_) => {
+                    routing.origins.record_search(key, now);
+                    own_search = Some(now);
+                }
+                failure => return Ok(failure),
+            },
+        }
+    }
+}
+
+async fn require_copy(shared: &Shared, provider: &dyn Provider, key: &Key) -> Result<(), Rejection> {
+    loop {
         let is_claimed = shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
-        // A node that has just started claims what it has one by one.
+        // After a restart, copies are claimed one by one.
         let is_held =
             is_claimed || !shared.disk.scanned.load(Ordering::Acquire) && provider.has(key).await.unwrap_or(false);
         if !is_held {
             return Err(Rejection::NotHeld);
         }
-        // A forgotten copy may wait for its removal. Until then, the caller would be sent to it again.
-        if shared.lookup.policy.standing(key).pending {
-            match tokio::time::timeout_at(until, tokio::time::sleep(RETRY)).await {
-                Ok(()) => continue,
-                Err(_) => return Ok(Ensured::Pending),
-            }
+        if !shared.lookup.policy.standing(key).pending {
+            return Ok(());
         }
-        // Read first: a search that ends meanwhile may bring it.
-        let searched = origins.last_search(key);
-        if has_it().await? {
-            return Ok(Ensured::Ready(vec![shared.context.name.clone()]));
-        }
-        let now = shared.context.uptime();
-        if searched.is_some_and(|began| began >= arrived) || origins.lacks(key, wanted) {
-            origins.record_lacking(key, wanted);
-            return Ok(lacking());
-        }
-        let may_ask_at = origins.last_search(key).map_or(now, |began| began + PAUSE);
-        let in_time = match shared.routing.running_updates.ended(key) {
-            Some(ended) => tokio::time::timeout_at(until, ended.cancelled()).await,
-            None if may_ask_at > now => tokio::time::timeout_at(until, tokio::time::sleep(may_ask_at - now)).await,
-            None => break now,
-        };
-        if in_time.is_err() {
-            return Ok(Ensured::Pending);
-        }
-    };
-    let renewed = match tokio::time::timeout_at(until, shared.ports.updater.renew(key.clone())).await {
-        Ok(renewed) => renewed.map_err(|_| Rejection::Stopping)?,
-        Err(_) => return Ok(Ensured::Pending),
-    };
-    if !matches!(renewed, Ensured::Ready(_)) {
-        return Ok(renewed);
+        // Wait until a forgotten copy is removed, or the caller would be routed to it again.
+        tokio::time::sleep(RETRY).await;
     }
-    origins.record_search(key, began);
-    if has_it().await? {
-        return Ok(renewed);
-    }
-    origins.record_lacking(key, wanted);
-    Ok(lacking())
 }

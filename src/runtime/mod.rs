@@ -38,6 +38,7 @@ mod running_updates;
 pub(crate) mod shared;
 pub(crate) mod traffic;
 pub(crate) mod validations;
+mod wanted_parts;
 pub(crate) mod watches;
 
 pub(crate) use self::{

@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     coalescer::RequestCoalescer, context::Context, counts::Counts, origins::Origins, running_updates::RunningUpdates,
-    validations::Validations,
+    validations::Validations, wanted_parts::WantedParts,
 };
 use crate::{
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions},
@@ -35,6 +35,8 @@ pub(crate) struct Routing {
     pub(crate) long_waits: FairSemaphore<Key>,
     /// The updates that run here, and their progress.
     pub(crate) running_updates: RunningUpdates,
+    /// The parts of keys that requests are waiting for.
+    pub(crate) wanted_parts: WantedParts,
     /// The versions that clients got last.
     pub(crate) seen: SeenVersions,
     /// Equal requests of clients for what other nodes have.
@@ -54,6 +56,7 @@ impl Routing {
             origin_heads: Semaphore::new(ORIGIN_HEADS_MAX),
             long_waits: FairSemaphore::new(LONG_WAITS_MAX),
             running_updates: RunningUpdates::default(),
+            wanted_parts: WantedParts::default(),
             seen: SeenVersions::default(),
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),

@@ -72,6 +72,7 @@ mod large;
 mod life;
 mod lifeline;
 mod memory;
+mod mirrors;
 mod misconfigured;
 mod monitoring;
 mod networks;

@@ -20,7 +20,7 @@ async fn head_at(port: u16, key: &str) -> String {
 async fn a_node_that_was_dead_during_an_update_copies_it_when_it_is_back() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("name", b"old")]).await;
-    let mut cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template()]).await;
+    let mut cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
     Checkout::clone(cluster.nodes[0].http, "/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;
     cluster.until_converged().await;
@@ -95,7 +95,9 @@ async fn references_with(port: u16, wanted: &str) -> Answer {
 async fn a_hundred_readers_of_a_fresh_push_get_it_from_any_node_after_one_fetch() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("name", b"old")]).await;
-    let cluster = Cluster::start(3, QUICK, &["--git", &upstream.git_template()]).await;
+    // Only the demanded commit makes a node ask the origin, and only for its references.
+    let settings = format!("{QUICK}git_max_age = '1h'\ngit_fetch_by_id = false\n");
+    let cluster = Cluster::start(3, &settings, &["--git", &upstream.git_template()]).await;
     let old = Checkout::clone(cluster.nodes[0].http, "/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;
     upstream.commit("org/repo", &[("name", b"new")]).await;
@@ -161,7 +163,7 @@ async fn a_client_that_demands_the_version_it_saw_gets_nothing_older_from_anothe
 async fn references_from_one_node_and_their_objects_from_another_fit_while_an_update_spreads() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("name", b"old")]).await;
-    let cluster = Cluster::start(3, QUICK, &["--git", &upstream.git_template()]).await;
+    let cluster = Cluster::start(3, QUICK, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
     let checkout = Checkout::clone(cluster.nodes[0].http, "/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;
     for round in 0..3u8 {
@@ -184,7 +186,7 @@ async fn references_from_one_node_and_their_objects_from_another_fit_while_an_up
 async fn branches_that_are_renamed_or_moved_back_follow_the_origin() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("name", b"old")]).await;
-    let cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template()]).await;
+    let cluster = Cluster::start(2, QUICK, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
     Checkout::clone(cluster.nodes[0].http, "/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;
     let first = upstream.head("org/repo").await;

@@ -361,6 +361,7 @@ async fn update(
     let context = UpdateContext::new(*reason, peers, Arc::new(client));
     let context = context.with_progress(progress.clone()).asked_at(asked_at);
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
+    let context = context.with_wanted_parts(parts.routing.wanted_parts.of(key));
     let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
     let context = context.with_parent_holders(parent_holders.unwrap_or_default());
     let (provider, updated_key, told) = (provider.clone(), key.clone(), context.clone());

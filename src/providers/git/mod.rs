@@ -22,9 +22,9 @@
 mod app;
 mod config;
 mod freshness;
-mod lfs;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod malformed;
+pub(crate) mod fuzz_targets;
+mod lfs;
 mod mirror;
 mod origin;
 mod path;

@@ -69,3 +69,13 @@ async fn excluded_references_are_dropped_and_their_changes_cause_no_update() {
     work.git(&["fetch", "origin", "refs/changes/01/1/1"]).await.unwrap_err();
     work.git(&["fetch", "origin", &new]).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_hidden_commit_is_found_among_more_invented_ids_than_one_update_takes() {
+    let lab = Mirrored::start(1, "").await;
+    let work = clone(&lab.cluster.nodes[0], &[]).await;
+    let hidden = hidden_commit(&lab, "a").await;
+    let ids = (1..20).map(|number| format!("{number:040}")).chain([hidden.clone()]);
+    let fetch = async |id: String| assert_eq!(work.git(&["fetch", "origin", &id]).await.is_ok(), id == hidden, "{id}");
+    futures::future::join_all(ids.map(fetch)).await;
+}

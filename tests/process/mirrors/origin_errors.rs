@@ -15,12 +15,17 @@ const SIGN_IN_PAGES: [Canned; 3] = [
     (302, &[("location", "/welcome")], ""),
 ];
 
+fn with_credentials(node: &mut Serve) {
+    node.with_variable("DATAD_ORIGIN_CREDENTIALS", "127.0.0.1 node secret");
+}
+
 #[tokio::test]
 async fn only_a_reference_advertisement_authorizes_a_client() {
     let upstream = Upstream::start().await;
     let forge = Forge::start(&upstream).await;
     let signed_in = |url: &str| url.replace("://", "://user:secret@");
-    let cluster = Cluster::start(1, QUICK, &["--git", &signed_in(&forge.template()), "--auth", "origin"]).await;
+    let cluster =
+        Cluster::start_with(1, QUICK, &["--git", &forge.template(), "--auth", "origin"], with_credentials).await;
     let others: [Canned; 3] = [
         (204, &[], ""),
         (200, GIT, "<html></html>"),
@@ -55,8 +60,7 @@ async fn a_denial_neither_deletes_nor_empties_a_mirror() {
 async fn rejected_credentials_are_not_reported_as_a_missing_repository() {
     let upstream = Upstream::start().await;
     upstream.set_authorization("Bearer current");
-    let cluster =
-        Cluster::start(1, QUICK, &["--git", &upstream.git_template().replace("://", "://user:expired@")]).await;
+    let cluster = Cluster::start_with(1, QUICK, &["--git", &upstream.git_template()], with_credentials).await;
     let response = listing(&cluster.nodes[0], REPO).await;
     assert!(response.status == 502 && response.text().contains("credentials"), "{}", response.text());
 }
@@ -105,8 +109,10 @@ async fn an_unsafe_git_is_refused_and_the_gaps_of_an_old_one_are_reported() {
     install("2.34.1");
     let mut cluster =
         Cluster::start_with(1, QUICK, &["--git", &template], |node| node.with_variable("PATH", &path)).await;
-    let node = &mut cluster.nodes[0];
     let mut doctor = tokio::process::Command::new(command());
+    doctor.env("DATAD_CLUSTER_KEY_FILE", cluster.folder().join("cluster.key"));
+    let node = &mut cluster.nodes[0];
+    doctor.env("DATAD_LISTEN", format!("127.0.0.1:{}", node.port));
     doctor
         .args(["doctor", "--git", &template, "--http", &format!("127.0.0.1:{}", node.http), "--data"])
         .arg(&node.data);

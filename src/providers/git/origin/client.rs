@@ -107,7 +107,7 @@ impl OriginClient {
 }
 
 pub(crate) fn redirected(reason: &str) -> UpdateError {
-    UpdateError::Unavailable(format!("cannot follow the origin's redirect: {reason}"))
+    UpdateError::Unavailable(format!("the origin redirects, but the redirect cannot be followed: {reason}"))
 }
 
 /// Resolves an untrusted host to public addresses. Returns none if a proxy resolves it.

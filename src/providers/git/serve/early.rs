@@ -145,7 +145,7 @@ impl Fetch {
         match std::mem::replace(&mut self.step, Step::Ended) {
             Step::Starting(pending) => {
                 self.step = Step::Waiting(pending);
-                let message = self.message("Waiting for the mirror to be cloned\r");
+                let message = self.message("Waiting for the mirror to be made\r");
                 Ok(Some([PACKFILE, &message[..]].concat().into()))
             }
             Step::Waiting(mut pending) => {
@@ -153,8 +153,8 @@ impl Fetch {
                     response = pending.response() => self.resume(response).await.map(Some),
                     () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
                         let message = match pending.progress().await {
-                            Some(bytes) => format!("Waiting for the mirror to be cloned: {} received\r", ByteSize(bytes).display().iec()),
-                            None => "Waiting for the mirror to be cloned\r".to_owned(),
+                            Some(bytes) => format!("Waiting for the mirror to be made: {} received\r", ByteSize(bytes).display().iec()),
+                            None => "Waiting for the mirror to be made\r".to_owned(),
                         };
                         self.step = Step::Waiting(pending);
                         Ok(Some(self.message(&message)))
@@ -195,7 +195,7 @@ impl Fetch {
         }
         match packets::first(&start) {
             Some((Packet::Data(b"packfile\n"), more)) => {
-                let message = self.message("Waiting for the mirror to be cloned: done\n");
+                let message = self.message("Waiting for the mirror to be made: done\n");
                 let bytes = [&message[..], more].concat();
                 self.step = Step::Forwarding(rest);
                 Ok(bytes.into())
@@ -248,7 +248,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_the_progress_of_the_mirror_and_then_the_pack() {
         let text = read(&fetch(&[]), Ok(pack(&["000", "dpackfi", "le\n000", "bx\u{1}PACK0000"]))).await.unwrap();
-        assert!(text.starts_with("000dpackfile\n0029\u{2}Waiting for the mirror to be cloned\r"), "{text:?}");
+        assert!(text.starts_with("000dpackfile\n0027\u{2}Waiting for the mirror to be made\r"), "{text:?}");
         assert_eq!(text.matches("2.5 MiB received\r").count(), 2, "{text:?}");
         assert!(text.ends_with("done\n000bx\u{1}PACK0000"), "{text:?}");
     }

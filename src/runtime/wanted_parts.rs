@@ -1,0 +1,57 @@
+//! The parts of keys, such as commits, that requests are waiting for. Each update passes them to its provider.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+};
+
+use crate::key::Key;
+
+/// Parts for each key. Each may cost an update one request to the origin, while other clients wait for that update.
+const PARTS_MAX: usize = 16;
+
+/// The number of waiting requests, by key and part.
+type Waiters = BTreeMap<Key, BTreeMap<String, usize>>;
+
+/// The wanted parts of all keys.
+#[derive(Debug, Default)]
+pub(crate) struct WantedParts(Mutex<Waiters>);
+
+/// Keeps a part wanted until it is dropped.
+pub(crate) struct Want<'a> {
+    all: &'a WantedParts,
+    key: &'a Key,
+    part: &'a str,
+}
+
+impl WantedParts {
+    /// Registers a part, or returns `None` if its key has too many.
+    pub(crate) fn register<'a>(&'a self, key: &'a Key, part: &'a str) -> Option<Want<'a>> {
+        let mut waiters = self.lock();
+        let parts = waiters.entry(key.clone()).or_default();
+        (parts.len() < PARTS_MAX || parts.contains_key(part)).then(|| {
+            *parts.entry(part.to_owned()).or_default() += 1;
+            Want { all: self, key, part }
+        })
+    }
+
+    pub(crate) fn of(&self, key: &Key) -> Vec<String> {
+        self.lock().get(key).into_iter().flat_map(BTreeMap::keys).cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiters> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl Drop for Want<'_> {
+    fn drop(&mut self) {
+        let mut waiters = self.all.lock();
+        let parts = waiters.get_mut(self.key).expect("the key is registered");
+        *parts.get_mut(self.part).expect("the part is registered") -= 1;
+        parts.retain(|_, count| *count > 0);
+        if parts.is_empty() {
+            waiters.remove(self.key);
+        }
+    }
+}
