@@ -111,7 +111,7 @@ async fn a_node_that_could_not_join_or_run_learns_why_and_what_to_do() {
         (new("n3").with("--seed", "nowhere.invalid:1"), ["nowhere.invalid", "DNS"]),
         (new("n4").with("--seed", silent.local_addr().unwrap()), ["no answer", "allow UDP"]),
         (new("n5").with("--replicas", 0), ["`replicas` is 0", "fix the settings"]),
-        (new("n6").with("--data", "/proc/datad"), ["nothing can be written to /proc", "--data"]),
+        (new("n6").with("--data", "/proc/datad"), ["cannot write to /proc", "--data"]),
         (new("n7").with("--disk-low", 0.0001).with("--disk-high", 0.0002), ["full", "--disk-high"]),
         (new("n8").with("--http", taken.local_addr().unwrap()), ["/tcp", "--http"]),
         (new("n11").with("--listen", silent.local_addr().unwrap()), ["/udp", "--listen"]),
@@ -231,7 +231,7 @@ async fn limits_of_the_machine_are_named() {
     let cluster = Cluster::start(0, QUICK, &["--files", source.path().to_str().unwrap()]).await;
     let settings = Settings::of(&cluster, "n1");
     let after = |script: &str| ["sh", "-ec", &format!("{script}; exec \"$@\""), "sh"].map(str::to_owned);
-    is_named(settings.doctor_by(&after("ulimit -n 300")).await, &["300 files", "ulimit -n"]);
+    is_named(settings.doctor_by(&after("ulimit -n 300")).await, &["limit is 300", "ulimit -n"]);
 
     // With mounts that no other process sees.
     let mounts = |script: &str| [["unshare", "--mount"].map(str::to_owned).to_vec(), after(script).into()].concat();
@@ -246,8 +246,11 @@ async fn limits_of_the_machine_are_named() {
     std::fs::write(&few, "4096").unwrap();
     for (script, words) in [
         (format!("mount --bind {} /proc/sys/net/core/rmem_max", few.display()), ["4096 bytes", "net.core.rmem_max"]),
-        (format!("mount -t tmpfs -o ro tmpfs {data}"), ["nothing can be written", "--data"]),
-        (format!("mount -t tmpfs -o nr_inodes=60 tmpfs {data}; touch $(seq -f {data}/%g 58)"), ["no inodes", "--data"]),
+        (format!("mount -t tmpfs -o ro tmpfs {data}"), ["cannot write", "--data"]),
+        (
+            format!("mount -t tmpfs -o nr_inodes=60 tmpfs {data}; touch $(seq -f {data}/%g 58)"),
+            ["out of inodes", "--data"],
+        ),
     ] {
         is_named(settings.doctor_by(&mounts(&script)).await, &words);
     }

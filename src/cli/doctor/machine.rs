@@ -1,4 +1,4 @@
-//! What is wrong with this machine, for a node with certain settings.
+//! Checks that this machine can run a node with the given settings.
 
 #![expect(clippy::disallowed_methods, reason = "it looks at the real machine")]
 
@@ -19,31 +19,31 @@ use tokio::net::TcpStream;
 use super::finding::Finding;
 use crate::cli::{provider::Origin, setup::Plan};
 
-/// Open files that a node needs for some hundred clients.
+/// The open files that a few hundred clients need.
 const FILES_MIN: u64 = 1_024;
-/// Free inodes below which a disk counts as full, as a share.
+/// The share of free inodes below which a disk counts as full.
 const INODES_FREE_MIN: f64 = 0.02;
-/// Bytes that every Linux grants a socket unless it was told otherwise.
+/// Linux's default limit for socket buffers.
 const SOCKET_BYTES_USUAL: usize = 212_992;
 /// How long an origin may take to accept a connection.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Stands for a key in a URL.
+/// A placeholder for the key in a URL template.
 const ANY_KEY: &str = "any-key";
 
-/// Looks at disk, limits, programs and origin.
+/// Checks the disk, resource limits, programs and origin.
 pub(super) async fn look(plan: &Plan) -> Vec<Finding> {
     let mut found = disk(&plan.data, plan.config.disk_high);
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     if files < FILES_MIN {
-        let wrong = format!("this process may open {files} files only, which is enough for a few clients");
-        found.push(Finding::new(wrong, "raise the limit: `ulimit -n`, or LimitNOFILE in the unit of systemd"));
+        let wrong = format!("the open file limit is {files}, which is only enough for a few clients");
+        found.push(Finding::new(wrong, "raise it with `ulimit -n`, or LimitNOFILE in the systemd unit"));
     }
     let granted = std::fs::read_to_string("/proc/sys/net/core/rmem_max");
     if let Some(bytes) = granted.ok().and_then(|text| text.trim().parse::<usize>().ok())
         && bytes < SOCKET_BYTES_USUAL
     {
-        let wrong = format!("the kernel cuts the buffers of sockets to {bytes} bytes, so that packets are lost");
+        let wrong = format!("the kernel limits socket buffers to {bytes} bytes, which causes packet loss");
         found.push(Finding::new(wrong, "set net.core.rmem_max and net.core.wmem_max to 4194304"));
     }
     if matches!(plan.origin, Origin::Git { .. } | Origin::Both { .. }) {
@@ -56,7 +56,7 @@ pub(super) async fn look(plan: &Plan) -> Vec<Finding> {
     found
 }
 
-/// The folder, or the nearest one above it that exists.
+/// Returns the folder or its nearest existing ancestor.
 fn existing(folder: &Path) -> &Path {
     folder.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("/"))
 }
@@ -65,14 +65,14 @@ fn disk(data: &Path, high: f64) -> Vec<Finding> {
     let mut found = Vec::new();
     let folder = existing(data);
     if let Err(error) = tempfile::tempfile_in(folder) {
-        let wrong = format!("nothing can be written to {}: {error}", folder.display());
-        found.push(Finding::new(wrong, "choose another folder with --data, or mount its disk for writing"));
+        let wrong = format!("cannot write to {}: {error}", folder.display());
+        found.push(Finding::new(wrong, "choose another folder with --data, or mount its disk read-write"));
         return found;
     }
     match statvfs(folder) {
         Ok(disk) => found.extend(space(folder, &disk, high)),
         Err(error) => {
-            let wrong = format!("the free space of {} is not known: {error}", folder.display());
+            let wrong = format!("cannot determine the free space of {}: {error}", folder.display());
             found.push(Finding::new(wrong, "choose a folder on a local disk with --data"));
         }
     }
@@ -83,17 +83,17 @@ fn space(folder: &Path, disk: &StatVfs, high: f64) -> Option<Finding> {
     let share = |free: u64, all: u64| if all == 0 { 1.0 } else { free as f64 / all as f64 };
     let (folder, used) = (folder.display(), 1.0 - share(disk.f_bavail, disk.f_blocks));
     if used >= high {
-        let wrong = format!("the disk of {folder} is {:.0} % full, so the node takes no new keys", 100.0 * used);
+        let wrong = format!("the disk of {folder} is {:.0} % full, so the node accepts no new keys", 100.0 * used);
         return Some(Finding::new(wrong, "free some space, choose another disk with --data, or raise --disk-high"));
     }
     if share(disk.f_favail, disk.f_files) < INODES_FREE_MIN {
-        let wrong = format!("the disk of {folder} has almost no inodes left, so no files can be made");
+        let wrong = format!("the disk of {folder} is almost out of inodes, so files cannot be created");
         return Some(Finding::new(wrong, "remove small files, or choose another disk with --data"));
     }
     None
 }
 
-/// What lacks to serve repositories.
+/// Checks the git installation.
 async fn git() -> Option<Finding> {
     let install = "install git (Debian: apt-get install git)";
     let output = tokio::process::Command::new("git").arg("--exec-path").output().await;
@@ -103,7 +103,7 @@ async fn git() -> Option<Finding> {
     let path = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let is_there = Path::new(&path).join("git-http-backend").exists();
     if !is_there {
-        return Some(Finding::new(format!("git has no http-backend in {path}, so it cannot answer clones"), install));
+        return Some(Finding::new(format!("git has no http-backend in {path}, so it cannot serve clones"), install));
     }
     let output = tokio::process::Command::new("git").arg("--version").output().await.ok()?;
     let version = GitVersion::parse(&String::from_utf8_lossy(&output.stdout))?;
@@ -118,13 +118,13 @@ async fn git() -> Option<Finding> {
     (!missing.is_empty()).then(|| Finding::new(format!("git {version} lacks {}", missing.join(", ")), upgrade))
 }
 
-/// Whether the origin accepts connections, if all keys come from one host.
+/// Checks that the origin accepts connections, if all keys come from one host.
 async fn origin(origin: &Origin) -> Option<Finding> {
     let (Origin::Git { template: url, .. } | Origin::Files { source: url, .. }) = origin else { return None };
     reach("the origin", &url.replace("{key}", ANY_KEY)).await
 }
 
-/// Whether `what`, which is at this URL, accepts connections.
+/// Checks that the service at this URL accepts connections.
 pub(super) async fn reach(what: &str, url: &str) -> Option<Finding> {
     let url = reqwest::Url::parse(url).ok()?;
     let (host, port) = (url.host_str()?.to_owned(), url.port_or_known_default()?);
@@ -135,18 +135,18 @@ pub(super) async fn reach(what: &str, url: &str) -> Option<Finding> {
     let error = match connected {
         Ok(Ok(_)) => return None,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", ORIGIN_TIMEOUT.as_secs()),
+        Err(_) => format!("timed out after {} s", ORIGIN_TIMEOUT.as_secs()),
     };
     let wrong = format!("{what} {host}:{port} cannot be reached: {error}");
-    Some(Finding::new(wrong, "start it, correct its URL, or let this machine connect to it"))
+    Some(Finding::new(wrong, "start it, fix its URL, or allow connections from this machine"))
 }
 
-/// Whether the addresses are free, and whether this machine has them. For a node that does not run.
+/// Checks that the node's addresses can be bound. The node must not be running.
 pub(super) fn look_at_ports(plan: &Plan) -> Vec<Finding> {
     let taken = |address: SocketAddr, outcome: io::Result<()>, option: &str, kind: &str| {
         let error = outcome.err()?;
         let wrong = format!("cannot listen on {address}/{kind}: {error}");
-        Some(Finding::new(wrong, format!("end the program that uses it, or choose another address with {option}")))
+        Some(Finding::new(wrong, format!("stop the program that uses it, or choose another address with {option}")))
     };
     let (udp, tcp) = (plan.config.listen, plan.http);
     let udp = taken(udp, UdpSocket::bind(udp).map(drop), "--listen", "udp").or_else(|| advertised(plan));
@@ -154,7 +154,7 @@ pub(super) fn look_at_ports(plan: &Plan) -> Vec<Finding> {
     udp.into_iter().chain(tcp).collect()
 }
 
-/// Whether packets to the advertised address arrive here, if it is not an address of this machine.
+/// Checks that packets to a non-local advertised address reach this machine.
 fn advertised(plan: &Plan) -> Option<Finding> {
     let address = plan.config.advertise.filter(|address| UdpSocket::bind((address.ip(), 0)).is_err())?;
     let arrives = || {
@@ -166,8 +166,8 @@ fn advertised(plan: &Plan) -> Option<Finding> {
             here.recv(&mut [0; 8]).ok()
         })
     };
-    let wrong = format!("packets to {address}, the advertised address, do not arrive at this machine");
-    let advice = "advertise an address at which the others reach this node (--advertise)";
+    let wrong = format!("packets to the advertised address {address} do not reach this machine");
+    let advice = "set --advertise to an address at which other nodes can reach this one";
     arrives().is_none().then(|| Finding::new(wrong, advice))
 }
 
