@@ -167,15 +167,22 @@ async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &At
             }
             None if allowed_at > now => tokio::time::sleep(allowed_at - now).await,
             None if registered.is_none() => tokio::time::sleep(RETRY).await,
-            None => match shared.ports.updater.renew(key.clone()).await.map_err(|_| Rejection::Stopping)? {
-                Ensured::Ready(_) => {
-                    routing.origins.record_search(key, now);
-                    own_search = Some(now);
-                }
-                failure => return Ok(failure),
+            None => match routing.wanted_parts.searches.join_running(key, update(shared, key)).await? {
+                (began, Ensured::Ready(_)) => own_search = Some(began),
+                (_, failure) => return Ok(failure),
             },
         }
     }
+}
+
+/// Updates `key` from its origin. Returns the start time and the result.
+async fn update(shared: &Shared, key: &Key) -> Result<(Duration, Ensured), Rejection> {
+    let began = shared.context.uptime();
+    let result = shared.ports.updater.renew(key.clone()).await.map_err(|_| Rejection::Stopping)?;
+    if matches!(result, Ensured::Ready(_)) {
+        shared.routing.origins.record_search(key, began);
+    }
+    Ok((began, result))
 }
 
 async fn require_copy(shared: &Shared, provider: &dyn Provider, key: &Key) -> Result<(), Rejection> {

@@ -3,19 +3,28 @@
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard},
+    time::Duration,
 };
 
-use crate::key::Key;
+use crate::{
+    key::Key,
+    net::wire::{Ensured, Rejection},
+    util::single_flight::SingleFlight,
+};
 
 /// Parts for each key. Each may cost an update one request to the origin, while other clients wait for that update.
-const PARTS_MAX: usize = 16;
+const PARTS_MAX: usize = 32;
 
 /// The number of waiting requests, by key and part.
 type Waiters = BTreeMap<Key, BTreeMap<String, usize>>;
 
 /// The wanted parts of all keys.
 #[derive(Debug, Default)]
-pub(crate) struct WantedParts(Mutex<Waiters>);
+pub(crate) struct WantedParts {
+    waiters: Mutex<Waiters>,
+    /// The updates that these requests started: when each began, and its result.
+    pub(crate) searches: SingleFlight<Key, Result<(Duration, Ensured), Rejection>>,
+}
 
 /// Keeps a part wanted until it is dropped.
 pub(crate) struct Want<'a> {
@@ -40,7 +49,7 @@ impl WantedParts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiters> {
-        self.0.lock().expect("no panic under this lock")
+        self.waiters.lock().expect("no panic under this lock")
     }
 }
 

@@ -41,7 +41,10 @@ async fn a_cold_repository_cloned_everywhere_at_once_is_fetched_once() {
 
     cluster.until_held(REPO, 2).await;
     assert_eq!(upstream.packs(REPO), 1, "the second replica comes from the first");
-    assert!(upstream.advertised(REPO) <= 2, "for the fetch, and for clients that would have waited for it");
+    assert!(
+        upstream.advertised(REPO) <= 1 + 24 * 2,
+        "the clone, and for each client an early listing and a check at most"
+    );
 }
 
 #[tokio::test]
@@ -147,7 +150,7 @@ async fn a_fetch_that_outlasts_the_request_is_504_and_goes_on_to_its_end() {
 async fn a_webhook_after_a_push_updates_the_repository_that_it_names() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"0")]).await;
-    let cluster = Cluster::start_with(1, QUICK, &["--git", &upstream.git_template()], |node| {
+    let cluster = Cluster::start_with(1, QUICK, &["--git", &upstream.git_template(), "--git-max-age=1h"], |node| {
         let secret = node.data.with_extension("hooks");
         std::fs::write(&secret, "hush").unwrap();
         std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).unwrap();
@@ -320,7 +323,7 @@ async fn a_client_gets_gits_own_error_for_a_missing_object() {
         work.git(&["fetch", "--quiet", &url, &upstream.head(REPO).await]).await.unwrap();
     }
     assert_eq!(cluster.until_held(REPO, 2).await.len(), 2, "no holder dropped the repository");
-    assert_eq!(upstream.packs(REPO), 1, "and none fetched it again");
+    assert_eq!(upstream.packs(REPO), 2, "one clone, and one request for the missing id");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ async fn slow() -> (Upstream, Cluster) {
     upstream.commit(REPO, &[("README", b"hello")]).await;
     upstream.let_through(SOME);
     let config = QUICK.replace("\"25s\"", "\"1s\"");
-    let cluster = Cluster::start(3, &config, &["--git", &upstream.git_template()]).await;
+    let cluster = Cluster::start(3, &config, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
     (upstream, cluster)
 }
 

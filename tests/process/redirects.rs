@@ -26,7 +26,6 @@ async fn a_renamed_repository_is_found_at_its_new_path_with_the_password_of_its_
     let clone = Checkout::clone(cluster.nodes[0].http, "/org/old", &[]).await.unwrap();
     assert_eq!(clone.read("file"), "content");
     upstream.commit("org/new", &[("file", b"changed")]).await;
-    cluster.nodes[0].ask(&["update", "org/old", "--wait"]).await.unwrap();
     let clone = Checkout::clone(cluster.nodes[0].http, "/org/old", &[]).await.unwrap();
     assert_eq!(clone.read("file"), "changed");
 }

@@ -1,6 +1,9 @@
 //! Mirrors that hold more than the origin advertises, or less.
 
+use http::Request;
+
 use super::*;
+use crate::harness::send;
 
 /// Creates a commit that the origin serves by id only.
 async fn hidden_commit(lab: &Mirrored, name: &str) -> String {
@@ -73,9 +76,12 @@ async fn excluded_references_are_dropped_and_their_changes_cause_no_update() {
 #[tokio::test]
 async fn a_hidden_commit_is_found_among_more_invented_ids_than_one_update_takes() {
     let lab = Mirrored::start(1, "").await;
-    let work = clone(&lab.cluster.nodes[0], &[]).await;
     let hidden = hidden_commit(&lab, "a").await;
-    let ids = (1..20).map(|number| format!("{number:040}")).chain([hidden.clone()]);
-    let fetch = async |id: String| assert_eq!(work.git(&["fetch", "origin", &id]).await.is_ok(), id == hidden, "{id}");
+    let ids = (1..34).map(|number| format!("{number:040}")).chain([hidden.clone()]);
+    let fetch = async |id: String| {
+        let request = Request::get("/org/repo/info/refs?service=git-upload-pack").header("x-datad-at-least", &id);
+        let response = send(lab.cluster.nodes[0].http, request.body(String::new()).unwrap()).await.unwrap();
+        assert_eq!(response.status, if id == hidden { 200 } else { 404 }, "{id}");
+    };
     futures::future::join_all(ids.map(fetch)).await;
 }

@@ -5,6 +5,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::future::try_join_all;
+
 use super::{
     queries::Presence,
     store::{Mirrors, path_text},
@@ -18,6 +20,9 @@ use crate::{
         protocol::{listing::Listing, ref_filter::HIDDEN_REFS, references::Format},
     },
 };
+
+/// Concurrent fetches in one update. They change no references, so they cannot conflict.
+const CONCURRENCY: usize = 4;
 
 impl Mirrors {
     /// Fetches the objects that requests are waiting for, and deletes expired and excluded references. `listing` is the
@@ -66,22 +71,30 @@ impl Mirrors {
         context: &'a UpdateContext,
     ) -> Result<Vec<&'a str>, UpdateError> {
         let key_dir = self.store.key_dir(key);
-        let (path, mut fetched) = (path_text(&key_dir)?, Vec::new());
+        let (path, mut missing) = (path_text(&key_dir)?, Vec::new());
         for id in context.wanted_parts() {
             let is_valid = Format::of(id).is_some_and(|format| listing.format.is_none_or(|ours| ours == format));
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
-            if !is_valid || self.has_object(key, id).await? || !self.fetch_by_id {
-                continue;
+            if is_valid && !self.has_object(key, id).await? && self.fetch_by_id {
+                missing.push(id.as_str());
             }
-            let outcome = self.monitored(self.fetch_one(&path, remote, id), &key_dir, context).await?;
-            if !outcome.success && is_object_refused(&outcome.stderr) {
-                tracing::debug!(%key, id, "the origin does not serve this object");
-                continue;
-            }
-            outcome.checked()?;
-            fetched.push(id.as_str());
+        }
+        let mut fetched = Vec::new();
+        for ids in missing.chunks(CONCURRENCY) {
+            let batch = try_join_all(ids.iter().map(|&id| self.fetch_object(&path, remote, id)));
+            fetched.extend(self.monitored(batch, &key_dir, context).await?.into_iter().flatten());
         }
         Ok(fetched)
+    }
+
+    /// Fetches one object without a reference. Returns its id, or `None` if the origin does not serve it.
+    async fn fetch_object<'a>(&self, path: &str, remote: &Remote, id: &'a str) -> Result<Option<&'a str>, UpdateError> {
+        let outcome = self.fetch_one(path, remote, id).await?;
+        if !outcome.success && is_object_refused(&outcome.stderr) {
+            tracing::debug!(url = remote.url, id, "the origin does not serve this object");
+            return Ok(None);
+        }
+        outcome.checked().map(|_| Some(id))
     }
 }
 

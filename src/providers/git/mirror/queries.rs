@@ -19,7 +19,7 @@ const CONCURRENCY: usize = 2;
 /// Mirrors in each cache.
 const MIRRORS_MAX: usize = 256;
 /// Cached object lookups for each mirror.
-const OBJECTS_MAX: usize = 64;
+const OBJECTS_MAX: usize = 256;
 /// The capacity of the listing cache: one for each listing, plus one for each reference name in it.
 const LISTING_WEIGHT_MAX: usize = 16 << 10;
 /// How long listings and object lookups are cached.
@@ -109,7 +109,7 @@ impl RepoQueries {
         let cached = self.caches().objects.get(key, now).and_then(|objects| objects.get(&id.to_owned(), now)).copied();
         match (cached, version) {
             (Some(Presence::Present), _) => Ok(true),
-            (Some(Presence::AbsentIn(checked)), Some(version)) if checked == version => Ok(false),
+            (Some(Presence::AbsentIn(checked)), Some(version)) if checked.is_same_data(version) => Ok(false),
             (_, None) => Ok(false),
             (_, Some(version)) => {
                 let is_present = query.await?;
