@@ -23,13 +23,13 @@ const WAITING: &str = "remote: Waiting for the mirror to be made";
 const SOME: usize = 100_000;
 
 /// An origin that sends a part of a repository and then stops, and nodes whose requests wait a
-/// second.
+/// few seconds: enough for git to start on a busy machine.
 async fn slow() -> (Upstream, Cluster) {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("README", b"one"), ("data", &noise(1 << 20))]).await;
     upstream.commit(REPO, &[("README", b"hello")]).await;
     upstream.let_through(SOME);
-    let config = QUICK.replace("\"25s\"", "\"1s\"");
+    let config = QUICK.replace("\"25s\"", "\"4s\"");
     let cluster = Cluster::start(3, &config, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
     (upstream, cluster)
 }

@@ -247,7 +247,7 @@ mod tests {
         let held = queue.take(requester("a", "1")).await.unwrap();
         tokio::time::advance(seconds(20)).await;
         let refused = queue.take(requester("b", "1")).await;
-        let Err(ServeError::Overloaded { retry_after, .. }) = refused else { panic!("there is no turn") };
+        let Err(ServeError::Overloaded { retry_after, .. }) = refused else { panic!("no permit is free") };
         assert!((seconds(30)..seconds(31)).contains(&retry_after), "{retry_after:?}");
         drop(held);
         drop(queue.take(requester("b", "1")).await.unwrap());
@@ -295,7 +295,7 @@ mod tests {
                 let starved = state.waiting.values().any(|(waits, _)| {
                     is_idle && CLIENTS.iter().any(|client| *waits == requester(client, "1") && count(client) < client_limit(concurrency))
                 });
-                prop_assert!(!starved, "a turn is free for a request that waits");
+                prop_assert!(!starved, "a permit is free for a request that waits");
             }
             drop(all);
             prop_assert!(queue.state().taken.is_empty() && queue.state().waiting.is_empty());
