@@ -64,13 +64,13 @@ Examples:
 
 Accepts the same flags, variables and config file as serve. Exits with 0 if they are valid, otherwise with 2.")]
 pub(crate) struct CheckOptions {
-    #[command(flatten)]
-    sources: Sources,
     /// Print the config file's JSON schema instead, for completion and validation in editors
     #[arg(long, env = "DATAD_SCHEMA")]
     schema: bool,
     #[command(flatten)]
     whose: Whose,
+    #[command(flatten)]
+    sources: Sources,
 }
 
 const EXAMPLES: &str = "\

@@ -42,12 +42,12 @@ Given a node's settings, which it reads like `serve`, it checks this machine and
 It changes nothing. The exit status is 1 if it finds a problem.")]
 pub(crate) struct Doctor {
     #[command(flatten)]
-    sources: Sources,
-    #[command(flatten)]
     place: Place,
     /// Print one JSON document
     #[arg(long, env = "DATAD_JSON")]
     json: bool,
+    #[command(flatten)]
+    sources: Sources,
 }
 
 pub(super) async fn doctor(doctor: Doctor) -> Result<(), Failure> {

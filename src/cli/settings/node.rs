@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize, Serializer, de::IntoDeserializer};
 use super::address::parse_address;
 
 #[derive(Args, Clone, Default, Serialize)]
+#[command(next_help_heading = "Cluster")]
 pub(crate) struct NodeOptions {
     /// UDP address for traffic between nodes [default: port 8400 on all interfaces]
     #[arg(long, env = "DATAD_LISTEN", value_name = "IP:PORT", value_parser = parse_address)]
