@@ -42,3 +42,16 @@ pub mod trace;
 pub use custom::{Simulation, sweep};
 pub use run::{Options, Outcome, run};
 pub use script::Script;
+
+/// Former paths of items in [`crate::invariants`].
+pub mod checks {
+    pub use crate::{
+        invariants::*,
+        model::{Class, Violation},
+    };
+}
+
+/// Former paths of items in [`crate::custom`].
+pub mod own {
+    pub use crate::custom::Simulation;
+}

@@ -7,7 +7,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use crate::model::{Clock, Event, What};
+use crate::model::Clock;
+pub use crate::model::{Event, What, first_difference};
 
 /// What to keep of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

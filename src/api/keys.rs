@@ -277,7 +277,7 @@ pub struct IntentAck {
 
 impl From<crate::core::catalog::IntentAck> for IntentAck {
     fn from(recorded: crate::core::catalog::IntentAck) -> Self {
-        let crate::core::catalog::IntentAck { key, confirmed, pending, keys, skipped } = recorded;
+        let crate::core::catalog::IntentAck { key, confirmed, pending, keys, skipped, .. } = recorded;
         Self {
             key,
             confirmed,

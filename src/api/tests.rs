@@ -208,11 +208,10 @@ fn pins_and_their_acknowledgements_name_the_key() {
     is_written::<_, Pin>(crate::core::catalog::Pin { key: key("a/*"), replicas: 2 }, r#"{"key":"a/*","replicas":2}"#);
     let lacking = vec![crate::core::catalog::PendingMember { node: name("n2"), reason: "away".into() }];
     let recorded = crate::core::catalog::IntentAck {
-        key: key("a"),
         confirmed: vec![name("n1")],
         pending: lacking,
         keys: 1,
-        skipped: 0,
+        ..crate::core::catalog::IntentAck::empty(key("a"))
     };
     let text = r#"{"key":"a","confirmed":["n1"],"lacking":[{"node":"n2","reason":"away"}]}"#;
     is_written::<_, IntentAck>(recorded, text);

@@ -28,6 +28,16 @@ pub struct EtcdConfig {
     pub(super) connector: Arc<dyn Connector>,
 }
 
+impl PartialEq for EtcdConfig {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { endpoints, prefix, lease_ttl, user, tls, connector: _ } = self;
+        (endpoints, prefix, lease_ttl, user, tls)
+            == (&other.endpoints, &other.prefix, &other.lease_ttl, &other.user, &other.tls)
+    }
+}
+
+impl Eq for EtcdConfig {}
+
 impl fmt::Debug for EtcdConfig {
     /// Leaves out the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -58,7 +58,7 @@ async fn write_after(
                 latest = latest.max(later);
                 recorded.confirmed.push(node);
             }
-            Err(reason) => recorded.pending.push(PendingMember { node, reason }),
+            Err(reason) => recorded.add_pending([PendingMember { node, reason }]),
         }
     }
     if recorded.confirmed.is_empty() {

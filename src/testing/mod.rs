@@ -110,7 +110,7 @@ impl ProviderSuite {
     }
 
     /// The former name of [`ProviderSuite::timeout`].
-    #[doc(hidden)]
+    #[deprecated(note = "renamed to `timeout`")]
     pub fn patience(self, timeout: Duration) -> Self {
         self.timeout(timeout)
     }

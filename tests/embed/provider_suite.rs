@@ -195,7 +195,7 @@ impl Provider for Wrong {
 
 async fn broken(bug: Bug) -> Rule {
     let suite = provider_suite(move |_| async move { Wrong { memory: memory(), bug } });
-    let suite = suite.missing("no").judge(|key, bytes| *bytes == value(key)).patience(Duration::from_millis(300));
+    let suite = suite.missing("no").judge(|key, bytes| *bytes == value(key)).timeout(Duration::from_millis(300));
     let broken = suite.check().await.unwrap_err();
     println!("{broken}");
     broken.rule

@@ -165,19 +165,19 @@ impl Upstream {
     }
 
     /// Makes it deny keys, or stop denying them.
-    fn set_lacking(&self, keys: &[Key], lacking: bool) {
+    pub fn set_lacking(&self, keys: &[Key], lacking: bool) {
         let state = &mut *self.state();
         count(&mut state.lacks, keys, lacking, state.clock.now());
     }
 
     /// Makes it leave requests for keys without an answer, or answer them.
-    fn set_hanging(&self, keys: &[Key], hanging: bool) {
+    pub fn set_hanging(&self, keys: &[Key], hanging: bool) {
         let state = &mut *self.state();
         count(&mut state.hangs, keys, hanging, state.clock.now());
     }
 
     /// Makes it refuse keys for now, or answer again.
-    fn set_limits(&self, keys: &[Key], retry_after: Duration, refuses: bool) {
+    pub fn set_limits(&self, keys: &[Key], retry_after: Duration, refuses: bool) {
         let state = &mut *self.state();
         state.retry_after = state.retry_after.max(retry_after);
         count(&mut state.limits, keys, refuses, state.clock.now());
@@ -202,13 +202,13 @@ impl Upstream {
     }
 
     /// Makes it slower, or as fast as before.
-    fn set_slower(&self, delay: Duration, slower: bool) {
+    pub fn set_slower(&self, delay: Duration, slower: bool) {
         let state = &mut *self.state();
         state.delay = if slower { state.delay + delay } else { state.delay.saturating_sub(delay) };
     }
 
     /// Makes it unreachable or reachable.
-    fn set_down(&self, down: bool) {
+    pub fn set_down(&self, down: bool) {
         let state = &mut *self.state();
         state.down = if down { state.down + 1 } else { state.down.saturating_sub(1) };
     }

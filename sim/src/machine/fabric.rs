@@ -23,10 +23,8 @@ use std::{
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::{
-    model::{Clock, Link},
-    trace::Trace,
-};
+pub use crate::model::Link;
+use crate::{model::Clock, trace::Trace};
 
 /// Datagrams in flight to one socket and waiting in it: about as many as fit a receive buffer of 8
 /// MiB.

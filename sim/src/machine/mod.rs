@@ -12,3 +12,8 @@ pub mod running;
 pub mod socket;
 pub mod trap;
 pub mod world;
+
+/// Former paths of items in [`crate::model`].
+pub mod clock {
+    pub use crate::model::Clock;
+}

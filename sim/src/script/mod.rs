@@ -403,6 +403,14 @@ impl Script {
     }
 }
 
+/// The former name of [`FaultKind`].
+#[deprecated(note = "renamed to `FaultKind`")]
+pub type Trouble = FaultKind;
+
+/// The former name of [`RequestKind`].
+#[deprecated(note = "renamed to `RequestKind`")]
+pub type Wish = RequestKind;
+
 #[cfg(test)]
 mod tests {
     use super::*;

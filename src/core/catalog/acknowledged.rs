@@ -29,15 +29,20 @@ pub struct IntentAck {
     /// Members that do not have it yet. They get it once they can be reached.
     #[serde(rename = "lacking")]
     pub pending: Vec<PendingMember>,
+    /// A copy of [`IntentAck::pending`], under its former name.
+    #[deprecated(note = "renamed to `pending`")]
+    #[serde(skip)]
+    pub lacking: Vec<PendingMember>,
     /// The number of intents written: one for a pin or unpin, and one per key for a forget, including children.
     pub keys: usize,
     /// The number of keys that a forget left in place because the catalog is full.
     pub skipped: usize,
 }
 
+#[expect(deprecated, reason = "keeps `lacking` equal to `pending`")]
 impl IntentAck {
     pub(crate) fn empty(key: Key) -> Self {
-        Self { key, confirmed: Vec::new(), pending: Vec::new(), keys: 0, skipped: 0 }
+        Self { key, confirmed: Vec::new(), pending: Vec::new(), lacking: Vec::new(), keys: 0, skipped: 0 }
     }
 
     /// Adds the result of another batch. A member counts as confirmed only if it has confirmed every batch.
@@ -48,9 +53,15 @@ impl IntentAck {
             self.confirmed.retain(|node| batch.confirmed.contains(node));
         }
         self.keys += batch.keys;
-        self.pending.extend(batch.pending);
+        self.add_pending(batch.pending);
+    }
+
+    /// Adds members that have not confirmed the intent.
+    pub(crate) fn add_pending(&mut self, members: impl IntoIterator<Item = PendingMember>) {
+        self.pending.extend(members);
         self.pending.sort_by(|a, b| a.node.cmp(&b.node));
         self.pending.dedup_by(|a, b| a.node == b.node);
+        self.lacking.clone_from(&self.pending);
     }
 }
 

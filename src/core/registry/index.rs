@@ -174,8 +174,8 @@ pub trait Changes: fmt::Debug + Send + Sync {
     /// Reports a change that is already visible in the index.
     fn changed(&self, key: &Key);
 
-    /// Reports that any key may have changed.
-    fn all_changed(&self);
+    /// Reports that any key may have changed. An [`IndexWriter`] never calls this; it reports each key.
+    fn all_changed(&self) {}
 }
 
 /// The single write handle of an index.
