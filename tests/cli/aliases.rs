@@ -15,9 +15,12 @@ const RENAMED: [(&str, &str, &str, &str); 5] = [
 
 fn check(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Output {
     let config = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&config, format!("name = 'n1'\ndata = '/d'\nfiles = '/f'\nseeds = ['127.0.0.1:1']\n{file}")).unwrap();
-    let mut command = program(&["check", "--config", config.path().to_str().unwrap()]);
-    command.args(flags).env("DATAD_CLUSTER_KEY", "0".repeat(64)).envs(variables.iter().copied()).output().unwrap()
+    let key = "0".repeat(64);
+    let required = format!("name = 'n1'\ndata = '/d'\nfiles = '/f'\nseeds = ['127.0.0.1:1']\ncluster_key = '{key}'");
+    let mut settings: toml::Table = required.parse().unwrap();
+    settings.extend(file.parse::<toml::Table>().unwrap());
+    fs::write(&config, settings.to_string()).unwrap();
+    program(&["check"]).args(flags).env("DATAD_CONFIG", config.path()).envs(variables.iter().copied()).output().unwrap()
 }
 
 fn effective(flags: &[&str], variables: &[(&str, &str)], file: &str) -> toml::Table {
@@ -67,5 +70,27 @@ fn help_and_errors_use_the_standard_name() {
 fn the_default_listen_address_has_the_family_of_the_advertised_one() {
     for (advertise, listen) in [("[::1]:8400", "[::]:8400"), ("[127.0.0.1]:8400", "0.0.0.0:8400")] {
         assert_eq!(effective(&["--advertise", advertise], &[], "")["listen"].as_str(), Some(listen));
+    }
+}
+
+/// Each name must change the effective settings, or have its value rejected.
+#[test]
+fn no_released_variable_or_file_setting_is_ignored() {
+    let list = include_str!("../fixtures/released/command-line.txt");
+    let is_built = |name: &&str| {
+        let name = name.to_lowercase();
+        (cfg!(feature = "etcd") || !name.contains("etcd")) && (cfg!(feature = "otlp") || !name.contains("otlp"))
+    };
+    let released = |owner: &'static str| {
+        list.lines().filter_map(move |line| line.strip_prefix(owner)).flat_map(str::split_whitespace).filter(is_built)
+    };
+    let baseline = check(&[], &[], "");
+    assert!(baseline.status.success());
+    for variable in released("serve:").filter(|name| name.starts_with("DATAD_")) {
+        assert_ne!(check(&[], &[(variable, "7")], ""), baseline, "{variable}");
+    }
+    for setting in released("config:") {
+        let output = check(&[], &[], &format!("{setting} = '7s'"));
+        assert!(output != baseline && !text(&output.stderr).contains("unknown setting"), "{setting}");
     }
 }
