@@ -116,7 +116,7 @@ async fn a_host_with_another_key_is_not_trusted() {
     let cluster = Cluster::start(1, QUICK, &origin).await;
     let refused = get(cluster.nodes[0].http, "/some/repo/info/refs?service=git-upload-pack").await.unwrap();
     assert!(refused.status.is_server_error(), "{}", refused.text());
-    assert!(refused.text().contains("Add correct host key"), "{}", refused.text());
+    assert!(refused.text().contains("Host key verification failed"), "{}", refused.text());
     host.trust("host.pub");
     cluster.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();
     Checkout::clone(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap();

@@ -1,0 +1,80 @@
+//! An HTTP server whose responses a test scripts.
+
+use std::sync::{Arc, Mutex};
+
+use axum::{Router, body::Body, response::Response};
+use bytes::Bytes;
+use http::{Request, request::Parts};
+use http_body_util::Full;
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::harness::{Upstream, send};
+
+pub(super) struct Mock {
+    pub(super) url: String,
+    requests: Arc<Mutex<Vec<Received>>>,
+    _server: AbortOnDropHandle<()>,
+}
+
+#[derive(Clone)]
+pub(super) struct Received {
+    pub(super) head: Parts,
+    pub(super) body: Bytes,
+}
+
+impl Received {
+    pub(super) fn path(&self) -> &str {
+        self.head.uri.path()
+    }
+
+    pub(super) fn header(&self, name: &str) -> &str {
+        self.head.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+}
+
+impl Mock {
+    /// Starts the server. Requests for which `script` returns `None` go to `fallback`, or get 404.
+    pub(super) async fn start(
+        fallback: Option<&Upstream>,
+        script: impl Fn(&Received) -> Option<Response> + Send + Sync + 'static,
+    ) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let requests = Arc::<Mutex<Vec<Received>>>::default();
+        let (log, port) = (requests.clone(), fallback.map(|upstream| upstream.address().port()));
+        let script: Arc<Script> = Arc::new(script);
+        let router = Router::new().fallback(move |head: Parts, body: Bytes| {
+            let request = Received { head, body };
+            log.lock().unwrap().push(request.clone());
+            respond(script(&request), port, request)
+        });
+        Self { url, requests, _server: AbortOnDropHandle::new(tokio::spawn(serve(listener, router))) }
+    }
+
+    pub(super) fn git_template(&self) -> String {
+        format!("{}/git/{{key}}.git", self.url)
+    }
+
+    pub(super) fn count(&self, filter: impl Fn(&Received) -> bool) -> usize {
+        self.requests.lock().unwrap().iter().filter(|request| filter(request)).count()
+    }
+}
+
+type Script = dyn Fn(&Received) -> Option<Response> + Send + Sync;
+
+pub(super) fn response(status: u16, headers: &[(&str, &str)], body: impl Into<Body>) -> Response {
+    let builder =
+        headers.iter().fold(Response::builder().status(status), |builder, (name, value)| builder.header(*name, *value));
+    builder.body(body.into()).unwrap()
+}
+
+async fn serve(listener: TcpListener, router: Router) {
+    axum::serve(listener, router).await.unwrap();
+}
+
+async fn respond(scripted: Option<Response>, fallback: Option<u16>, request: Received) -> Response {
+    let (None, Some(port)) = (&scripted, fallback) else { return scripted.unwrap_or_else(|| response(404, &[], "")) };
+    let forwarded = send(port, Request::from_parts(request.head, Full::new(request.body))).await.unwrap();
+    response(forwarded.status.as_u16(), &[("content-type", forwarded.header("content-type"))], forwarded.body.clone())
+}

@@ -1,0 +1,11 @@
+//! How a node treats each kind of origin, mostly against scripted servers.
+
+mod directory;
+mod lfs;
+mod mock;
+mod push;
+mod s3;
+mod templates;
+mod web;
+
+use super::harness;
