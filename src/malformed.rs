@@ -19,7 +19,7 @@ use crate::{
         Delta, Hello, HelloReply, MemberNews, Position, Purpose, Reply, RequestHead, ResponseHead, StreamHeader,
     },
     provider::{AT_LEAST, AtLeast},
-    providers::{files::malformed as files, git::fuzz_targets as git},
+    providers::{files::fuzz_targets as files, git::fuzz_targets as git},
     util::codec,
 };
 

@@ -1,4 +1,4 @@
-//! Which data is served: the PROVIDER options, and the one place that makes a provider of them.
+//! The options that choose the data source, and the construction of the provider.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,31 +23,29 @@ use super::{failure::Failure, git_options::MirrorOptions, limits, secret};
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Data (--git, --files, both, or --exec)")]
 pub(crate) struct ProviderOptions {
-    /// Git repositories: the URL of a key's origin, such as `https://{key}.git` (the key begins
-    /// with the host), `https://github.com/{key}.git` or `ssh://git@host/{key}.git`
+    /// Mirror git repositories from this URL template, such as `https://github.com/{key}.git`,
+    /// `ssh://git@host/{key}.git` or `https://{key}.git` (keys begin with the host)
     #[arg(long, env = "DATAD_GIT", value_name = "TEMPLATE", hide_env_values = true)]
     pub(crate) git: Option<String>,
-    /// Files: a directory, or the URL of an object store or web server (`s3://bucket/path`,
-    /// `https://host/path`)
+    /// Cache files from a directory, an S3 bucket (`s3://bucket/path`) or a web server (`https://host/path`)
     #[arg(long, env = "DATAD_FILES", value_name = "URL_OR_DIR", hide_env_values = true)]
     pub(crate) files: Option<String>,
     /// With --git and --files: keys below these folders are files, all others are repositories
     #[arg(long, env = "DATAD_FILES_PREFIX", value_name = "FOLDER", num_args = 1.., value_delimiter = ',')]
     pub(crate) files_prefix: Option<Vec<String>>,
-    /// A program that fetches and keeps the keys, called as `PROGRAM has|keys|update|remove|describe KEY`; see
+    /// Fetch and store keys with an external program, run as `PROGRAM has|keys|update|remove|describe KEY`; see
     /// docs/exec.md
     #[arg(long, env = "DATAD_EXEC", value_name = "PROGRAM", conflicts_with_all = ["git", "files"])]
     pub(crate) exec: Option<String>,
-    /// With --exec: where the program keeps the data: a folder, `http://127.0.0.1:PORT/` or `unix:SOCKET`; relative
-    /// paths begin at the folder that the program runs in [default: that folder]
+    /// With --exec: serve the data from a folder, `http://127.0.0.1:PORT/` or `unix:SOCKET`. Paths are relative to the
+    /// program's working directory [default: that directory]
     #[arg(long, env = "DATAD_DATA_URL", value_name = "URL")]
     pub(crate) data_url: Option<String>,
-    /// With --files or --exec: how many leading components of a path are its key, so that everything below
-    /// moves together [default: every file is a key of its own]
+    /// With --files or --exec: number of leading path components that form a key. Files of one key are fetched and
+    /// replicated together [default: each file is a key]
     #[arg(long, env = "DATAD_KEY_DEPTH", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) key_depth: Option<u16>,
-    /// With --files and a directory: also serve files and folders whose names begin with a dot,
-    /// such as .git and .env
+    /// With --files DIR: also serve hidden files and folders, such as .git and .env
     #[arg(long, env = "DATAD_FILES_HIDDEN", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) files_hidden: Option<bool>,
@@ -60,33 +58,33 @@ pub(crate) struct ProviderOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) mirrors: MirrorOptions,
-    /// With --git: other origins for keys that begin with PREFIX, such as `git.corp/=ssh://git@git.corp/{key}.git`, where
-    /// `{key}` stands for what follows PREFIX
+    /// With --git: use another template for keys that begin with PREFIX, such as
+    /// `git.corp/=ssh://git@git.corp/{key}.git`. Here `{key}` is the rest of the key
     #[arg(long, env = "DATAD_GIT_ORIGIN", value_name = "PREFIX=TEMPLATE", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     pub(crate) git_origin: Option<Vec<String>>,
-    /// With --git: disk space for answers that clients share, in bytes; clones of the same cost one. 0:
-    /// git runs for each request [default: 1073741824, and never more than a tenth of the free space]
+    /// With --git: size of the pack cache in bytes, which lets identical clones share one git process. 0 disables it
+    /// [default: 1073741824, and never more than a tenth of the free space]
     #[arg(long, env = "DATAD_GIT_CACHE_BYTES", value_name = "N")]
     pub(crate) git_cache_bytes: Option<u64>,
-    /// With --git and ssh: settings as in ssh_config(5), with keys, known hosts and proxies [default: those of the
-    /// user and the machine]
-    #[arg(long, env = "DATAD_GIT_SSH_CONFIG", value_name = "F")]
+    /// With --git: ssh_config(5) file for ssh origins, with keys, known hosts and proxies [default: the user's and the
+    /// system's configuration]
+    #[arg(long, env = "DATAD_GIT_SSH_CONFIG", value_name = "FILE")]
     pub(crate) git_ssh_config: Option<PathBuf>,
-    /// File with credentials for origins, readable by its owner alone: lines of `HOST USER
-    /// PASSWORD`, or for git `HOST helper COMMAND` with a git credential helper, or a netrc file.
-    /// The variable may hold the lines themselves
-    #[arg(long, env = "DATAD_ORIGIN_CREDENTIALS", value_name = "F", hide_env_values = true)]
+    /// File with credentials for origins, readable only by its owner: a netrc file, or lines of `HOST USER PASSWORD`
+    /// and, for git, `HOST helper COMMAND` or `HOST app ID KEY_FILE`. The variable may contain the lines instead of a
+    /// path
+    #[arg(long, env = "DATAD_ORIGIN_CREDENTIALS", value_name = "FILE", hide_env_values = true)]
     pub(crate) origin_credentials: Option<String>,
     /// PEM file with CA certificates to trust for origins, in addition to the system's. Applies to git, LFS, web servers and S3
     #[arg(long, env = "DATAD_ORIGIN_CA", value_name = "FILE")]
     pub(crate) origin_ca: Option<PathBuf>,
-    /// Allow hosts in keys and redirects to be this machine or in private networks. Hosts in these
-    /// options may be anywhere
+    /// Allow hosts taken from keys and redirects to resolve to loopback or private addresses. Configured hosts are
+    /// always allowed
     #[arg(long, env = "DATAD_PRIVATE_ORIGINS", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) private_origins: Option<bool>,
-    /// Which keys may be fetched, where `*` matches any text: `github.com/my-org/*` [default: all]
+    /// Fetch only keys that match a pattern, where `*` matches any text: `github.com/my-org/*` [default: all]
     #[arg(long, env = "DATAD_ALLOW", value_name = "PATTERN", visible_alias = "git-allow")]
     #[arg(num_args = 1.., value_delimiter = ',')]
     #[serde(alias = "git_allow")]
@@ -111,7 +109,7 @@ pub(crate) enum PushMode {
     Refuse,
 }
 
-/// The checked options: where the data comes from.
+/// The validated data source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Git {
@@ -138,12 +136,12 @@ pub(crate) enum Origin {
     },
 }
 
-/// How this node connects to origins.
+/// The credentials and policies for access to origins.
 #[derive(Clone, Debug)]
 pub(crate) struct Upstream {
-    /// The credentials for them.
+    /// Shared with the running provider.
     credentials: OriginCredentials,
-    /// Whether hosts that strangers chose may be in private networks.
+    /// Whether hosts from keys and redirects may be in private networks.
     private: bool,
     push: PushPolicy,
     mirrors: MirrorOptions,
@@ -157,39 +155,41 @@ impl Upstream {
         Self { symlinks: self.symlinks.or(has_rights.then_some(Symlinks::WithinFolder)), ..self }
     }
 
-    /// Uses the credentials of `other` from now on, also in the provider that was opened with these.
+    /// Replaces the credentials of the running provider with those of `other`.
     pub(crate) fn take_credentials(&self, other: &Self) {
         self.credentials.replace(&other.credentials);
     }
 }
 
 impl ProviderOptions {
-    /// The origin that the options set.
+    /// Validates the combination of options.
     pub(crate) fn origin(&self) -> Result<Origin, Failure> {
-        let wrong = |text: &str| Err(Failure::Usage(text.into()));
+        let invalid = |text: &str| Err(Failure::Usage(text.into()));
         let key_depth = self.key_depth.map(usize::from);
         match (&self.git, &self.files, &self.exec) {
             (Some(template), Some(source), None) if self.files_prefix.is_some() => {
                 let folders = self.folders(key_depth)?;
                 Ok(Origin::Both { git: self.git(template)?.into(), files: self.files(source).into(), folders })
             }
-            _ if self.files_prefix.is_some() => wrong("--files-prefix belongs to --git and --files together"),
-            (None, _, None) if self.data_url.is_some() => wrong("--data-url belongs to --exec"),
-            (None, ..) if self.git_origin.is_some() => wrong("--git-origin belongs to --git"),
-            (_, None, _) if self.files_hidden.is_some() => wrong("--files-hidden belongs to --files"),
+            _ if self.files_prefix.is_some() => invalid("--files-prefix requires both --git and --files"),
+            (None, _, None) if self.data_url.is_some() => invalid("--data-url requires --exec"),
+            (None, ..) if self.git_origin.is_some() => invalid("--git-origin requires --git"),
+            (_, None, _) if self.files_hidden.is_some() => invalid("--files-hidden requires --files"),
             (Some(_), None, None) if self.key_depth.is_some() => {
-                wrong("--key-depth belongs to --files and --exec; with --git a repository is a key")
+                invalid("--key-depth requires --files or --exec; with --git each repository is a key")
             }
             (Some(template), None, None) => self.git(template),
             (None, Some(source), None) => Ok(self.files(source)),
             (None, None, Some(program)) => {
                 Ok(Origin::Exec { program: program.clone(), data_url: self.data_url.clone(), key_depth })
             }
-            (None, None, None) => wrong(
+            (None, None, None) => invalid(
                 "choose the data: --git 'https://{key}.git', --files with a directory or URL, or --exec with a program",
             ),
-            (Some(_), Some(_), None) => wrong("--git and --files together need --files-prefix: the folders with files"),
-            _ => wrong("--exec cannot be used together with --git or --files"),
+            (Some(_), Some(_), None) => {
+                invalid("--git and --files together need --files-prefix: the folders with files")
+            }
+            _ => invalid("--exec cannot be used together with --git or --files"),
         }
     }
 
@@ -203,30 +203,32 @@ impl ProviderOptions {
         Origin::Files { source: source.to_owned(), key_depth, hidden }
     }
 
-    /// The folders of `--files-prefix`, each with a slash at its end.
+    /// Returns the folders of `--files-prefix`, each with a slash at its end.
     fn folders(&self, key_depth: Option<usize>) -> Result<Vec<String>, Failure> {
         let checked = |text: &String| {
             let folder = Key::new(text.trim_matches('/')).map_err(|error| format!("--files-prefix {text}: {error}"))?;
             if key_depth.is_some_and(|depth| depth <= folder.components().count()) {
-                return Err(format!("--key-depth has to reach below {folder}, the folder of --files-prefix"));
+                return Err(format!("--key-depth must be greater than the depth of --files-prefix {folder}"));
             }
             Ok(format!("{folder}/"))
         };
         self.files_prefix.iter().flatten().map(checked).collect::<Result<_, _>>().map_err(Failure::Usage)
     }
 
-    /// The templates of `--git-origin`, by prefix.
+    /// Returns the templates of `--git-origin`, by prefix.
     fn other_origins(&self) -> Result<Vec<(String, String)>, Failure> {
         let parse = |text: &String| {
             let parts = text.split_once('=').map(|(prefix, template)| (prefix.to_owned(), template.to_owned()));
             parts.ok_or_else(|| {
-                Failure::Usage("--git-origin is PREFIX=TEMPLATE: git.corp/=https://git.corp/{key}.git".into())
+                Failure::Usage(
+                    "--git-origin expects PREFIX=TEMPLATE, such as git.corp/=https://git.corp/{key}.git".into(),
+                )
             })
         };
         self.git_origin.iter().flatten().map(parse).collect()
     }
 
-    /// How this node connects to origins.
+    /// Reads the credentials and the CA file.
     pub(crate) fn upstream(&self) -> Result<Upstream, Failure> {
         let push = if self.git_push == Some(PushMode::Refuse) { PushPolicy::Refuse } else { PushPolicy::Redirect };
         let symlinks = self.files_symlinks.map(|scope| match scope {
@@ -253,18 +255,18 @@ impl ProviderOptions {
         Ok(credentials.with_ca(&std::fs::read(path).with_context(option)?).with_context(option)?)
     }
 
-    /// The file with the credentials, unless the option has the credentials themselves.
+    /// Returns the file with the credentials, unless the option has the credentials themselves.
     pub(crate) fn credentials_file(&self) -> Option<&Path> {
         self.origin_credentials.as_deref().filter(|text| !are_credentials(text)).map(Path::new)
     }
 
-    /// Whether these options themselves have a password.
+    /// Returns whether any option contains a password.
     pub(crate) fn hold_secret(&self) -> bool {
         [&self.git, &self.files].into_iter().flatten().chain(self.git_origin.iter().flatten()).any(|url| has_user(url))
             || self.origin_credentials.as_deref().is_some_and(are_credentials)
     }
 
-    /// The options without their passwords.
+    /// Returns the options without their passwords.
     pub(crate) fn without_secrets(&self) -> Self {
         let bare = |text: &Option<String>| text.as_deref().map(without_user);
         let origin_credentials = self.origin_credentials.clone().filter(|text| !are_credentials(text));
@@ -272,8 +274,7 @@ impl ProviderOptions {
         Self { git: bare(&self.git), files: bare(&self.files), git_origin, origin_credentials, ..self.clone() }
     }
 
-    /// The options for another process of this program: as variables, for they may have a password,
-    /// and every user can read arguments.
+    /// Converts the options to variables for a child process. Arguments would expose passwords to other users.
     pub(crate) fn to_variables(&self) -> anyhow::Result<Vec<(String, String)>> {
         fn text(value: &Value) -> String {
             match value {
@@ -288,17 +289,17 @@ impl ProviderOptions {
     }
 }
 
-/// Whether `text` has credentials, and is not the name of a file with them.
+/// Returns whether `text` is inline credentials rather than a path.
 pub(crate) fn are_credentials(text: &str) -> bool {
     text.trim().contains(char::is_whitespace) && !Path::new(text).exists()
 }
 
-/// Whether `text` is a URL with a user, and perhaps a password.
+/// Returns whether `text` is a URL with a user, and perhaps a password.
 pub(crate) fn has_user(text: &str) -> bool {
     without_user(text) != text
 }
 
-/// `text` without the part before an `@` in the host of a URL. The user of ssh has no password.
+/// Removes the user information from a URL, except a plain ssh user name.
 pub(crate) fn without_user(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -355,7 +356,7 @@ pub(crate) fn open(
     }
 }
 
-/// This program, even if its file has been replaced meanwhile.
+/// Returns a path to this executable that survives an upgrade of its file.
 fn this_program() -> Option<PathBuf> {
     Some("/proc/self/exe".into()).filter(|link: &PathBuf| link.exists())
 }
@@ -384,7 +385,7 @@ mod tests {
             ..git.clone()
         };
         assert!(matches!(both("/a").origin(), Ok(Origin::Both { folders, .. }) if folders == ["a/"]));
-        for wrong in [
+        for invalid in [
             both("a/../b"),
             ProviderOptions { key_depth: Some(1), ..both("a") },
             ProviderOptions { files: None, ..both("a") },
@@ -392,7 +393,7 @@ mod tests {
             ProviderOptions { files: files.files, ..git.clone() },
             ProviderOptions { key_depth: Some(1), ..git },
         ] {
-            assert!(matches!(wrong.origin(), Err(Failure::Usage(_))));
+            assert!(matches!(invalid.origin(), Err(Failure::Usage(_))));
         }
     }
 

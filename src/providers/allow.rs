@@ -1,5 +1,4 @@
-//! Which keys may be fetched: patterns chosen by the operator, checked before any request to an
-//! origin.
+//! The allow list: patterns for the keys that may be fetched, checked before any request to an origin.
 //!
 //! A pattern is matched against the whole key. `*` stands for any run of characters, slashes
 //! included, and `?` for any single one, so `github.com/org/*` allows everything of an
@@ -12,7 +11,7 @@ use wildmatch::WildMatch;
 
 use crate::{key::Key, provider::UpdateError};
 
-/// The operator's patterns. Without any pattern every key is allowed, which is also the default.
+/// Patterns for the keys that may be fetched. An empty list, the default, allows every key.
 ///
 /// ```
 /// use datad_gossip::{key::Key, providers::AllowList};
@@ -37,7 +36,7 @@ struct Patterns {
 #[derive(Debug, Clone)]
 struct Pattern {
     exact: WildMatch,
-    /// The same pattern without regard to case, to explain why a key does not match.
+    /// The case-insensitive form, used to explain a mismatch.
     loose: WildMatch,
 }
 
@@ -48,8 +47,8 @@ impl Pattern {
 }
 
 impl Patterns {
-    /// Folds the hosts in the patterns if keys begin with one. Only the text before the first slash or wildcard is
-    /// certain to belong to the host, because a wildcard runs across slashes.
+    /// Lowercases the host of each pattern if keys begin with one. A wildcard can span slashes, so only the text before
+    /// the first slash or wildcard counts as the host.
     fn with_hosts(self, with_hosts: bool) -> Self {
         if !with_hosts {
             return self;
@@ -70,80 +69,76 @@ impl AllowList {
         Self::default()
     }
 
-    /// Allows the keys that match one of `patterns`; no patterns at all allow every key.
+    /// Allows the keys that match one of `patterns`. An empty list allows every key.
     pub fn new<P: AsRef<str>>(patterns: impl IntoIterator<Item = P>) -> Self {
         let list = Self::default();
         list.replace(patterns);
         list
     }
 
-    /// Replaces the patterns, also in all clones. Keys that a node already has stay.
+    /// Replaces the patterns in all clones. Keys that are already cached stay.
     pub fn replace<P: AsRef<str>>(&self, patterns: impl IntoIterator<Item = P>) {
         let all: Vec<Pattern> = patterns.into_iter().map(|pattern| Pattern::new(pattern.as_ref())).collect();
         self.0.rcu(|before| Patterns { all: all.clone(), with_hosts: false }.with_hosts(before.with_hosts));
     }
 
-    /// For keys that begin with a host, which is in lower case: patterns may write the host in any
-    /// case.
+    /// Makes the host part of each pattern case-insensitive, for keys that begin with a lowercase host.
     pub(crate) fn with_hosts(self) -> Self {
         self.0.rcu(|before| Patterns::clone(before).with_hosts(true));
         self
     }
 
-    /// The patterns as text.
+    /// Returns the patterns as text.
     #[must_use]
     pub fn patterns(&self) -> Vec<String> {
         self.0.load().all.iter().map(|pattern| pattern.exact.pattern()).collect()
     }
 
-    /// Whether the operator set any pattern.
+    /// Returns whether the operator set any pattern.
     #[must_use]
     pub fn is_restricted(&self) -> bool {
         !self.0.load().all.is_empty()
     }
 
-    /// Whether `key` may be fetched.
+    /// Returns whether `key` may be fetched.
     #[must_use]
     pub fn allows(&self, key: &Key) -> bool {
         let patterns = self.0.load();
         patterns.all.is_empty() || patterns.all.iter().any(|pattern| pattern.exact.matches(key.as_str()))
     }
 
-    /// Whether some key that matches `pattern`, which has the same syntax, may be fetched.
+    /// Returns whether some key that matches `pattern`, which has the same syntax, may be fetched.
     #[must_use]
     pub fn allows_any_of(&self, pattern: &str) -> bool {
         let patterns = self.0.load();
-        patterns.all.is_empty() || patterns.all.iter().any(|allowed| have_common(&allowed.exact.pattern(), pattern))
+        patterns.all.is_empty() || patterns.all.iter().any(|allowed| intersect(&allowed.exact.pattern(), pattern))
     }
 
-    /// [`AllowList::allows`] with the error of an update.
+    /// Checks [`AllowList::allows`] for an update.
     pub(crate) fn check(&self, key: &Key) -> Result<(), UpdateError> {
         if self.allows(key) {
             return Ok(());
         }
         let hint = match self.0.load().all.iter().any(|pattern| pattern.loose.matches(key.as_str())) {
-            true => {
-                "; it would if its capital and small letters were written as in the pattern, so try its usual spelling"
-            }
+            true => "; patterns are case-sensitive, so check its spelling",
             false => "",
         };
         Err(UpdateError::Forbidden(format!("{key} matches none of the allowed patterns{hint}")))
     }
 
-    /// [`AllowList::allows_any_of`] with the error of a pin.
+    /// Checks [`AllowList::allows_any_of`] for a pin.
     pub(crate) fn check_pattern(&self, pattern: &Key) -> Result<(), String> {
         if self.allows_any_of(pattern.as_str()) {
             return Ok(());
         }
-        Err(format!("no key that matches {pattern} matches one of the allowed patterns"))
+        Err(format!("{pattern} is outside the allowed patterns"))
     }
 }
 
-/// Whether a text exists that matches both patterns. Each cell of the table answers that for the
-/// rests of both, so the number of steps is the product of their lengths.
-fn have_common(one: &str, other: &str) -> bool {
+/// Returns whether some string matches both patterns, by dynamic programming over their suffixes.
+fn intersect(one: &str, other: &str) -> bool {
     let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    // The answers for the rest of `one` from the row below on, and each rest of `other`.
+    // The previous row: the results for the next suffix of `one` and each suffix of `other`.
     let mut below = vec![false; other.len() + 1];
     for row in (0..=one.len()).rev() {
         let mut here = vec![false; other.len() + 1];
@@ -204,7 +199,7 @@ mod tests {
             }
             let (first, second) = (WildMatch::new(&one), WildMatch::new(&other));
             let found = texts.iter().any(|text| first.matches(text) && second.matches(text));
-            prop_assert_eq!(have_common(&one, &other), found);
+            prop_assert_eq!(intersect(&one, &other), found);
         }
     }
 
@@ -234,9 +229,9 @@ mod tests {
         for key in ["github.com/Our-Org/x", "gitlab.com/Any", "git.Example/X"] {
             assert_eq!(check(key), Ok(()));
         }
-        assert!(check("github.com/our-org/x").unwrap_err().contains("as in the pattern"));
-        assert!(check("git.example/x").unwrap_err().contains("as in the pattern"), "a wildcard may run into the path");
-        assert!(!check("github.com/other/x").unwrap_err().contains("as in the pattern"));
+        assert!(check("github.com/our-org/x").unwrap_err().contains("case-sensitive"));
+        assert!(check("git.example/x").unwrap_err().contains("case-sensitive"), "a wildcard may run into the path");
+        assert!(!check("github.com/other/x").unwrap_err().contains("case-sensitive"));
         assert!(!allows(&["GitHub.com/*"], "github.com/a"), "elsewhere the first component is any name");
     }
 

@@ -15,9 +15,8 @@ use crate::{
     },
 };
 
-/// Gives the keys with some prefixes to providers of their own, and all other keys to one more, such as files below
-/// `artifacts/` beside git repositories. Each provider gets whole keys and paths. All nodes of a cluster need the same
-/// prefixes.
+/// Routes keys to providers by prefix, for example files below `artifacts/` and git repositories elsewhere. Prefixes
+/// are not stripped from keys or paths. All nodes of a cluster need the same prefixes.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -35,13 +34,13 @@ pub struct ByPrefix {
 }
 
 impl ByPrefix {
-    /// A provider that gives all keys to `others`.
+    /// Creates a provider that routes all keys to `others`.
     #[must_use]
     pub fn new(others: Arc<dyn Provider>) -> Self {
         Self { others, parts: Vec::new() }
     }
 
-    /// The same, with `provider` for the keys that begin with `prefix`, except those with a longer prefix that has its own.
+    /// Routes keys that begin with `prefix` to `provider`. The longest matching prefix wins.
     #[must_use]
     pub fn with(mut self, prefix: impl Into<String>, provider: Arc<dyn Provider>) -> Self {
         self.parts.push((prefix.into(), provider));
@@ -61,13 +60,13 @@ impl ByPrefix {
         Key::from_path(uri.path()).map_or(&self.others, |path| self.of(&path))
     }
 
-    /// `key`, which the provider of `path` has made of it, if it is one of its own.
+    /// Checks that `key` belongs to the same provider as the `path` it was derived from.
     fn checked(&self, path: &str, key: Key) -> Result<Key, KeyError> {
         let has = self.part_of(Key::from_path(path)?.as_str()).map(|(prefix, _)| prefix);
         if has == self.part_of(key.as_str()).map(|(prefix, _)| prefix) {
             return Ok(key);
         }
-        Err(KeyError::Refused(format!("{key} belongs to other data")))
+        Err(KeyError::Refused(format!("{key} is outside the prefix of the requested path")))
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<dyn Provider>> {
@@ -226,7 +225,7 @@ impl Provider for ByPrefix {
         self.of(key).export(key, request).await
     }
 
-    /// The one with the least space left, which is the first that makes this machine full.
+    /// Reports the provider with the least free space, which fills up first.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         let mut fullest: Option<Capacity> = None;
         for provider in self.all() {

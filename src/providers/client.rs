@@ -16,15 +16,15 @@ pub(super) const USER_AGENT: HeaderValue =
 
 /// Returns a client builder with the timeouts, the user agent and the trusted CAs.
 pub(super) fn builder(ca: &OriginCa) -> reqwest::ClientBuilder {
-    choose_crypto();
+    install_crypto_provider();
     let builder =
         reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).user_agent(USER_AGENT);
     let private = ca.certificates().iter().filter_map(|der| reqwest::Certificate::from_der(der).ok());
-    if lacks_authorities() { builder.tls_certs_only(private) } else { builder.tls_certs_merge(private) }
+    if lacks_system_cas() { builder.tls_certs_only(private) } else { builder.tls_certs_merge(private) }
 }
 
 /// Installs ring as the process's rustls provider, unless it has one. Building a client requires it.
-pub(super) fn choose_crypto() {
+pub(super) fn install_crypto_provider() {
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         let _ = rustls::crypto::ring::default_provider().install_default();
     }
@@ -32,9 +32,9 @@ pub(super) fn choose_crypto() {
 
 /// Returns whether the system has no CA certificates, as in many containers. A client that relies on them then fails to build,
 /// even for plain HTTP.
-pub(super) fn lacks_authorities() -> bool {
+pub(super) fn lacks_system_cas() -> bool {
     static LACKS: LazyLock<bool> = LazyLock::new(|| {
-        choose_crypto();
+        install_crypto_provider();
         let lacks = reqwest::Client::builder().build().is_err();
         if lacks {
             tracing::warn!(
@@ -44,8 +44,4 @@ pub(super) fn lacks_authorities() -> bool {
         lacks
     });
     *LACKS
-}
-
-pub(super) fn client() -> reqwest::ClientBuilder {
-    builder(&OriginCa::default())
 }

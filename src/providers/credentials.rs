@@ -1,8 +1,7 @@
-//! The credentials that a node sends to origins, by host, and how it keeps them secret.
+//! Credentials for origins, by host.
 //!
-//! A secret goes to the host that it belongs to and nowhere else. It is never part of a URL, for
-//! URLs end up in arguments, errors and logs, and foreign texts with URLs are [`scrub`]bed before
-//! they are passed on.
+//! A secret is sent only to its own host. It is never part of a URL, because URLs end up in arguments, errors and logs.
+//! Messages from other programs are [`scrub`]bed before they are forwarded.
 
 use std::{fmt, path::Path, sync::Arc};
 
@@ -14,7 +13,7 @@ use url::Url;
 
 use super::{app_key::AppKey, origin_ca::OriginCa};
 
-/// Users and passwords of origins, by host. None by default.
+/// Credentials for origins, by host, and private CAs to trust. Empty by default.
 ///
 /// Clones share them, so that a program can [replace](OriginCredentials::replace) those of a running provider.
 ///
@@ -37,27 +36,27 @@ struct Entry {
     secret: Secret,
 }
 
-/// What is sent to a host.
+/// How the node authenticates to a host.
 #[derive(Clone)]
 pub(crate) enum Secret {
     /// A value for `Authorization`.
     Header(HeaderValue),
     /// A credential helper for git to run.
     Helper(String),
-    /// A token that this GitHub App gets from the host. For git only.
+    /// A GitHub App, which obtains tokens from the host. For git only.
     App(Arc<AppKey>),
 }
 
-/// Credentials that cannot be read. The message has the number of the line, never its content.
+/// Invalid credentials. The message gives the line number, never the content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the credentials cannot be read: {0}")]
+#[error("invalid origin credentials: {0}")]
 pub struct CredentialsError(String);
 
 impl OriginCredentials {
-    /// Reads lines of `HOST USER PASSWORD`, `HOST helper COMMAND` or `HOST app ID FILE`, or a netrc file (`machine HOST
-    /// login USER password PASSWORD`). A host may have a port; without one, it stands for every
-    /// port. `COMMAND` is a value of git's `credential.helper`, and `ID` and `FILE` are the number of a GitHub App and its
-    /// private key, which is read at once; both are for git only. Lines that begin with `#` are comments.
+    /// Parses lines of `HOST USER PASSWORD`, `HOST helper COMMAND` or `HOST app ID FILE`, or a netrc file (`machine
+    /// HOST login USER password PASSWORD`). A host without a port matches every port. `COMMAND` is a value for git's
+    /// `credential.helper`. `ID` and `FILE` are a GitHub App's ID and private key, which is read immediately. Helpers
+    /// and apps apply to git only. Lines that begin with `#` are comments.
     ///
     /// # Errors
     /// A line has none of these forms.
@@ -86,13 +85,12 @@ impl OriginCredentials {
         &self.ca
     }
 
-    /// Takes over the credentials of `other`, also in all clones.
+    /// Replaces the credentials in all clones with those of `other`. The trusted CAs do not change.
     pub fn replace(&self, other: &Self) {
         self.entries.store(other.entries.load_full());
     }
 
-    /// What is sent to the host of `url`. An entry with its port takes precedence over one without
-    /// a port.
+    /// Returns the secret for the host of `url`. An entry with a port takes precedence over one without.
     pub(crate) fn of(&self, url: &Url) -> Option<Secret> {
         let (host, port) = (url.host_str()?, url.port_or_known_default());
         let entries = self.entries.load();
@@ -109,20 +107,21 @@ impl fmt::Debug for OriginCredentials {
 }
 
 fn line((number, line): &(usize, &str)) -> Result<Entry, CredentialsError> {
-    let wrong = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
+    let invalid = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
     let mut parts = line.splitn(3, char::is_whitespace).map(str::trim);
     let (Some(host), Some(user), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(wrong("expected HOST USER PASSWORD, or HOST helper COMMAND"));
+        return Err(invalid("expected HOST USER PASSWORD, or HOST helper COMMAND"));
     };
     let secret = match user {
         "helper" => Secret::Helper(rest.to_owned()),
         "app" => {
-            let (id, file) = rest.split_once(char::is_whitespace).ok_or_else(|| wrong("expected HOST app ID FILE"))?;
-            Secret::App(Arc::new(AppKey::read(id, Path::new(file.trim())).map_err(|reason| wrong(&reason))?))
+            let (id, file) =
+                rest.split_once(char::is_whitespace).ok_or_else(|| invalid("expected HOST app ID FILE"))?;
+            Secret::App(Arc::new(AppKey::read(id, Path::new(file.trim())).map_err(|reason| invalid(&reason))?))
         }
-        _ => Secret::Header(basic(user, rest).map_err(wrong)?),
+        _ => Secret::Header(basic(user, rest).map_err(invalid)?),
     };
-    entry(host, secret).map_err(wrong)
+    entry(host, secret).map_err(invalid)
 }
 
 fn netrc(lines: &[(usize, &str)]) -> Result<Vec<Entry>, CredentialsError> {
@@ -130,27 +129,27 @@ fn netrc(lines: &[(usize, &str)]) -> Result<Vec<Entry>, CredentialsError> {
     let mut machines: Vec<(usize, &str, Option<&str>, Option<&str>)> = Vec::new();
     let mut words = words;
     while let Some((number, word)) = words.next() {
-        let wrong = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
-        let (_, value) = words.next().ok_or_else(|| wrong("a value is missing at the end"))?;
+        let invalid = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
+        let (_, value) = words.next().ok_or_else(|| invalid("a value is missing at the end"))?;
         match (word, machines.last_mut()) {
             ("machine", _) => machines.push((number, value, None, None)),
             ("login", Some(machine)) => machine.2 = Some(value),
             ("password", Some(machine)) => machine.3 = Some(value),
             ("account", Some(_)) => {}
-            _ => return Err(wrong("only machine, login, password and account are allowed")),
+            _ => return Err(invalid("only machine, login, password and account are allowed")),
         }
     }
     let entry = |(number, host, user, password): (usize, &str, Option<&str>, Option<&str>)| {
-        let wrong = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
-        let password = password.ok_or_else(|| wrong("this machine has no password"))?;
-        let secret = Secret::Header(basic(user.unwrap_or_default(), password).map_err(wrong)?);
-        entry(host, secret).map_err(wrong)
+        let invalid = |reason: &str| CredentialsError(format!("line {number}: {reason}"));
+        let password = password.ok_or_else(|| invalid("this machine entry has no password"))?;
+        let secret = Secret::Header(basic(user.unwrap_or_default(), password).map_err(invalid)?);
+        entry(host, secret).map_err(invalid)
     };
     machines.into_iter().map(entry).collect()
 }
 
 fn entry(host: &str, secret: Secret) -> Result<Entry, &'static str> {
-    // Both schemes have a default port, which `Url` leaves out; so the port is read from the text.
+    // `Url` omits a default port, so the port is parsed from the text.
     let url = Url::parse(&format!("http://{host}/")).map_err(|_| "the host is not valid")?;
     let plain = url.username().is_empty() && url.password().is_none() && url.path() == "/" && url.query().is_none();
     let port = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
@@ -160,7 +159,7 @@ fn entry(host: &str, secret: Secret) -> Result<Entry, &'static str> {
     }
 }
 
-/// Takes user and password out of `url`, as a value for `Authorization`.
+/// Removes the user and password from `url`, and returns them as an `Authorization` value.
 ///
 /// # Errors
 /// They are not UTF-8.
@@ -174,10 +173,10 @@ pub(crate) fn take_user(url: &mut Url) -> Result<Option<HeaderValue>, &'static s
     Ok(Some(value))
 }
 
-/// The value that is sent for a user and password.
+/// Builds a Basic `Authorization` value.
 pub(crate) fn basic(user: &str, password: &str) -> Result<HeaderValue, &'static str> {
     if user.contains(':') {
-        return Err("the name of a user must not have a colon");
+        return Err("a user name must not contain a colon");
     }
     let mut headers = HeaderMap::new();
     headers.typed_insert(Authorization::basic(user, password));
@@ -186,8 +185,7 @@ pub(crate) fn basic(user: &str, password: &str) -> Result<HeaderValue, &'static 
     Ok(value)
 }
 
-/// `text` without the possible secrets in its URLs: users and passwords before the host, and
-/// queries, which may be signatures that grant access.
+/// Redacts the user information and the query, which may be a signature, of every URL in `text`.
 pub(crate) fn scrub(text: &str) -> String {
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '<' | '>' | '`');
     let (mut clean, mut rest) = (String::with_capacity(text.len()), text);
@@ -199,7 +197,7 @@ pub(crate) fn scrub(text: &str) -> String {
         clean.push_str(authority.rsplit_once('@').map_or(authority, |(_, host)| host));
         match path.split_once('?') {
             Some((path, query)) => {
-                // The punctuation that closes the sentence around the URL is not a part of it.
+                // Trailing punctuation belongs to the sentence, not to the URL.
                 let closing = query.len() - query.trim_end_matches([')', ',', ';', ':', '.']).len();
                 clean.extend([path, "?...", &query[query.len() - closing..]]);
             }

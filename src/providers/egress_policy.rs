@@ -1,10 +1,8 @@
-//! Which hosts a node connects to on behalf of clients and origins.
+//! SSRF protection: only hosts that the operator configured may resolve to private addresses.
 //!
-//! A host that the operator configured may be anywhere. A host in a key or a redirect comes from
-//! strangers, and may not be this machine or in a private network, where services trust every
-//! client that reaches them: cloud metadata, databases, this node itself. A name is checked by the
-//! addresses that it resolves to, and the node connects to just those, so that the name cannot
-//! change in between. Behind a proxy, the proxy resolves names, and decides.
+//! A host in a key or a redirect is untrusted. It must not be loopback or in a private network, where services such as
+//! cloud metadata trust every client. The node checks the resolved addresses and connects only to those, which defeats
+//! DNS rebinding. If a proxy is configured, it resolves names and must enforce this itself.
 
 use std::{
     error::Error,
@@ -15,14 +13,13 @@ use std::{
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use url::{Host, Url};
 
-/// The only answer about a host that may not be reached: strangers must not learn what is there.
+/// The only reason given for a blocked host, so that clients cannot probe the network.
 pub(crate) const REFUSED: &str = "its host is in a private network";
 
-/// Redirects of one request.
+/// The maximum number of redirects for one request.
 pub(crate) const REDIRECTS_MAX: usize = 5;
 
-/// Words that are a path component of sign-in pages, or the first label of hosts that only serve
-/// those.
+/// Typical path components and first host labels of sign-in pages.
 const SIGN_IN: &[&str] = &[
     "login",
     "log_in",
@@ -46,10 +43,6 @@ pub(crate) fn leads_to_sign_in(from: &Url, to: &Url) -> bool {
     sign_in_words(to).any(|word| sign_in_words(from).all(|requested| requested != word))
 }
 
-pub(crate) fn is_sign_in(url: &Url) -> bool {
-    sign_in_words(url).next().is_some()
-}
-
 fn sign_in_words(url: &Url) -> impl Iterator<Item = &'static str> {
     let parts = url.domain().into_iter().chain(url.path().split('/'));
     let stems = parts.filter_map(|part| part.split(['.', ';']).next());
@@ -57,7 +50,7 @@ fn sign_in_words(url: &Url) -> impl Iterator<Item = &'static str> {
     stems.filter_map(|stem| SIGN_IN.iter().copied().find(|word| stem.eq_ignore_ascii_case(word))).chain(accounts)
 }
 
-/// Whether `ip` is not an address of the public internet.
+/// Returns whether `ip` is not an address of the public internet.
 pub(crate) fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => is_private_v4(ip),
@@ -91,8 +84,7 @@ fn is_private_v6(ip: Ipv6Addr) -> bool {
     local || translated
 }
 
-/// Whether a host, as written, is this machine or a private address. Other names have to be
-/// resolved.
+/// Returns whether a host, as written, is this machine or a private address. Other names have to be resolved.
 pub(crate) fn is_private_host(host: &Host<&str>) -> bool {
     match host {
         Host::Ipv4(ip) => is_private((*ip).into()),
@@ -104,7 +96,7 @@ pub(crate) fn is_private_host(host: &Host<&str>) -> bool {
     }
 }
 
-/// The addresses of `host`, all of which are public.
+/// Resolves `host`, and checks that all its addresses are public.
 ///
 /// # Errors
 /// [`io::ErrorKind::PermissionDenied`] if one is not public; otherwise the name cannot be resolved.
@@ -113,15 +105,14 @@ pub(crate) async fn public_addresses(host: &str, port: u16) -> io::Result<Vec<So
     if found.is_empty() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    // A name with both kinds of addresses is an attack.
+    // One private address is enough to reject the name.
     if found.iter().any(|address| is_private(address.ip())) {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, REFUSED));
     }
     Ok(found)
 }
 
-/// Whether a request to `url` goes through a proxy of the environment, which resolves the name
-/// itself.
+/// Returns whether a request to `url` goes through a proxy of the environment, which resolves the name itself.
 pub(crate) fn is_proxied(url: &Url) -> bool {
     is_proxied_by(url, |name| std::env::var(name).ok())
 }
@@ -146,20 +137,20 @@ fn is_excepted(host: &str, list: &str) -> bool {
     })
 }
 
-/// Whether a redirect `from` one URL leads `to` the same host: its name, and its port or, from HTTP
-/// to HTTPS, that of HTTPS. Credentials of the host may go there.
+/// Returns whether a redirect stays on the same scheme, host and port, or only upgrades to HTTPS. Credentials may
+/// follow such a redirect.
 pub(crate) fn is_same_host(from: &Url, to: &Url) -> bool {
     let port = |url: &Url| url.port_or_known_default();
     let upgraded = from.scheme() == "http" && to.scheme() == "https" && to.port().is_none();
     from.host() == to.host() && ((from.scheme() == to.scheme() && port(from) == port(to)) || upgraded)
 }
 
-/// Why a request that came to `from` may not go on to `to`, if it may not. `origin` is where it began, and `private`
-/// whether the operator allows private networks.
+/// Returns the reason why a redirect must not be followed, if any. `origin` is the configured URL, and `private` allows
+/// private networks.
 pub(crate) fn redirect_refusal(from: &Url, to: &Url, origin: &Url, private: bool) -> Option<&'static str> {
     let is_origins = |url: &Url| url == origin || is_same_host(origin, url);
     if from.scheme() == "https" && to.scheme() != "https" {
-        return Some("it redirects from HTTPS to something else");
+        return Some("it redirects from HTTPS to an insecure scheme");
     }
     if private || is_origins(to) {
         return None;

@@ -1,10 +1,7 @@
-//! Keys and their bytes in RAM: the provider of tests, examples and the simulator.
+//! An in-memory provider for tests, examples and the simulator.
 //!
-//! It touches no clock, no disk and no thread, and keeps everything in order, so a simulated
-//! cluster of such nodes behaves the same in every run. It has controls for tests (losing a key
-//! without the node's knowledge, failing to serve) and counters (requests to the origin, copies
-//! from peers). A [`Memory`] is a handle: clones share the same bytes, so a test keeps one while
-//! the node owns the other.
+//! It is deterministic: it uses no clock, disk or thread. Tests can inject faults and read counters. Clones of a
+//! [`Memory`] share their state, so a test can keep one while the node owns another.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +21,7 @@ use futures::{
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 
-use super::{there_is, version_of};
+use super::{exists_at_origin, version_of};
 use crate::{
     key::{Key, NodeName},
     provider::{
@@ -33,15 +30,13 @@ use crate::{
     },
 };
 
-/// Longest value that is copied from a peer, in bytes: values live in RAM, and a peer may not fill
-/// it.
+/// The size limit of a value from a peer, which protects this node's memory.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// The source of a key's bytes when no peer has them. Every `Fn(Key) -> impl Future` with the right
-/// output is one.
+/// Produces the bytes of a key that no peer has. Implemented for every `Fn(Key) -> impl Future` with the right output.
 #[async_trait]
 pub trait Origin: Send + Sync + 'static {
-    /// The bytes of `key`.
+    /// Returns the bytes of `key`.
     ///
     /// # Errors
     /// The error with which the update fails.
@@ -59,7 +54,7 @@ where
     }
 }
 
-/// A provider in RAM; see the module.
+/// An in-memory provider for tests, examples and simulation. Clones share their state.
 #[derive(Clone)]
 pub struct Memory {
     origin: Arc<dyn Origin>,
@@ -67,7 +62,7 @@ pub struct Memory {
 }
 
 impl fmt::Debug for Memory {
-    /// Leaves out the keys, of which there may be many.
+    /// Omits the keys, which may be many.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Memory").finish_non_exhaustive()
     }
@@ -80,7 +75,7 @@ struct State {
     origin_asks: BTreeMap<Key, u64>,
     peer_copies: u64,
     serve_failure: Option<String>,
-    /// The most bytes that may be held.
+    /// The capacity in bytes.
     limit: Option<u64>,
 }
 
@@ -89,7 +84,7 @@ impl State {
         self.held.values().map(|bytes| bytes.len() as u64).sum()
     }
 
-    /// Holds `bytes` for `key`, if there is space for them. Returns the previous bytes.
+    /// Stores `bytes` if they fit, and returns the previous value.
     fn hold(&mut self, key: &Key, bytes: Bytes) -> Result<Option<Bytes>, UpdateError> {
         if let Some(limit) = self.limit {
             let replaced = self.held.get(key).map_or(0, Bytes::len) as u64;
@@ -102,28 +97,27 @@ impl State {
 }
 
 impl Default for Memory {
-    /// A memory whose origin has no keys.
+    /// Creates a provider whose origin has no keys.
     fn default() -> Self {
         Self::new(|_: Key| async { Err(UpdateError::NotFound) })
     }
 }
 
 impl Memory {
-    /// An empty memory that asks `origin` for keys that no peer has.
+    /// Creates an empty provider that fetches from `origin`.
     #[must_use]
     pub fn new(origin: impl Origin) -> Self {
         Self { origin: Arc::new(origin), state: Arc::default() }
     }
 
-    /// Adds a key as if it had been there before the node started. A node that already runs does
-    /// not notice.
+    /// Adds a key without notifying the node. Call this before the node starts.
     pub fn insert(&self, key: Key, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
         let version = DataVersion::of_unknown_age(&bytes);
         self.insert_version(key, bytes, version);
     }
 
-    /// The same, with the version of the bytes.
+    /// Adds a key like [`Memory::insert`], with a version.
     pub fn insert_version(&self, key: Key, bytes: impl Into<Bytes>, version: DataVersion) {
         let mut state = self.state();
         state.versions.insert(key.clone(), version);
@@ -147,31 +141,31 @@ impl Memory {
         self.state().limit = bytes;
     }
 
-    /// The bytes held for `key`.
+    /// Returns the bytes held for `key`.
     #[must_use]
     pub fn bytes(&self, key: &Key) -> Option<Bytes> {
         self.state().held.get(key).cloned()
     }
 
-    /// How many keys are held.
+    /// Returns the number of keys.
     #[must_use]
     pub fn held(&self) -> usize {
         self.state().held.len()
     }
 
-    /// The number of requests to the origin for all keys together, whatever the result.
+    /// Returns the number of requests to the origin for all keys together, whatever the result.
     #[must_use]
     pub fn origin_asks(&self) -> u64 {
         self.state().origin_asks.values().sum()
     }
 
-    /// The number of requests to the origin for `key`, whatever the result.
+    /// Returns the number of requests to the origin for `key`, whatever the result.
     #[must_use]
     pub fn origin_asks_for(&self, key: &Key) -> u64 {
         self.state().origin_asks.get(key).copied().unwrap_or(0)
     }
 
-    /// The number of updates that copied from a peer.
+    /// Returns the number of updates that copied from a peer.
     #[must_use]
     pub fn peer_copies(&self) -> u64 {
         self.state().peer_copies
@@ -197,14 +191,14 @@ impl Memory {
                 Err(reason) => reasons.push(format!("{peer}: {reason}")),
             }
         }
-        Err(UpdateError::Unavailable(format!("no peer could be copied from: {}", reasons.join("; "))))
+        Err(UpdateError::Unavailable(format!("cannot copy from any peer: {}", reasons.join("; "))))
     }
 }
 
 async fn copy(key: &Key, peer: &NodeName, context: &UpdateContext) -> Result<Bytes, BoxError> {
     let response = context.fetch(peer, key, Request::new(empty())).await?;
     if response.status() != StatusCode::OK {
-        return Err(format!("answered {}", response.status()).into());
+        return Err(format!("responded with {}", response.status()).into());
     }
     let (mut body, mut bytes) = (response.into_body(), BytesMut::new());
     while let Some(frame) = body.frame().await {
@@ -224,7 +218,7 @@ impl Provider for Memory {
 
     /// Fetches the key, which counts as a request to the origin.
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
-        there_is(self.fetch_from_origin(key.clone()).await)
+        exists_at_origin(self.fetch_from_origin(key.clone()).await)
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {

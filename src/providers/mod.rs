@@ -1,19 +1,18 @@
-//! The providers in this crate, each a [`Provider`](crate::provider::Provider):
+//! The built-in implementations of [`Provider`](crate::provider::Provider):
 //!
 //! | provider | a key is | held as |
 //! | --- | --- | --- |
 //! | [`Git`] | a repository | a bare mirror, served by git's own `http-backend` |
-//! | | or an object of Git LFS | a checksummed copy |
+//! | | or an LFS object | a checksummed copy |
 //! | [`Files`] | an object, or all objects below a prefix | checksummed copies and a manifest |
-//! | [`Exec`] | whatever a program makes of it | in the program's own form |
+//! | [`Exec`] | defined by an external program | in the program's own form |
 //! | [`Memory`] | some bytes | in RAM; for tests, examples and simulation |
-//! | [`ByPrefix`] | what one of several providers makes of it | as that one holds it |
+//! | [`ByPrefix`] | defined by the provider of its prefix | as that one holds it |
 //!
-//! The operator chooses which keys may be fetched at all, with an [`AllowList`], and what is sent
-//! to origins, with [`OriginCredentials`].
+//! An [`AllowList`] restricts which keys may be fetched, and [`OriginCredentials`] authenticate the node to origins.
 //!
-//! `key_store` defines the layout on disk: a key is named by its hash, so it never becomes a path,
-//! and `a` and `a/b` can both be held. `versions` keeps the version of its data beside it.
+//! Internally, `key_store` and `versions` define the layout on disk, and `origin_error` classifies the errors of all
+//! origins.
 
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod allow;
@@ -34,8 +33,6 @@ pub mod files;
 pub mod git;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod key_store;
-#[cfg(any(feature = "files", feature = "git"))]
-mod later;
 mod memory;
 #[cfg(any(feature = "files", feature = "git"))]
 mod origin_ca;
@@ -50,8 +47,6 @@ mod testing;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod versions;
 
-#[cfg(any(feature = "files", feature = "git"))]
-use self::{egress_policy as reach, exists_at_origin as there_is};
 use sha2::{Digest, Sha256};
 
 use crate::provider::UpdateError;
@@ -69,12 +64,12 @@ pub use files::{Files, FilesConfig, FilesError};
 pub use git::{Git, GitConfig, GitError};
 pub use memory::{Memory, Origin};
 
-/// Whether the origin has the key, according to its answer.
+/// Converts the result of a probe into that of `Provider::is_at_origin`.
 ///
 /// # Errors
-/// The answer does not tell.
-fn exists_at_origin<T>(answer: Result<T, UpdateError>) -> Result<Option<bool>, UpdateError> {
-    match answer {
+/// The probe was inconclusive.
+fn exists_at_origin<T>(result: Result<T, UpdateError>) -> Result<Option<bool>, UpdateError> {
+    match result {
         Ok(_) => Ok(Some(true)),
         Err(UpdateError::NotFound) => Ok(Some(false)),
         Err(UpdateError::Forbidden(_)) => Ok(None),
@@ -82,8 +77,8 @@ fn exists_at_origin<T>(answer: Result<T, UpdateError>) -> Result<Option<bool>, U
     }
 }
 
-/// A short name of `data` for [`Description::version`](crate::provider::Description): 48 bits of
-/// its SHA-256, enough to tell the few versions apart that replicas of one key may have.
+/// Returns a short digest for [`Description::version`](crate::provider::Description). 48 bits of SHA-256 are enough to
+/// distinguish the versions of one key.
 fn version_of(data: &[u8]) -> String {
     hex::encode(&Sha256::digest(data)[..6])
 }

@@ -46,11 +46,6 @@ impl OriginError {
         Self::classify(responded(url, status), status, headers)
     }
 
-    /// Returns the rate limit that a response reports, if any.
-    pub(crate) fn rate_limit(url: &Url, status: StatusCode, headers: &HeaderMap) -> Option<Self> {
-        backoff(status, headers).map(|after| Self::RateLimited { reason: responded(url, status), after })
-    }
-
     /// Classifies an S3 response, whose error code may contradict its status. Unknown codes are not quoted.
     #[cfg(feature = "files")]
     pub(crate) fn from_s3_response(url: &Url, status: StatusCode, headers: &HeaderMap, code: &str) -> Self {

@@ -1,4 +1,4 @@
-//! What the tests of several providers share.
+//! Helpers for the tests of providers.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The settings of a provider that is a program.
+//! Settings and setup errors of the exec provider.
 
 use std::{io, path::PathBuf};
 
@@ -8,23 +8,23 @@ use crate::providers::AllowList;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ExecConfig {
-    /// The program: a path, or a name that is looked for in `PATH`.
+    /// The program: a path, or a name to look up in `PATH`.
     pub program: PathBuf,
-    /// The folder in which the program runs; created if needed. Each node has its own.
+    /// The program's working directory, created if needed. Each node needs its own.
     pub folder: PathBuf,
-    /// Where the data is: a folder, `http://127.0.0.1:PORT/`, or `unix:` and the path of a socket. Relative paths begin
-    /// at `folder`, which is the default.
+    /// Where the data is served from: a folder, `http://127.0.0.1:PORT/`, or `unix:SOCKET`. Paths are relative to
+    /// `folder`, which is also the default.
     pub data_url: String,
-    /// How many leading components of a path are its key; by default, all.
+    /// The number of leading path components that form a key. All by default.
     pub key_depth: Option<usize>,
     /// The keys that may be fetched.
     pub allow: AllowList,
-    /// A program that ends the others when this process is gone: see [`GitConfig`](crate::providers::GitConfig).
+    /// A supervisor that kills child processes when this process dies; see [`GitConfig`](crate::providers::GitConfig).
     pub supervisor: Option<PathBuf>,
 }
 
 impl ExecConfig {
-    /// The settings for this program, with defaults for the rest.
+    /// Creates the default settings for this program.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>, folder: impl Into<PathBuf>) -> Self {
         Self {
@@ -42,27 +42,27 @@ impl ExecConfig {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExecError {
-    /// There is no such program, or it may not be executed.
-    #[error("{} is not a program that can be run: {reason}", program.display())]
+    /// The program does not exist or is not executable.
+    #[error("cannot run {}: {reason}", program.display())]
     Program {
         /// The program as configured.
         program: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// The folder cannot be used.
-    #[error("the folder {} cannot be used", folder.display())]
+    #[error("cannot use the folder {}", folder.display())]
     Folder {
         /// The folder.
         folder: PathBuf,
-        /// What is wrong.
+        /// The cause.
         #[source]
         error: io::Error,
     },
-    /// The place of the data is none of those that are supported.
-    #[error("the data cannot be served from {0}: give a folder, http://127.0.0.1:PORT/, or unix:/path/to/socket")]
+    /// The data URL has an unsupported form.
+    #[error("invalid data URL {0}: expected a folder, http://127.0.0.1:PORT/, or unix:/path/to/socket")]
     DataUrl(String),
-    /// A key has at least one component.
-    #[error("a key depth of 0 leaves no key")]
+    /// The key depth is zero.
+    #[error("the key depth must be at least 1")]
     KeyDepth,
 }

@@ -1,4 +1,4 @@
-//! Where the data that the program keeps is served from.
+//! Serves the program's data from its folder or its HTTP server.
 
 use std::{
     io,
@@ -25,17 +25,17 @@ use crate::{
     provider::{Body, ServeError, body, full},
 };
 
-/// The place of the data.
+/// The location of the data.
 #[derive(Debug)]
 pub(super) enum Data {
     /// A folder, with each key at its own path.
     Folder(PathBuf),
-    /// An HTTP server of the program, or of another one, and what its paths begin with.
+    /// An HTTP server, and the base of its URLs.
     Server { send: BoxCloneSyncService<Request<Body>, Response<Incoming>, BoxError>, base: String },
 }
 
 impl Data {
-    /// The place that `text` names; relative paths begin at `folder`.
+    /// Parses a data URL. Paths are relative to `folder`.
     pub(super) fn at(text: &str, folder: &Path) -> Result<Self, ExecError> {
         let wrong = || ExecError::DataUrl(text.to_owned());
         if let Some(socket) = text.strip_prefix("unix:") {
@@ -59,11 +59,11 @@ impl Data {
         Self::Server { send: BoxCloneSyncService::new(client.map_err(BoxError::from)), base }
     }
 
-    /// Answers a request.
+    /// Responds to a request.
     ///
     /// # Errors
-    /// This machine lacks something for the moment, or the server does not answer.
-    pub(super) async fn answer(&self, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+    /// This machine is short of resources, or the server does not respond.
+    pub(super) async fn respond(&self, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         match self {
             Self::Folder(_) if is_hidden(request.uri()) => Ok(not_found()),
             Self::Folder(folder) => {
@@ -79,9 +79,9 @@ impl Data {
                 hop::strip(&mut parts.headers);
                 parts.headers.remove(header::HOST);
                 let sent = send.clone().oneshot(Request::from_parts(parts, content)).await;
-                // Nothing is wrong with the key: other nodes may answer for it meanwhile.
+                // The key is not damaged, and other holders can serve it in the meantime.
                 let mut response =
-                    sent.map_err(|error| ServeError::shortage(format!("{base} does not answer: {error}")))?;
+                    sent.map_err(|error| ServeError::shortage(format!("request to {base} failed: {error}")))?;
                 hop::strip(response.headers_mut());
                 Ok(response.map(body))
             }
@@ -89,7 +89,8 @@ impl Data {
     }
 }
 
-/// Names that begin with a dot are for the program alone: what it has not finished, for instance.
+/// Returns whether a component begins with a dot. Such names are private to the program, for example unfinished
+/// downloads.
 fn is_hidden(uri: &Uri) -> bool {
     Key::from_path(uri.path()).is_ok_and(|path| path.components().any(|name| name.starts_with('.')))
 }

@@ -1,15 +1,14 @@
-//! A program of the operator's as a data source: it fetches and keeps the keys, in any language.
+//! A provider that delegates fetching and storage to an external program, written in any language.
 //!
 //! ```text
-//!   PROGRAM has KEY        status 0: it is on this machine; 1: it is not
-//!   PROGRAM keys           prints the keys that are, a line each
-//!   PROGRAM update KEY     fetches it, or brings it up to date
+//!   PROGRAM has KEY        exits with 0 if the key is held, otherwise with 1
+//!   PROGRAM keys           prints the held keys, one per line
+//!   PROGRAM update KEY     fetches or refreshes it
 //!   PROGRAM remove KEY     deletes it
 //!   PROGRAM describe KEY   prints `version TEXT` and `bytes N`, or ends with status 64
 //! ```
 //!
-//! Clients get the data from the folder in which the program keeps it, or from the program's own HTTP server.
-//! `docs/exec.md` has all rules, for authors of such programs.
+//! Data is served from the program's folder or from its HTTP server. `docs/exec.md` specifies the protocol.
 //!
 //! | file | concern |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Calling the program.
+//! Runs the external program.
 
 use std::{
     env,
@@ -25,47 +25,47 @@ use crate::{
     providers::programs::{FairQueue, Group, Requester, Supervisor},
 };
 
-/// Short calls at once: whether a key is there, and what it is.
+/// The concurrency limit for short calls, such as `has` and `describe`.
 const SHORT_CALLS_MAX: usize = 16;
-/// How many of these requests of clients cause at once. The node itself always has some.
+/// The share of that limit that client requests may use. The rest is reserved for the node.
 const SHORT_CALLS_FOR_CLIENTS: usize = 12;
-/// How long such a call may take: one that hangs would keep its place for ever.
+/// Keeps a hanging call from holding its permit forever.
 const SHORT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// What is kept of each output. An answer is a few lines, and of a complaint the end matters.
+/// How much of the end of stdout and of stderr is kept.
 const OUTPUT_BYTES_KEPT: usize = 16 << 10;
-/// What is read at once.
+/// The size of the read buffer.
 const PART_BYTES: usize = 8 << 10;
-/// The variables of this process that begin so are not for others: some are secrets.
+/// Variables with this prefix are withheld from the program, because some are secrets.
 const OWN_VARIABLES: &str = "DATAD_";
 
-/// The program, and where it runs.
+/// The program and its working directory.
 #[derive(Debug)]
 pub(super) struct Program {
     path: PathBuf,
     folder: PathBuf,
     supervisor: Option<Supervisor>,
-    turns: Semaphore,
+    permits: Semaphore,
     clients: FairQueue,
 }
 
-/// How a call ended.
+/// The result of a call.
 #[derive(Debug)]
-pub(super) struct Ended {
-    /// The exit status; `None`: a signal ended it.
+pub(super) struct Exit {
+    /// The exit status, or `None` after a signal.
     pub(super) status: Option<i32>,
     output: String,
-    complaint: String,
+    errors: String,
 }
 
-impl Ended {
-    /// The value in the line `NAME VALUE` of the output.
-    pub(super) fn said(&self, name: &str) -> Option<&str> {
+impl Exit {
+    /// Returns the value in the line `NAME VALUE` of the output.
+    pub(super) fn value(&self, name: &str) -> Option<&str> {
         self.output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map(str::trim)
     }
 
-    /// Why it failed: the last line of its complaints, or how it ended.
+    /// Returns the last line of stderr, or else the exit status.
     pub(super) fn reason(&self) -> String {
-        let last = self.complaint.lines().map(str::trim).rfind(|line| !line.is_empty());
+        let last = self.errors.lines().map(str::trim).rfind(|line| !line.is_empty());
         let status = || self.status.map_or("a signal".to_owned(), |status| format!("status {status}"));
         last.map_or_else(|| format!("the program ended with {}", status()), str::to_owned)
     }
@@ -73,12 +73,12 @@ impl Ended {
 
 impl Program {
     pub(super) fn new(config: &ExecConfig, folder: PathBuf) -> Result<Self, ExecError> {
-        let wrong = |reason: String| ExecError::Program { program: config.program.clone(), reason };
-        let path = found(&config.program).map_err(wrong)?;
+        let invalid = |reason: String| ExecError::Program { program: config.program.clone(), reason };
+        let path = found(&config.program).map_err(invalid)?;
         let supervisor = config.supervisor.clone().map(Supervisor::new).transpose();
-        let supervisor = supervisor.map_err(|error| wrong(error.to_string()))?;
-        let (turns, clients) = (Semaphore::new(SHORT_CALLS_MAX), FairQueue::new(SHORT_CALLS_FOR_CLIENTS));
-        Ok(Self { path, folder, supervisor, turns, clients })
+        let supervisor = supervisor.map_err(|error| invalid(error.to_string()))?;
+        let (permits, clients) = (Semaphore::new(SHORT_CALLS_MAX), FairQueue::new(SHORT_CALLS_FOR_CLIENTS));
+        Ok(Self { path, folder, supervisor, permits, clients })
     }
 
     fn start(&self, command: &str, key: Option<&Key>, variables: &[(&str, String)]) -> io::Result<Group> {
@@ -97,8 +97,8 @@ impl Program {
         Group::spawn(&mut process)
     }
 
-    /// Calls the program and waits for its end; `heard` gets the length of what it prints. Dropping the future kills
-    /// it, with all that it started.
+    /// Runs the program to completion, and reports the length of its output to `on_output`. Dropping the future kills
+    /// its process group.
     ///
     /// # Errors
     /// It cannot be run.
@@ -107,58 +107,58 @@ impl Program {
         command: &str,
         key: &Key,
         variables: &[(&str, String)],
-        heard: impl Fn(usize),
-    ) -> io::Result<Ended> {
+        on_output: impl Fn(usize),
+    ) -> io::Result<Exit> {
         let mut group = self.start(command, Some(key), variables)?;
         let stdout = group.child.stdout.take().expect("it is piped");
         let stderr = group.child.stderr.take().expect("it is piped");
-        let (output, complaint, status) =
-            tokio::try_join!(end_of(stdout, &heard), end_of(stderr, &heard), group.wait())?;
-        Ok(Ended { status: status.code(), output, complaint })
+        let (output, errors, status) =
+            tokio::try_join!(read_tail(stdout, &on_output), read_tail(stderr, &on_output), group.wait())?;
+        Ok(Exit { status: status.code(), output, errors })
     }
 
-    /// A short call, one of few at a time.
+    /// Runs a short call, within the concurrency limit and the timeout.
     ///
     /// # Errors
     /// It cannot be run.
-    pub(super) async fn ask(&self, command: &str, key: &Key) -> io::Result<Ended> {
-        let _turn = self.turns.acquire().await.map_err(io::Error::other)?;
-        let ended = tokio::time::timeout(SHORT_CALL_TIMEOUT, self.call(command, key, &[], |_| ())).await;
-        ended.unwrap_or_else(|_| Err(io::Error::other(format!("`{command}` has not ended within a minute"))))
+    pub(super) async fn short_call(&self, command: &str, key: &Key) -> io::Result<Exit> {
+        let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
+        let exit = tokio::time::timeout(SHORT_CALL_TIMEOUT, self.call(command, key, &[], |_| ())).await;
+        exit.unwrap_or_else(|_| Err(io::Error::other(format!("`{command}` timed out after {SHORT_CALL_TIMEOUT:?}"))))
     }
 
-    /// A short call for a request of `client`, which leaves turns to others.
+    /// Runs a short call for `client`, queued fairly among clients.
     ///
     /// # Errors
-    /// It cannot be run, or this client alone has too many.
-    pub(super) async fn ask_for(
+    /// The program cannot be run, or this client has too many calls.
+    pub(super) async fn short_call_for(
         &self,
         client: Option<HeaderValue>,
         command: &str,
         key: &Key,
-    ) -> Result<Ended, ServeError> {
-        let _turn = self.clients.take(Requester { client, key_dir: key.as_str().into() }).await?;
-        Ok(self.ask(command, key).await?)
+    ) -> Result<Exit, ServeError> {
+        let _permit = self.clients.take(Requester { client, key_dir: key.as_str().into() }).await?;
+        Ok(self.short_call(command, key).await?)
     }
 
-    /// The keys that the program prints, as it does. The last item is an error if it fails.
+    /// Streams the keys that the program prints. If it fails, the last item is an error.
     pub(super) fn keys(&self) -> impl stream::Stream<Item = Result<Key, ProviderError>> + Send + '_ {
         let lines = async move {
             let mut group = self.start("keys", None, &[])?;
             let stdout = group.child.stdout.take().expect("it is piped");
             let mut stderr = group.child.stderr.take().expect("it is piped");
-            // Nobody waits for its complaints, and a full pipe would stop it.
-            let complaints = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+            // Drain stderr, because a full pipe would block the program.
+            let drain = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
                 let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
             }));
-            Ok::<_, ProviderError>((BufReader::new(stdout), group, complaints))
+            Ok::<_, ProviderError>((BufReader::new(stdout), group, drain))
         };
         let each = |started: Result<(BufReader<_>, Group, _), ProviderError>| match started {
             Err(error) => stream::once(std::future::ready(Err(error))).left_stream(),
             Ok(started) => stream::unfold(Some(started), |started| async {
-                let (mut stdout, mut group, complaints) = started?;
+                let (mut stdout, mut group, drain) = started?;
                 match line(&mut stdout).await {
-                    Ok(Some(line)) => Some((line, Some((stdout, group, complaints)))),
+                    Ok(Some(line)) => Some((line, Some((stdout, group, drain)))),
                     Ok(None) => match group.wait().await {
                         Ok(status) if status.success() => None,
                         Ok(status) => Some((Err(ProviderError::new(format!("`keys` ended with {status}"))), None)),
@@ -173,7 +173,7 @@ impl Program {
     }
 }
 
-/// The next key; `None` at the end of the output.
+/// Returns the next key, or `None` at the end of the output.
 async fn line(output: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Option<Result<Key, ProviderError>>> {
     let (mut line, most) = (Vec::new(), KEY_BYTES_MAX + 1);
     if output.take(most as u64).read_until(b'\n', &mut line).await? == 0 {
@@ -188,20 +188,20 @@ async fn line(output: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Option<
 }
 
 /// Reads `output` to its end, and keeps the last part.
-async fn end_of(mut output: impl AsyncRead + Unpin, heard: impl Fn(usize)) -> io::Result<String> {
+async fn read_tail(mut output: impl AsyncRead + Unpin, on_output: impl Fn(usize)) -> io::Result<String> {
     let (mut kept, mut part) = (Vec::new(), vec![0; PART_BYTES]);
     loop {
         let read = output.read(&mut part).await?;
         if read == 0 {
             return Ok(String::from_utf8_lossy(&kept).into_owned());
         }
-        heard(read);
+        on_output(read);
         kept.extend_from_slice(&part[..read]);
         kept.drain(..kept.len().saturating_sub(OUTPUT_BYTES_KEPT));
     }
 }
 
-/// The absolute path of `program`, which runs in another folder than this process.
+/// Resolves `program` to an absolute path, because it runs in another working directory.
 fn found(program: &Path) -> Result<PathBuf, String> {
     let may_run =
         |path: &PathBuf| path.metadata().is_ok_and(|about| about.is_file() && about.permissions().mode() & 0o111 != 0);
@@ -212,5 +212,5 @@ fn found(program: &Path) -> Result<PathBuf, String> {
     }
     let places = env::var_os("PATH").unwrap_or_default();
     let place = env::split_paths(OsStr::new(&places)).map(|place| place.join(program)).find(may_run);
-    place.ok_or_else(|| "there is none with this name in PATH; write ./NAME for one in this folder".to_owned())
+    place.ok_or_else(|| "not found in PATH; use ./NAME for a program in the current directory".to_owned())
 }

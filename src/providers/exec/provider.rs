@@ -1,4 +1,4 @@
-//! The `Provider` interface of a program.
+//! Implements `Provider` for an external program.
 
 use std::{io, path::Path, time::Duration};
 
@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode};
 use super::{
     config::{ExecConfig, ExecError},
     data::Data,
-    program::{Ended, Program},
+    program::{Exit, Program},
 };
 use crate::{
     durable::Durable,
@@ -25,9 +25,9 @@ use crate::{
     },
 };
 
-/// Statuses of the program, besides 0 for success.
+/// The program's exit statuses, other than 0 for success.
 mod status {
-    /// Of `has`: the key is not here.
+    /// From `has`: the key is not held.
     pub(super) const ABSENT: i32 = 1;
     /// The key may not be fetched, as 403 in HTTP.
     pub(super) const FORBIDDEN: i32 = 43;
@@ -39,10 +39,10 @@ mod status {
     pub(super) const LATER: i32 = 75;
 }
 
-/// When the origin is asked again, if the program names no time.
+/// The backoff if the program prints no `retry-after`.
 const LATER: Duration = Duration::from_secs(60);
 
-/// A program as a provider; see the module.
+/// A provider backed by an external program; see the [module](super).
 ///
 /// ```no_run
 /// use datad_gossip::providers::{Exec, ExecConfig};
@@ -62,7 +62,7 @@ pub struct Exec {
 }
 
 impl Exec {
-    /// Checks the configuration, and makes the folder. Blocks for a moment.
+    /// Validates the settings and creates the folder. Blocks.
     ///
     /// # Errors
     /// See [`ExecError`].
@@ -82,8 +82,8 @@ impl Exec {
         Ok(Self { program, data, key_depth: config.key_depth, allow: config.allow, durable })
     }
 
-    /// Calls `update`, which copies from the peer at `peer` if that is given.
-    async fn bring(&self, key: &Key, peer: Option<String>, context: &UpdateContext) -> Result<(), UpdateError> {
+    /// Runs `update`, which copies from the URL `peer` if there is one.
+    async fn run_update(&self, key: &Key, peer: Option<String>, context: &UpdateContext) -> Result<(), UpdateError> {
         let reason = match context.reason() {
             UpdateReason::Request => "request",
             UpdateReason::Repair => "repair",
@@ -92,9 +92,9 @@ impl Exec {
         };
         let mut variables = vec![("DATAD_REASON", reason.to_owned())];
         variables.extend(peer.map(|url| ("DATAD_PEER_URL", url)));
-        let ended = self.program.call("update", key, &variables, |_| context.note_work()).await?;
-        outcome(&ended)?;
-        match ended.said("changed") {
+        let exit = self.program.call("update", key, &variables, |_| context.note_work()).await?;
+        outcome(&exit)?;
+        match exit.value("changed") {
             Some("yes") => context.report_changed(true),
             Some("no") => context.report_changed(false),
             _ => {}
@@ -105,38 +105,36 @@ impl Exec {
         }
         match self.has(key).await {
             Ok(true) => Ok(()),
-            Ok(false) => {
-                Err(UpdateError::Failed("`update` reports success, but `has` denies that the key is here".into()))
-            }
+            Ok(false) => Err(UpdateError::Failed("`update` succeeded, but `has` reports the key as absent".into())),
             Err(error) => Err(UpdateError::Failed(error.to_string())),
         }
     }
 }
 
-/// Whether `update` succeeded.
-fn outcome(ended: &Ended) -> Result<(), UpdateError> {
-    match ended.status {
+/// Interprets the exit status of `update`.
+fn outcome(exit: &Exit) -> Result<(), UpdateError> {
+    match exit.status {
         Some(0) => Ok(()),
         Some(status::NOT_FOUND) => Err(UpdateError::NotFound),
-        Some(status::FORBIDDEN) => Err(UpdateError::Forbidden(ended.reason())),
+        Some(status::FORBIDDEN) => Err(UpdateError::Forbidden(exit.reason())),
         Some(status::LATER) => {
-            let after = ended.said("retry-after").and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
-            Err(UpdateError::Later { reason: ended.reason(), after: after.unwrap_or(LATER) })
+            let after = exit.value("retry-after").and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
+            Err(UpdateError::Later { reason: exit.reason(), after: after.unwrap_or(LATER) })
         }
-        _ => Err(UpdateError::Failed(ended.reason())),
+        _ => Err(UpdateError::Failed(exit.reason())),
     }
 }
 
-/// What `has` says.
-fn is_there(ended: &Ended) -> Result<bool, ProviderError> {
-    match ended.status {
+/// Interprets the exit status of `has`.
+fn is_held(exit: &Exit) -> Result<bool, ProviderError> {
+    match exit.status {
         Some(0) => Ok(true),
         Some(status::ABSENT) => Ok(false),
-        _ => Err(ProviderError::new(format!("`has` failed: {}", ended.reason()))),
+        _ => Err(ProviderError::new(format!("`has` failed: {}", exit.reason()))),
     }
 }
 
-/// Makes what the program has written at `path` durable, with the names of all folders up to `top`.
+/// Syncs `path` and its parent folders up to `top`.
 fn sync(durable: &Durable, path: &Path, top: &Path) -> io::Result<()> {
     match durable.sync_tree(path) {
         // The program may keep its keys under other names.
@@ -168,7 +166,7 @@ impl Provider for Exec {
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
-        is_there(&self.program.ask("has", key).await?)
+        is_held(&self.program.short_call("has", key).await?)
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
@@ -178,13 +176,13 @@ impl Provider for Exec {
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.allow.check(key)?;
         if context.peers().is_empty() {
-            return self.bring(key, None, &context).await;
+            return self.run_update(key, None, &context).await;
         }
         let mut reasons = Vec::new();
         for peer in context.peers() {
             let bridge = Bridge::new(listen().await?, &context, peer, key);
             let copied = tokio::select! {
-                copied = self.bring(key, Some(bridge.secret_url()), &context) => copied,
+                copied = self.run_update(key, Some(bridge.secret_url()), &context) => copied,
                 never = bridge.run() => match never {},
             };
             match copied {
@@ -192,43 +190,43 @@ impl Provider for Exec {
                 Err(error) => reasons.push(format!("{peer}: {error}")),
             }
         }
-        Err(UpdateError::Unavailable(format!("no peer could be copied from: {}", reasons.join("; "))))
+        Err(UpdateError::Unavailable(format!("cannot copy from any peer: {}", reasons.join("; "))))
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
-        let ended = self.program.ask("remove", key).await?;
-        if ended.status == Some(0) {
+        let exit = self.program.short_call("remove", key).await?;
+        if exit.status == Some(0) {
             return Ok(());
         }
-        Err(ProviderError::new(format!("`remove` failed: {}", ended.reason())))
+        Err(ProviderError::new(format!("`remove` failed: {}", exit.reason())))
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let client = request.headers().get(CLIENT).cloned();
-        let response = self.data.answer(request).await?;
+        let response = self.data.respond(request).await?;
         if response.status() != StatusCode::NOT_FOUND {
             return Ok(response);
         }
-        // Something in the key is missing, or the key itself.
-        let ended = self.program.ask_for(client, "has", key).await?;
-        let is_there = is_there(&ended).map_err(|error| ServeError::Failed(error.0))?;
-        if is_there { Ok(response) } else { Err(ServeError::NotHeld) }
+        // Either the file or the whole key is missing.
+        let exit = self.program.short_call_for(client, "has", key).await?;
+        let is_held = is_held(&exit).map_err(|error| ServeError::Failed(error.0))?;
+        if is_held { Ok(response) } else { Err(ServeError::NotHeld) }
     }
 
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
-        let ended = self.program.ask("describe", key).await?;
-        match ended.status {
+        let exit = self.program.short_call("describe", key).await?;
+        match exit.status {
             Some(0) => Ok(Description {
-                version: ended.said("version").map(str::to_owned),
-                bytes: ended.said("bytes").and_then(|bytes| bytes.parse().ok()),
+                version: exit.value("version").map(str::to_owned),
+                bytes: exit.value("bytes").and_then(|bytes| bytes.parse().ok()),
                 updated_ms: None,
             }),
             Some(status::UNKNOWN) => Ok(Description::default()),
-            _ => Err(ProviderError::new(format!("`describe` failed: {}", ended.reason()))),
+            _ => Err(ProviderError::new(format!("`describe` failed: {}", exit.reason()))),
         }
     }
 
-    /// The file system with the data, or with the program's folder.
+    /// Reports the file system of the data folder, or else of the working directory.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         match &self.data {
             Data::Folder(folder) => Ok(Some(capacity_of(&self.durable, folder).await?)),

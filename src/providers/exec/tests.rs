@@ -186,7 +186,7 @@ async fn a_call_that_hangs_is_given_up() {
     let folder = Folder::new();
     let exec = folder.open("n1", "exec sleep 600", |_| ());
     let error = exec.has(&key("k")).await.unwrap_err().to_string();
-    assert!(error.contains("within a minute"), "{error}");
+    assert!(error.contains("timed out"), "{error}");
 }
 
 #[tokio::test]

@@ -1,14 +1,13 @@
-//! The copies on this machine: one slot for a key, with a manifest and the contents it names.
+//! The disk cache: one directory per key, with a manifest and the blobs that it refers to.
 //!
 //! ```text
-//! SLOT/manifest.json          the objects of the key
-//! SLOT/contents/<sha256>      their contents
+//! KEY_DIR/manifest.json          the objects of the key
+//! KEY_DIR/contents/<sha256>      their contents
 //! ```
 //!
-//! Contents never change, so an update adds the new ones, replaces the manifest by a rename, and
-//! only then deletes contents that it no longer names. All of it is synced to disk first. A reader
-//! that holds the old manifest either has its file open already, or finds it gone and reads the
-//! manifest again.
+//! Blobs are immutable. An update writes and syncs the new ones, replaces the manifest by a rename, and then deletes
+//! unreferenced blobs. A reader with the old manifest either has its file open already, or finds it gone and reloads
+//! the manifest.
 
 use std::{
     collections::BTreeSet,
@@ -38,46 +37,45 @@ use crate::{
     },
 };
 
-/// The file whose presence makes a slot complete.
+/// The file whose presence makes a key directory complete.
 pub(crate) const MANIFEST: &str = "manifest.json";
 const CONTENTS: &str = "contents";
 
-/// All contents that this provider holds.
+/// The local copies of all keys.
 #[derive(Debug)]
 pub(crate) struct Cache {
-    pub(crate) shelf: KeyStore,
+    pub(crate) store: KeyStore,
     pub(super) memory: Arc<Memory>,
-    /// Held while a slot changes, because a commit goes on when its update is dropped.
+    /// Serializes commits, which continue even if their update is cancelled.
     commits: Mutex<()>,
 }
 
 impl Cache {
-    pub(crate) fn new(shelf: KeyStore) -> Self {
-        Self { shelf, memory: Arc::default(), commits: Mutex::default() }
+    pub(crate) fn new(store: KeyStore) -> Self {
+        Self { store, memory: Arc::default(), commits: Mutex::default() }
     }
 
-    /// The manifest of `key`; `None` if the key is not held, or not readable, so that it has to be
-    /// fetched anew.
+    /// Returns the manifest of `key`, or `None` if it is absent or invalid.
     pub(crate) async fn manifest(&self, key: &Key) -> io::Result<Option<Arc<Manifest>>> {
         let changes = self.memory.changes();
         match self.memory.manifest(key) {
             Some((manifest, true)) => return Ok(Some(manifest)),
-            Some((manifest, false)) if self.shelf.holds(key, MANIFEST).await? => {
+            Some((manifest, false)) if self.store.holds(key, MANIFEST).await? => {
                 self.memory.keep(key, &manifest, changes);
                 return Ok(Some(manifest));
             }
             Some(_) => self.forget(key),
             None => {}
         }
-        let path = self.shelf.slot(key).join(MANIFEST);
-        let bytes = match self.shelf.durable.run(move |durable| durable.read(&path)).await {
+        let path = self.store.key_dir(key).join(MANIFEST);
+        let bytes = match self.store.durable.run(move |durable| durable.read(&path)).await {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
         match Manifest::parse(&bytes, key) {
             Ok(mut manifest) => {
-                let version = self.shelf.version(key, async { Ok(manifest.version()) }).await;
+                let version = self.store.version(key, async { Ok(manifest.version()) }).await;
                 manifest.data = version.ok().flatten().unwrap_or_default();
                 let manifest = Arc::new(manifest);
                 self.memory.keep(key, &manifest, changes);
@@ -95,15 +93,15 @@ impl Cache {
         self.memory.replace(key, None);
     }
 
-    /// Opens a content.
+    /// Opens a blob.
     pub(crate) async fn open(&self, key: &Key, sha256: &str) -> io::Result<FileReader> {
-        self.shelf.durable.open(self.shelf.slot(key).join(CONTENTS).join(sha256)).await
+        self.store.durable.open(self.store.key_dir(key).join(CONTENTS).join(sha256)).await
     }
 
-    /// The contents of `manifest` that are on disk in their full size.
+    /// Returns the hashes of the blobs that exist with the right size.
     pub(crate) async fn contents(&self, key: &Key, manifest: &Arc<Manifest>) -> io::Result<BTreeSet<String>> {
-        let (dir, manifest) = (self.shelf.slot(key).join(CONTENTS), Arc::clone(manifest));
-        let found = self.shelf.durable.run(move |durable| {
+        let (dir, manifest) = (self.store.key_dir(key).join(CONTENTS), Arc::clone(manifest));
+        let found = self.store.durable.run(move |durable| {
             let about = |sha256: &String| durable.system().about(&dir.join(sha256));
             let whole = |object: &&Object| about(&object.sha256).is_ok_and(|found| found.length == object.size);
             Ok(manifest.objects.values().filter(whole).map(|object| object.sha256.clone()).collect())
@@ -113,14 +111,13 @@ impl Cache {
 
     /// Begins an update.
     pub(crate) fn draft(&self) -> io::Result<Draft> {
-        let scratch = self.shelf.scratch()?;
-        let durable = self.shelf.durable.clone();
-        durable.system().create_folder(&scratch.path().join(CONTENTS))?;
-        Ok(Draft { scratch, durable, parts: AtomicU64::new(0) })
+        let staging = self.store.staging()?;
+        let durable = self.store.durable.clone();
+        durable.system().create_folder(&staging.path().join(CONTENTS))?;
+        Ok(Draft { staging, durable, parts: AtomicU64::new(0) })
     }
 
-    /// Makes `manifest` the manifest of `key`, durably and in one step, with the contents of
-    /// `draft`.
+    /// Atomically and durably replaces the manifest of `key`, adding the blobs of `draft`.
     pub(crate) async fn commit(
         self: &Arc<Self>,
         key: &Key,
@@ -130,16 +127,16 @@ impl Cache {
     ) -> io::Result<()> {
         manifest.data = version;
         let (cache, key) = (Arc::clone(self), key.clone());
-        let committed = self.shelf.durable.run(move |_| {
+        let committed = self.store.durable.run(move |_| {
             let _one_at_a_time = cache.commits.lock().map_err(|_| io::Error::other("an earlier commit panicked"))?;
-            cache.replace(&key, draft.scratch, &manifest, version)?;
+            cache.replace(&key, draft.staging, &manifest, version)?;
             cache.memory.replace(&key, Some(manifest));
             Ok(())
         });
         committed.await
     }
 
-    /// Writes more about the same contents into the manifest of `key`, if it still is `known`.
+    /// Rewrites the metadata of `key`, unless its manifest has changed since `known`.
     pub(crate) async fn amend(
         self: &Arc<Self>,
         key: &Key,
@@ -147,11 +144,11 @@ impl Cache {
         manifest: Manifest,
     ) -> io::Result<()> {
         let (cache, key, known) = (Arc::clone(self), key.clone(), Arc::clone(known));
-        let amended = self.shelf.durable.run(move |durable| {
+        let amended = self.store.durable.run(move |durable| {
             let _one_at_a_time = cache.commits.lock().map_err(|_| io::Error::other("an earlier commit panicked"))?;
             let is_known = cache.memory.manifest(&key).is_some_and(|(kept, _)| Arc::ptr_eq(&kept, &known));
             if is_known {
-                durable.replace(&cache.shelf.slot(&key).join(MANIFEST), &manifest.to_bytes())?;
+                durable.replace(&cache.store.key_dir(&key).join(MANIFEST), &manifest.to_bytes())?;
                 cache.memory.replace(&key, Some(manifest));
             }
             Ok(())
@@ -160,26 +157,26 @@ impl Cache {
     }
 
     fn replace(&self, key: &Key, draft: StagingDir, manifest: &Manifest, version: DataVersion) -> io::Result<()> {
-        let (slot, fresh, durable) = (self.shelf.slot(key), draft.path().join(CONTENTS), &self.shelf.durable);
-        let (files, held) = (durable.system(), slot.join(CONTENTS));
+        let (key_dir, fresh, durable) = (self.store.key_dir(key), draft.path().join(CONTENTS), &self.store.durable);
+        let (files, held) = (durable.system(), key_dir.join(CONTENTS));
         let is_there = |path: PathBuf| files.about(&path).is_ok();
         let named: BTreeSet<&str> = manifest.objects.values().map(|object| object.sha256.as_str()).collect();
         if let Some(lost) = named.iter().find(|name| !is_there(fresh.join(name)) && !is_there(held.join(name))) {
             return Err(io::Error::other(format!("{key} changed while it was updated: {lost} is gone")));
         }
         durable.write_new(&draft.path().join(MANIFEST), &manifest.to_bytes())?;
-        if !is_there(slot.join(MANIFEST)) {
+        if !is_there(key_dir.join(MANIFEST)) {
             write_version(durable, draft.path(), version)?;
-            return self.shelf.publish(key, draft);
+            return self.store.publish(key, draft);
         }
         files.create_folder(&held)?;
         for Listed { name, .. } in files.list(&fresh)? {
             files.rename(&fresh.join(&name), &held.join(&name))?;
         }
         durable.sync(&held)?;
-        announce_version(durable, &slot, version)?;
-        durable.rename(&draft.path().join(MANIFEST), &slot.join(MANIFEST))?;
-        settle_version(durable, &slot, version)?;
+        announce_version(durable, &key_dir, version)?;
+        durable.rename(&draft.path().join(MANIFEST), &key_dir.join(MANIFEST))?;
+        settle_version(durable, &key_dir, version)?;
         for Listed { name, .. } in files.list(&held)? {
             if name.to_str().is_none_or(|name| !named.contains(name)) {
                 files.remove_file(&held.join(name))?;
@@ -191,34 +188,34 @@ impl Cache {
     /// Deletes `key`.
     pub(crate) async fn remove(&self, key: &Key) -> io::Result<()> {
         self.forget(key);
-        let outcome = self.shelf.remove(key).await;
+        let outcome = self.store.remove(key).await;
         self.forget(key);
         outcome
     }
 }
 
-/// Contents that are being gathered. Dropping it deletes them.
+/// The blobs of an update in progress. Dropping it deletes them.
 #[derive(Debug)]
 pub(crate) struct Draft {
-    scratch: StagingDir,
+    staging: StagingDir,
     durable: Durable,
     parts: AtomicU64,
 }
 
 impl Draft {
-    /// Whether the draft or the slot has this content already.
+    /// Returns whether the draft already has this blob.
     pub(crate) fn has(&self, sha256: &str) -> bool {
         self.durable.system().about(&self.content(sha256)).is_ok()
     }
 
     fn content(&self, sha256: &str) -> PathBuf {
-        self.scratch.path().join(CONTENTS).join(sha256)
+        self.staging.path().join(CONTENTS).join(sha256)
     }
 
-    /// Writes a content durably, as [`write`] does.
+    /// Writes a blob durably, as [`write`] does.
     ///
     /// # Errors
-    /// The stream breaks off, has another size or hash, or the disk fails.
+    /// The stream is interrupted, its size or hash is wrong, or the disk fails.
     pub(crate) async fn write<S>(
         &self,
         bytes: S,
@@ -228,7 +225,7 @@ impl Draft {
     where
         S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
     {
-        let part = self.scratch.path().join(format!("part-{}", self.parts.fetch_add(1, Ordering::Relaxed)));
+        let part = self.staging.path().join(format!("part-{}", self.parts.fetch_add(1, Ordering::Relaxed)));
         write(&self.durable, part, |sha256| self.content(sha256), bytes, expected, incoming).await
     }
 }
@@ -265,7 +262,7 @@ mod tests {
         let cache = Cache::new(KeyStore::open(root).unwrap());
         let manifest = cache.manifest(&key(name)).await.unwrap()?;
         let object = &manifest.objects[""];
-        let text = fs::read(cache.shelf.slot(&key(name)).join(CONTENTS).join(&object.sha256)).unwrap();
+        let text = fs::read(cache.store.key_dir(&key(name)).join(CONTENTS).join(&object.sha256)).unwrap();
         assert_eq!(hex::encode(Sha256::digest(&text)), object.sha256, "{name} is whole");
         Some(text)
     }
@@ -308,8 +305,8 @@ mod tests {
         for fault in [Fault::Write, Fault::WriteHalf, Fault::WriteCut, Fault::Sync, Fault::Rename] {
             let dir = tempfile::tempdir().unwrap();
             let medium = Arc::new(Faulty::new(fault));
-            let shelf = KeyStore::open_on(dir.path(), Durable::on(medium.clone())).unwrap();
-            let cache = Arc::new(Cache::new(shelf));
+            let store = KeyStore::open_on(dir.path(), Durable::on(medium.clone())).unwrap();
+            let cache = Arc::new(Cache::new(store));
             put(&cache, "a", b"old").await.unwrap();
             medium.begin();
             put(&cache, "a", &vec![b'x'; 700_000]).await.unwrap_err();

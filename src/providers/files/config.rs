@@ -1,11 +1,10 @@
-//! The settings of a provider of files, and what can be wrong with them.
+//! Settings and setup errors of the files provider.
 
 use std::{fmt, io, path::PathBuf};
 
 use crate::providers::{AllowList, OriginCredentials};
 
-/// The settings of a [`Files`](super::Files) provider. Start from [`FilesConfig::new`] and change
-/// what has to differ.
+/// The settings of a [`Files`](super::Files) provider. Start from [`FilesConfig::new`].
 #[derive(Clone)]
 pub struct FilesConfig {
     /// A directory, or a URL: `file:///directory`, `https://host/path`, `s3://bucket/path`. S3
@@ -13,30 +12,27 @@ pub struct FilesConfig {
     /// cannot list its objects, so a key depth needs one with WebDAV. Opening a URL installs ring
     /// as the process's rustls provider if it has none.
     pub source: String,
-    /// The credentials for an HTTP source whose user and password are not in its URL. None by
-    /// default.
+    /// Credentials for a web server, used if the URL has none, and private CAs to trust. Empty by default.
     pub credentials: OriginCredentials,
-    /// Whether an HTTP source may redirect to this machine or to private networks. Off by default.
-    /// The source itself may be anywhere.
+    /// Whether a web server may redirect to loopback or private addresses. Off by default. The source's own host is
+    /// always allowed.
     pub private_origins: bool,
-    /// The directory for copies. Created if needed; only one process at a time may use it. It may
-    /// lie inside a source directory, and is then not part of the source.
+    /// The cache directory, created if needed. Only one process may use it at a time. If it is inside a source
+    /// directory, it is excluded from the source.
     pub data: PathBuf,
-    /// Further directories that are never served, such as the node's own, in case they lie inside
-    /// the source. None by default. A directory that does not exist is an error.
+    /// Other paths to exclude from a source directory, such as the node's data. Each must exist. Empty by default.
     pub except: Vec<PathBuf>,
-    /// Whether files and folders of a source directory whose names begin with a dot are part of it.
-    /// Off by default: among them are `.git` and `.env`. Links to them under another name are part
-    /// of it in any case.
+    /// Whether a source directory serves hidden files and folders, such as `.git` and `.env`, and links to them. Off by
+    /// default.
     pub hidden: bool,
-    /// How many components of a path are the key, at least 1. `None`, the default: all.
+    /// The number of leading path components that form a key, at least 1. With `None`, the default, each file is a key.
     pub key_depth: Option<usize>,
     /// Which keys may be fetched. All by default.
     pub allow: AllowList,
 }
 
 impl FilesConfig {
-    /// The default settings, for this source and data directory.
+    /// Creates the default settings for this source and cache directory.
     pub fn new(source: impl Into<String>, data: impl Into<PathBuf>) -> Self {
         Self {
             source: source.into(),
@@ -52,7 +48,7 @@ impl FilesConfig {
 }
 
 impl fmt::Debug for FilesConfig {
-    /// Leaves out the source, which may carry a password.
+    /// Omits the source, which may contain a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FilesConfig")
             .field("data", &self.data)
@@ -71,20 +67,20 @@ pub enum FilesError {
     /// The source cannot be used.
     #[error("the source {source_name} cannot be used: {reason}")]
     Source {
-        /// Which one.
+        /// The source, without credentials.
         source_name: String,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
     },
     /// The key depth is zero.
-    #[error("the key depth has to be at least 1")]
+    #[error("the key depth must be at least 1")]
     KeyDepth,
     /// The data directory cannot be used.
-    #[error("the data directory {path}")]
+    #[error("cannot use the data directory {path}")]
     Data {
-        /// Which one.
+        /// The directory.
         path: PathBuf,
-        /// What happened.
+        /// The cause.
         #[source]
         error: io::Error,
     },

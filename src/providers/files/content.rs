@@ -1,20 +1,20 @@
-//! The content of an object, and what a source reports about it.
+//! The content and metadata of an object at its source.
 
 use std::{
     collections::BTreeMap,
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use crate::providers::parts::Arriving;
+use crate::providers::parts::ByteStream;
 
-/// What the source reports about an object without its content.
+/// The metadata by which changes are detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Metadata {
-    /// In bytes; `None` if the source does not know it before the end.
+    /// In bytes, if known in advance.
     pub(crate) size: Option<u64>,
     /// Seconds since the Unix epoch; 0 if the source does not report it.
     pub(crate) modified: u64,
-    /// A value that changes with the content; empty if the source reports none.
+    /// An `ETag`, a date or similar. Empty if the source reports none.
     pub(crate) validator: String,
 }
 
@@ -31,21 +31,20 @@ impl Metadata {
 pub(crate) struct Content {
     pub(crate) metadata: Metadata,
     pub(crate) representation: Representation,
-    pub(crate) bytes: Arriving<'static>,
+    pub(crate) bytes: ByteStream<'static>,
 }
 
-/// What a source reports about the representation of an object.
+/// The headers that describe an object's content.
 #[derive(Debug, Default)]
 pub(crate) struct Representation {
     pub(crate) content_type: Option<String>,
-    /// Whether the content type is specific to this object, and not what a store reports for all
-    /// objects.
+    /// Whether the content type is deliberate, rather than a store's default.
     pub(crate) is_exact: bool,
-    /// Further HTTP headers, by their names in lower case: the encoding, how long it may be cached.
+    /// Other headers, such as `content-encoding`, by lowercase name.
     pub(crate) headers: BTreeMap<String, String>,
 }
 
-/// Seconds since the Unix epoch.
+/// Converts a time to seconds since the Unix epoch.
 pub(crate) fn seconds_of(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

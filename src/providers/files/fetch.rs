@@ -1,6 +1,6 @@
-//! Bringing a key up to date, from its source or from another node.
+//! Updates a key from its source or from peers.
 //!
-//! Both end in a commit of the cache, so any failure before it leaves the old copy.
+//! The commit is the last step, so a failure leaves the old copy in place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,19 +27,19 @@ use crate::{
     provider::{Body, ScrubThrottle, UpdateContext, UpdateError, empty},
     providers::{
         parts::{
-            Expected, is_sound,
-            several::{self, Ask},
+            Expected, is_intact,
+            multi_source::{self, FetchRange},
         },
         versions::settle_version,
     },
 };
 
-/// Objects of one key that are read at a time.
-const READS_AT_ONCE: usize = 8;
-/// Longest manifest that is accepted from a peer: a million objects with ordinary names.
+/// The number of concurrent downloads for one key.
+const CONCURRENT_READS: usize = 8;
+/// The size limit of a peer's manifest: a million objects with ordinary names.
 const MANIFEST_BYTES_MAX: usize = 512 << 20;
 
-/// The copy that is held already.
+/// The existing local copy.
 #[derive(Default)]
 struct Held {
     manifest: Option<Arc<Manifest>>,
@@ -47,13 +47,13 @@ struct Held {
 }
 
 impl Held {
-    /// The object at `path`, if it is whole on disk.
+    /// Returns the object at `path`, if its blob is intact.
     fn object(&self, path: &str) -> Option<&Object> {
         let object = self.manifest.as_ref()?.objects.get(path)?;
         self.contents.contains(&object.sha256).then_some(object)
     }
 
-    /// Whether everything is held just as in `objects`.
+    /// Returns whether exactly `objects` are held, and intact.
     fn is(&self, objects: &BTreeMap<String, Object>) -> bool {
         self.manifest.as_ref().is_some_and(|held| held.objects == *objects)
             && objects.values().all(|object| self.contents.contains(&object.sha256))
@@ -71,8 +71,8 @@ impl Files {
         self.cache.forget(key);
         match self.cache.manifest(key).await? {
             Some(manifest) if context.is_damaged() => {
-                let sound = self.cache.sound(key, &manifest, &ScrubThrottle::unlimited()).await?;
-                Ok(Held { contents: sound.into_keys().collect(), manifest: Some(manifest) })
+                let intact = self.cache.intact(key, &manifest, &ScrubThrottle::unlimited()).await?;
+                Ok(Held { contents: intact.into_keys().collect(), manifest: Some(manifest) })
             }
             Some(manifest) => {
                 Ok(Held { contents: self.cache.contents(key, &manifest).await?, manifest: Some(manifest) })
@@ -89,7 +89,7 @@ impl Files {
             .objects(key, &held, &draft, context)
             .await
             .map_err(|error| self.resolve(error, held.manifest.is_some()))?;
-        self.settle(key, &held, draft, objects, context).await
+        self.commit_if_changed(key, &held, draft, objects, context).await
     }
 
     /// Succeeds if the source has `key`, without downloading it.
@@ -127,7 +127,7 @@ impl Files {
                 result => result.map(|object| Some((path, object))),
             }
         });
-        let objects: Vec<_> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await?;
+        let objects: Vec<_> = reads.buffer_unordered(CONCURRENT_READS).try_collect().await?;
         let objects: BTreeMap<_, _> = objects.into_iter().flatten().collect();
         if objects.is_empty() {
             return Err(UpdateError::Unavailable(format!(
@@ -157,7 +157,7 @@ impl Files {
         let content_type = content_type(name, &representation);
         let headers = representation.headers;
         let Metadata { size, modified, validator } = metadata.clone();
-        // The hash matters only where the source has no tag.
+        // The hash is a placeholder: it is only used if the source has no strong `ETag`.
         let (sha256, announced) = ("0".repeat(64), size.unwrap_or(0));
         let mut object =
             Object { size: announced, sha256, modified, content_type, validator, sums: String::new(), headers };
@@ -177,7 +177,7 @@ impl Files {
     }
 
     /// Commits if anything changed.
-    async fn settle(
+    async fn commit_if_changed(
         &self,
         key: &Key,
         held: &Held,
@@ -188,8 +188,8 @@ impl Files {
         let manifest = Manifest::new(key.clone(), objects);
         let version = context.version(manifest.version());
         if held.is(&manifest.objects) {
-            let slot = self.cache.shelf.slot(key);
-            self.cache.shelf.durable.run(move |durable| settle_version(durable, &slot, version)).await?;
+            let key_dir = self.cache.store.key_dir(key);
+            self.cache.store.durable.run(move |durable| settle_version(durable, &key_dir, version)).await?;
             context.report_changed(false);
             tracing::debug!(%key, "nothing changed");
             return Ok(());
@@ -199,37 +199,37 @@ impl Files {
         Ok(())
     }
 
-    /// Copies `key` from the first peer that has it whole, and large contents from several at once. A content that one
-    /// peer gave is not requested from the next.
+    /// Copies `key` from the first peer that succeeds, and large blobs from several at once. Blobs already received
+    /// from a failed peer are reused.
     pub(super) async fn copy_from_peers(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let held = self.held(key, context).await?;
         let draft = self.cache.draft()?;
         let mut reasons = Vec::new();
         for peer in context.peers() {
-            match gather(key, peer, context, &held, &draft).await {
-                Ok(manifest) => return self.settle(key, &held, draft, manifest.objects, context).await,
+            match copy_from(key, peer, context, &held, &draft).await {
+                Ok(manifest) => return self.commit_if_changed(key, &held, draft, manifest.objects, context).await,
                 // The disk failed, not the peer.
                 Err(error @ (UpdateError::NoRoom(_) | UpdateError::Failed(_))) => return Err(error),
                 Err(error) => reasons.push(format!("{peer}: {error}")),
             }
         }
-        Err(UpdateError::Unavailable(format!("no peer could be copied from: {}", reasons.join("; "))))
+        Err(UpdateError::Unavailable(format!("cannot copy from any peer: {}", reasons.join("; "))))
     }
 }
 
-async fn gather(
+async fn copy_from(
     key: &Key,
     peer: &NodeName,
     context: &UpdateContext,
     held: &Held,
     draft: &Draft,
 ) -> Result<Manifest, UpdateError> {
-    let mut body = ask(key, peer, context, get("/manifest"), StatusCode::OK).await?;
+    let mut body = send(key, peer, context, get("/manifest"), StatusCode::OK).await?;
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
-        bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
+        bytes.extend_from_slice(&frame.map_err(unavailable)?.into_data().unwrap_or_default());
         if bytes.len() > MANIFEST_BYTES_MAX {
-            return Err(UpdateError::Unavailable("the manifest is too long".to_owned()));
+            return Err(UpdateError::Unavailable("the manifest is too large".to_owned()));
         }
     }
     let manifest = Manifest::parse(&bytes, key).map_err(UpdateError::Unavailable)?;
@@ -239,63 +239,63 @@ async fn gather(
     context.expect_bytes(missing.iter().map(|(_, size)| size).sum());
     for (sha256, size) in missing {
         let expected = Expected { size: Some(size), sha256: Some(sha256) };
-        if size >= several::BYTES_MIN && context.peers().len() > 1 {
+        if size >= multi_source::BYTES_MIN && context.peers().len() > 1 {
             let holders = [peer].into_iter().chain(context.peers().iter().filter(|other| *other != peer)).cloned();
             let sums = manifest.object_of(sha256).map(|object| object.sums.clone()).unwrap_or_default();
-            let parts = several::read(holders.collect(), size, parts_of(key, sha256, sums, context));
+            let parts = multi_source::read(holders.collect(), size, parts_of(key, sha256, sums, context));
             match draft.write(parts, expected, None).await {
-                // A peer of an earlier version sends no parts.
-                Err(UpdateError::Unavailable(reason)) => tracing::debug!(%key, reason, "read from one peer alone"),
+                // Peers of earlier releases do not serve ranges.
+                Err(UpdateError::Unavailable(reason)) => tracing::debug!(%key, reason, "falling back to a single peer"),
                 written => {
                     written?;
                     continue;
                 }
             }
         }
-        let body = ask(key, peer, context, get(&format!("/contents/{sha256}")), StatusCode::OK).await?;
-        let bytes = http_body_util::BodyDataStream::new(body).map_err(broken).map_ok(Bytes::from);
+        let body = send(key, peer, context, get(&format!("/contents/{sha256}")), StatusCode::OK).await?;
+        let bytes = http_body_util::BodyDataStream::new(body).map_err(unavailable).map_ok(Bytes::from);
         draft.write(bytes, expected, None).await?;
     }
     Ok(manifest)
 }
 
-/// Requests parts of a content, and compares them with its checksums.
-fn parts_of(key: &Key, sha256: &str, sums: String, context: &UpdateContext) -> Ask {
+/// Returns a function that fetches and verifies one range of a blob.
+fn parts_of(key: &Key, sha256: &str, sums: String, context: &UpdateContext) -> FetchRange {
     let (key, path, sums, context) =
         (key.clone(), format!("/contents/{sha256}"), Arc::<str>::from(sums), context.clone());
     Arc::new(move |holder, range| {
         let (key, sums, context) = (key.clone(), sums.clone(), context.clone());
         let request = get(&path).header(header::RANGE, format!("bytes={}-{}", range.start, range.end - 1));
         async move {
-            let body = ask(&key, &holder, &context, request, StatusCode::PARTIAL_CONTENT).await?;
-            whole_part(body, &sums, range).await
+            let body = send(&key, &holder, &context, request, StatusCode::PARTIAL_CONTENT).await?;
+            verified_range(body, &sums, range).await
         }
         .boxed()
     })
 }
 
-async fn whole_part(mut body: Body, sums: &str, range: Range<u64>) -> Result<Bytes, UpdateError> {
+async fn verified_range(mut body: Body, sums: &str, range: Range<u64>) -> Result<Bytes, UpdateError> {
     let length = usize::try_from(range.end - range.start).expect("a part fits into memory");
     let mut part = BytesMut::with_capacity(length);
     while let Some(frame) = body.frame().await {
-        part.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
+        part.extend_from_slice(&frame.map_err(unavailable)?.into_data().unwrap_or_default());
         if part.len() > length {
             break;
         }
     }
     let mut pieces = (range.start / PIECE_BYTES..).zip(part.chunks(PIECE_BYTES as usize));
-    if part.len() != length || !pieces.all(|(number, piece)| is_sound(sums, number, piece)) {
-        return Err(UpdateError::Unavailable("a part differs from its checksums".to_owned()));
+    if part.len() != length || !pieces.all(|(number, piece)| is_intact(sums, number, piece)) {
+        return Err(UpdateError::Unavailable("checksum mismatch in a downloaded range".to_owned()));
     }
     Ok(part.freeze())
 }
 
-/// A request for `path`.
+/// Returns a request for `path`.
 fn get(path: &str) -> request::Builder {
     Request::builder().uri(path)
 }
 
-async fn ask(
+async fn send(
     key: &Key,
     peer: &NodeName,
     context: &UpdateContext,
@@ -304,22 +304,22 @@ async fn ask(
 ) -> Result<Body, UpdateError> {
     let request = request.body(empty()).expect("these paths are valid");
     let path = request.uri().path().to_owned();
-    let response = context.fetch(peer, key, request).await.map_err(broken)?;
+    let response = context.fetch(peer, key, request).await.map_err(unavailable)?;
     if response.status() != expected {
-        return Err(UpdateError::Unavailable(format!("the answer to {path} was {}", response.status())));
+        return Err(UpdateError::Unavailable(format!("GET {path} returned {}", response.status())));
     }
     Ok(response.into_body())
 }
 
-fn broken(error: impl std::fmt::Display) -> UpdateError {
+fn unavailable(error: impl std::fmt::Display) -> UpdateError {
     UpdateError::Unavailable(error.to_string())
 }
 
-/// The source's content type if it is specific, otherwise the one that the name suggests.
-pub(super) fn content_type(name: &Key, said: &Representation) -> String {
-    let vague = |text: &&String| !said.is_exact && text.ends_with("/octet-stream");
+/// Returns the source's content type if it is specific, otherwise the one that the name suggests.
+pub(super) fn content_type(name: &Key, representation: &Representation) -> String {
+    let vague = |text: &&String| !representation.is_exact && text.ends_with("/octet-stream");
     let valid = |text: &&String| http::HeaderValue::from_str(text).is_ok();
-    match said.content_type.as_ref().filter(valid).filter(|text| !vague(text)) {
+    match representation.content_type.as_ref().filter(valid).filter(|text| !vague(text)) {
         Some(text) => text.clone(),
         None => mime_guess::from_path(name.as_str()).first_or_octet_stream().essence_str().to_owned(),
     }

@@ -1,4 +1,4 @@
-//! The head of a response, from what is known about an object. Pure.
+//! Builds response headers from an object's metadata. Pure.
 
 use std::{io, ops::Range};
 
@@ -7,8 +7,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts
 use super::manifest::Object;
 use crate::{provider::Body, providers::parts};
 
-/// The response to `request` without its body, and the part of the object that is the body, if
-/// there is one.
+/// Returns the response without its body, and the byte range to send, if any.
 pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<(Response<Body>, Option<Range<u64>>)> {
     let (mut response, range) = parts::head_of(request, object.validators());
     let (status, headers) = (response.status(), response.headers_mut());

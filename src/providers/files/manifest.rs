@@ -1,8 +1,7 @@
-//! The list of a key's objects, as it is on disk and as peers copy it. Pure.
+//! The list of a key's objects, as stored on disk and sent to peers. Pure.
 //!
-//! Contents are named by their SHA-256, so equal contents are kept once, a copy can be verified,
-//! and every replica serves the same strong `ETag`: the origin's, or one made of the hash if the
-//! origin has no strong one.
+//! Blobs are named by their SHA-256, so duplicates are stored once and copies can be verified. Every replica serves the
+//! same strong `ETag`: the origin's, or else one derived from the hash.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +21,7 @@ use crate::{
     },
 };
 
-/// The version of the format. A manifest of another version is not read, and the key is fetched
-/// anew.
+/// The format version. A key with any other version is fetched again.
 const FORMAT: u32 = 1;
 /// The beginning of a manifest with a checksum.
 const SUM: &[u8] = b"{\"sum\":\"";
@@ -32,7 +30,7 @@ pub(super) const OBJECTS_MAX: usize = 1_000_000;
 /// Longest path of an object below its key, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// The headers that an object may have: they describe a representation, and not a connection.
+/// The headers that are stored with an object.
 const HEADERS: [&str; 4] = ["cache-control", "content-disposition", "content-encoding", "content-language"];
 
 /// All objects of a key.
@@ -45,7 +43,7 @@ pub(crate) struct Manifest {
     /// The version of the data on this machine.
     #[serde(skip)]
     pub(crate) data: DataVersion,
-    /// The path of an object with each hash; made when it is first needed.
+    /// An index from hash to path, built on first use.
     #[serde(skip)]
     by_hash: OnceLock<BTreeMap<String, String>>,
 }
@@ -55,17 +53,17 @@ pub(crate) struct Manifest {
 pub(crate) struct Object {
     /// In bytes.
     pub(crate) size: u64,
-    /// The hash of the content in lower-case hexadecimal, which is also the name of its file.
+    /// The hash of the content in lowercase hexadecimal, which is also the name of its file.
     pub(crate) sha256: String,
     /// Seconds since the Unix epoch; 0 if the origin does not report it.
     pub(crate) modified: u64,
     pub(crate) content_type: String,
-    /// The origin's tag, which changes with the content; empty if it gives none.
+    /// The origin's `ETag` or another validator. Empty if it has none.
     pub(crate) validator: String,
-    /// The checksums of its pieces, see `sums`.
+    /// The CRC-32 of each piece.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) sums: String,
-    /// Further HTTP headers that are served as the origin sent them, by their names in lower case.
+    /// Headers that are served as the origin sent them, by lowercase name.
     #[serde(rename = "fields", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) headers: BTreeMap<String, String>,
 }
@@ -75,7 +73,7 @@ impl Manifest {
         Self { format: FORMAT, key, objects, data: DataVersion::UNKNOWN, by_hash: OnceLock::new() }
     }
 
-    /// Reads a manifest of `key` that came from a disk or a peer.
+    /// Parses and validates a manifest from disk or from a peer.
     ///
     /// # Errors
     /// It is not a valid manifest.
@@ -86,30 +84,29 @@ impl Manifest {
                 return Err("the manifest is damaged".to_owned());
             }
         }
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| format!("the manifest: {error}"))?;
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| format!("invalid manifest: {error}"))?;
         if manifest.format != FORMAT || manifest.key != *key {
-            return Err("the manifest has another format or key".to_owned());
+            return Err("the manifest has the wrong format version or key".to_owned());
         }
-        match manifest.objects.iter().find(|(path, object)| path.len() > PATH_BYTES_MAX || !object.is_sound()) {
+        match manifest.objects.iter().find(|(path, object)| path.len() > PATH_BYTES_MAX || !object.is_intact()) {
             Some((path, _)) => Err(format!("the manifest has an invalid object {path:?}")),
             None => Ok(manifest),
         }
     }
 
-    /// An object with this content.
+    /// Returns an object with this hash.
     pub(crate) fn object_of(&self, sha256: &str) -> Option<&Object> {
         let all = || self.objects.iter().map(|(path, object)| (object.sha256.clone(), path.clone())).collect();
         self.objects.get(self.by_hash.get_or_init(all).get(sha256)?)
     }
 
-    /// A short name of the contents, independent of their other attributes.
+    /// Returns a short digest of the paths and hashes, ignoring other metadata.
     pub(crate) fn version(&self) -> String {
         let contents: Vec<_> = self.objects.iter().map(|(path, object)| (path, &object.sha256)).collect();
         version_of(&serde_json::to_vec(&contents).expect("strings"))
     }
 
-    /// The manifest as a file. It begins with a checksum of the rest, which earlier versions take for an unknown
-    /// field.
+    /// Serializes the manifest. It begins with a checksum, which earlier releases ignore as an unknown field.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let text = serde_json::to_vec(self).expect("a manifest is made of strings and numbers");
         [SUM, format!("{:08x}\",", crc32fast::hash(&text[1..])).as_bytes(), &text[1..]].concat()
@@ -117,7 +114,7 @@ impl Manifest {
 }
 
 impl Object {
-    fn is_sound(&self) -> bool {
+    fn is_intact(&self) -> bool {
         let is_header = |(name, value): (&String, &String)| {
             HEADERS.contains(&name.as_str()) && http::HeaderValue::from_str(value).is_ok()
         };
@@ -125,14 +122,13 @@ impl Object {
         is_sha256(&self.sha256) && are_valid(&self.sums, self.size) && is_type && self.headers.iter().all(is_header)
     }
 
-    /// Whether the origin gives it a tag that identifies its bytes.
+    /// Returns whether the origin gave it a strong `ETag`.
     pub(crate) fn has_strong_tag(&self) -> bool {
         self.validator.starts_with('"') && self.validator.parse::<ETag>().is_ok()
     }
 
     pub(crate) fn validators(&self) -> Validators {
-        // A weak tag does not identify the bytes: a client could not resume at another replica
-        // after one broke off.
+        // With a weak `ETag`, a client could not resume a download at another replica.
         let theirs = Some(&self.validator).filter(|tag| tag.starts_with('"')).and_then(|tag| tag.parse::<ETag>().ok());
         let ours = || format!("\"{}\"", &self.sha256[..32]).parse().expect("hexadecimal digits in quotes are a tag");
         let etag = theirs.unwrap_or_else(ours);
@@ -143,7 +139,7 @@ impl Object {
     }
 }
 
-/// Whether `text` can be the name of a content.
+/// Returns whether `text` can be the name of a blob.
 pub(crate) fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -1,7 +1,7 @@
-//! What is kept in memory of the copies on disk, so that requests for small objects do not wait for it.
+//! An in-memory cache of manifests and small blobs.
 //!
-//! Contents are kept by their hash, so none is ever out of date. A manifest is dropped by whatever changes its
-//! key, and the disk is asked now and then whether it is still there.
+//! Blobs are keyed by hash, so they never go stale. A manifest is invalidated when its key changes, and its existence
+//! on disk is checked periodically.
 
 use std::{
     hash::Hash,
@@ -20,45 +20,45 @@ use tokio::time::Instant;
 use super::manifest::{Manifest, Object};
 use crate::{durable::PIECE_BYTES, key::Key};
 
-/// Bytes of all contents that are kept.
+/// The memory limit for blobs.
 const CONTENTS_BYTES: u64 = 64 << 20;
-/// Larger contents are not kept: reading them takes longer than finding them.
+/// Larger blobs are not cached, because opening the file is a small part of their cost.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of all manifests that are kept, about.
+/// The approximate memory limit for manifests.
 const MANIFESTS_BYTES: u64 = 16 << 20;
-/// What an object takes in a manifest, about, and what an entry takes beside its content.
+/// The approximate size of one manifest entry, and the overhead of one cached piece.
 const ENTRY_BYTES: u64 = 500;
-/// No manifest counts as more than this, so that some of the largest ones are kept as well.
+/// Caps the weight of a manifest, so that very large ones can be cached too.
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
-/// Parts with a lock each. An entry has to fit into one of them.
-const PARTS: usize = 8;
-/// How long the disk is not asked for a manifest.
-const TRUST: Duration = Duration::from_secs(1);
+/// An entry must fit into one shard.
+const SHARDS: usize = 8;
+/// How long a cached manifest is used before checking that it still exists on disk.
+const MANIFEST_TTL: Duration = Duration::from_secs(1);
 
-/// A piece of a content: the hash of that, and the number of the piece.
+/// The hash of a blob and the index of a piece.
 type Piece = ([u8; 32], u64);
 
-/// The manifests and contents that were used last and most often.
+/// The most recently and frequently used manifests and blobs.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    manifests: Cache<Key, Known, ByBytes>,
+    manifests: Cache<Key, CachedManifest, ByBytes>,
     contents: Cache<Piece, Bytes, ByBytes>,
-    /// How often a manifest on disk was replaced or deleted.
+    /// Counts replacements and deletions of manifests.
     changes: Mutex<u64>,
 }
 
 #[derive(Debug, Clone)]
-struct Known {
+struct CachedManifest {
     manifest: Arc<Manifest>,
-    /// When the disk had it last.
+    /// When it was last seen on disk.
     seen: Instant,
 }
 
 #[derive(Debug, Clone)]
 struct ByBytes;
 
-impl Weighter<Key, Known> for ByBytes {
-    fn weight(&self, _key: &Key, known: &Known) -> u64 {
+impl Weighter<Key, CachedManifest> for ByBytes {
+    fn weight(&self, _key: &Key, known: &CachedManifest) -> u64 {
         (known.manifest.objects.len() as u64 * ENTRY_BYTES).clamp(ENTRY_BYTES, MANIFEST_BYTES_MAX)
     }
 }
@@ -74,7 +74,7 @@ where
     ByBytes: Weighter<K, V>,
 {
     let mut options = OptionsBuilder::new();
-    options.shards(PARTS).weight_capacity(bytes).estimated_items_capacity((bytes / MANIFEST_BYTES_MAX) as usize);
+    options.shards(SHARDS).weight_capacity(bytes).estimated_items_capacity((bytes / MANIFEST_BYTES_MAX) as usize);
     let options = options.build().expect("all that has no default is set");
     Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
 }
@@ -86,41 +86,41 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// The manifest of `key`, and whether the disk need not be asked if it is still there.
+    /// Returns the manifest of `key`, and whether it was seen on disk recently.
     pub(super) fn manifest(&self, key: &Key) -> Option<(Arc<Manifest>, bool)> {
-        let Known { manifest, seen } = self.manifests.get(key)?;
-        Some((manifest, seen.elapsed() < TRUST))
+        let CachedManifest { manifest, seen } = self.manifests.get(key)?;
+        Some((manifest, seen.elapsed() < MANIFEST_TTL))
     }
 
-    /// How often a manifest on disk was replaced or deleted. Ask before one is read.
+    /// Returns the change counter. Call this before reading a manifest from disk.
     pub(super) fn changes(&self) -> u64 {
         *self.lock()
     }
 
-    /// Keeps a manifest that was read after [`Memory::changes`] had returned `changes`. If that number has grown since,
-    /// the manifest may be old, and is not kept.
+    /// Caches a manifest, unless the change counter has advanced past `changes` while it was read.
     pub(super) fn keep(&self, key: &Key, manifest: &Arc<Manifest>, changes: u64) {
         let now = self.lock();
         if *now == changes {
-            self.manifests.insert(key.clone(), Known { manifest: manifest.clone(), seen: Instant::now() });
+            self.manifests.insert(key.clone(), CachedManifest { manifest: manifest.clone(), seen: Instant::now() });
         }
     }
 
-    /// Records that this is the manifest of `key` now, or that it has none.
+    /// Replaces or removes the manifest of `key`.
     pub(super) fn replace(&self, key: &Key, manifest: Option<Manifest>) {
         let mut changes = self.lock();
         *changes += 1;
         match manifest {
             Some(manifest) => {
-                self.manifests.insert(key.clone(), Known { manifest: Arc::new(manifest), seen: Instant::now() });
+                self.manifests
+                    .insert(key.clone(), CachedManifest { manifest: Arc::new(manifest), seen: Instant::now() });
             }
             None => _ = self.manifests.remove(key),
         }
     }
 
-    /// The bytes of a part of an object, if all of them are here.
+    /// Returns a range of an object, if it is fully cached.
     pub(super) fn read(&self, object: &Object, range: &Range<u64>) -> Option<Vec<Bytes>> {
-        let hash = kept_as(object)?;
+        let hash = cache_key(object)?;
         let pieces = range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES);
         let part = |number: u64| {
             let (bytes, begin) = (self.contents.get(&(hash, number))?, number * PIECE_BYTES);
@@ -130,7 +130,7 @@ impl Memory {
         pieces.map(part).collect()
     }
 
-    /// Keeps a piece that was compared with its checksum. `hash`: that of its object, from [`kept_as`].
+    /// Caches a verified piece. `hash` comes from [`cache_key`].
     pub(super) fn note(&self, hash: [u8; 32], number: u64, bytes: &Bytes) {
         self.contents.insert((hash, number), bytes.clone());
     }
@@ -140,8 +140,8 @@ impl Memory {
     }
 }
 
-/// The hash by which the pieces of `object` are kept; `None` for those that are not.
-pub(super) fn kept_as(object: &Object) -> Option<[u8; 32]> {
+/// Returns the hash under which `object` is cached, or `None` if it is not cacheable.
+pub(super) fn cache_key(object: &Object) -> Option<[u8; 32]> {
     let mut hash = [0; 32];
     let is_kept = object.size <= CONTENT_BYTES_MAX && !object.sums.is_empty();
     (is_kept && hex::decode_to_slice(&object.sha256, &mut hash).is_ok()).then_some(hash)
@@ -163,7 +163,7 @@ mod tests {
     fn any_part_of_an_object_is_read_if_all_its_pieces_are_here() {
         let (memory, bytes) = (Memory::default(), (0..300_000u32).map(|at| at as u8).collect::<Vec<_>>());
         let object = object(300_000, "a");
-        let hash = kept_as(&object).unwrap();
+        let hash = cache_key(&object).unwrap();
         let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES as usize).map(Bytes::copy_from_slice).collect();
         memory.note(hash, 0, &pieces[0]);
         memory.note(hash, 2, &pieces[2]);
@@ -178,7 +178,7 @@ mod tests {
             assert_eq!(read, bytes[range.start as usize..range.end as usize], "{range:?}");
         }
         assert!(memory.read(&self::object(300_000, "b"), &(0..1)).is_none());
-        assert!(kept_as(&self::object(CONTENT_BYTES_MAX + 1, "a")).is_none());
+        assert!(cache_key(&self::object(CONTENT_BYTES_MAX + 1, "a")).is_none());
     }
 
     #[test]

@@ -1,35 +1,32 @@
-//! Files: objects of a directory or an object store, copied to local disk and served from there.
+//! Caches files from a directory, a web server or an object store on local disk.
 //!
-//! Without a key depth each object is a key of its own. With a depth of N, the first N components
-//! of a path are the key, which holds all objects below it; a path with fewer components is a key
-//! of its own. Concerns and where they live:
+//! By default each object is a key. With a key depth of N, the first N components of a path are the key, which holds
+//! all objects below it. A shorter path is a key of its own.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `config`, `setup` | settings, and the provider's parts |
-//! | `provider` | the `Provider` interface |
-//! | `content`, `source` | what a source reports about an object; directories, HTTP servers, S3 and others |
-//! | `web`, `connector` | HTTP servers: their answers and redirects |
+//! | `config`, `setup` | settings and construction |
+//! | `provider` | the `Provider` implementation |
+//! | `source`, `content` | directories, web servers and S3, and what they return |
 //! | `manifest` | the objects of a key (pure) |
-//! | `cache` | keeping them on disk, changed in one step |
-//! | `memory` | manifests and small objects in memory |
-//! | `verify` | finding damage to them |
-//! | `fetch` | bringing them up to date, from the source or from peers |
+//! | `cache`, `memory` | the disk cache and the memory cache |
+//! | `verify` | scrubbing |
+//! | `fetch` | updates from the source or from peers |
 //! | `head`, `respond` | serving |
-//! | `preview` | HEAD for objects that no node holds yet |
+//! | `head_from_origin` | HEAD for uncached objects |
 //!
-//! `providers/parts` has what it shares with other contents: checksums, writing, parts of what is being fetched.
+//! `providers/parts` has the code that is shared with Git LFS.
 
 mod cache;
 mod config;
 mod content;
 mod fetch;
-mod head;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod malformed;
+pub(crate) mod fuzz_targets;
+mod head;
+mod head_from_origin;
 mod manifest;
 mod memory;
-mod preview;
 mod provider;
 mod respond;
 mod setup;

@@ -1,4 +1,4 @@
-//! The `Provider` interface of files.
+//! Implements `Provider` for files.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,8 +23,7 @@ impl Provider for Files {
         Key::new(whole.components().take(depth).collect::<Vec<_>>().join("/"))
     }
 
-    /// A web server may answer a query with another object; keys are paths, so they cannot stand
-    /// for both.
+    /// Rejects queries that could select another object, because a key is only a path.
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
         self.source.check_query(uri.query()).map_err(KeyError::Refused)?;
         self.key_of(uri.path())
@@ -35,8 +34,7 @@ impl Provider for Files {
         String::new()
     }
 
-    /// The objects of a key follow from the key depth. The same source may have another path on
-    /// each machine.
+    /// Includes the key depth but not the source, whose path may differ between machines.
     fn kind(&self) -> Option<String> {
         Some(self.key_depth.map_or_else(|| "files".to_owned(), |depth| format!("files to depth {depth}")))
     }
@@ -54,12 +52,12 @@ impl Provider for Files {
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
-        // A manifest that cannot be used, or of another version, is replaced by the next update.
+        // An invalid manifest counts as absent, so the next update replaces it.
         Ok(self.cache.manifest(key).await?.is_some())
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
-        self.cache.shelf.keys(MANIFEST)
+        self.cache.store.keys(MANIFEST)
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
@@ -69,7 +67,7 @@ impl Provider for Files {
         } else {
             self.copy_from_peers(key, &context).await?;
         }
-        self.cache.shelf.touch(key).await;
+        self.cache.store.touch(key).await;
         Ok(())
     }
 
@@ -78,11 +76,11 @@ impl Provider for Files {
             let manifest = self.cache.manifest(key).await?;
             Ok(manifest.ok_or_else(|| ProviderError::new("the key is not held here"))?.version())
         };
-        self.cache.shelf.version(key, content).await
+        self.cache.store.version(key, content).await
     }
 
-    async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
-        self.compare(key, reading).await
+    async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
+        self.compare(key, throttle).await
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
@@ -98,11 +96,10 @@ impl Provider for Files {
     }
 
     async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        self.preview_object(key, request).await
+        self.head_from_source(key, request).await
     }
 
-    /// The requested part of an object, or its beginning, may arrive long before the rest; but not
-    /// if it is copied from a directory.
+    /// Streams downloads to clients as they arrive. Copies from a directory are fast enough to wait for.
     fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
         let comes_in_parts = request.method == Method::GET && !matches!(self.source, Source::Directory { .. });
         if comes_in_parts { MissPolicy::Part { on: false } } else { MissPolicy::Wait }
@@ -110,7 +107,7 @@ impl Provider for Files {
 
     async fn serve_part(&self, _key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let Ok(name) = Key::from_path(request.uri().path()) else { return Ok(None) };
-        Ok(self.incoming.answer(&name, &request.into_parts().0, &self.cache.shelf.durable).await?)
+        Ok(self.incoming.respond(&name, &request.into_parts().0, &self.cache.store.durable).await?)
     }
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
@@ -126,12 +123,12 @@ impl Provider for Files {
         Ok(Description {
             version: Some(manifest.version()),
             bytes: Some(manifest.objects.values().map(|object| object.size).sum()),
-            updated_ms: self.cache.shelf.touched_ms(key).await,
+            updated_ms: self.cache.store.touched_ms(key).await,
         })
     }
 
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
-        Ok(Some(self.cache.shelf.capacity().await?))
+        Ok(Some(self.cache.store.capacity().await?))
     }
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {

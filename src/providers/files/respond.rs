@@ -1,5 +1,4 @@
-//! Answering clients and peers from the copies on disk. Bodies are streamed in pieces, never read
-//! whole.
+//! Serves clients and peers from the local copies. Bodies are streamed.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -12,23 +11,23 @@ use http_body_util::StreamBody;
 use super::{
     head::head_of,
     manifest::{Object, is_sha256},
-    memory::{Memory, kept_as},
+    memory::{Memory, cache_key},
     setup::Files,
 };
 use crate::{
     durable::FileReader,
     key::Key,
     provider::{AtLeast, Body, BoxError, SECOND_OPINION, ServeError, VERSION, body, full},
-    providers::parts::{Answer, checked, decide, plain},
+    providers::parts::{Outcome, checked, decide, plain},
 };
 
-/// How often a file may disappear before it is opened because an update replaced it.
+/// A concurrent update may delete a blob before it is opened, so the lookup is retried.
 const ATTEMPTS: usize = 3;
 
 impl Files {
-    /// The answer to a request that no copy can satisfy.
+    /// Rejects a request that no copy can satisfy.
     pub(super) fn refusal(&self, request: &Parts) -> Option<Response<Body>> {
-        // Hidden objects that an earlier version or setting has copied are not served either.
+        // This also covers hidden files that were cached under an earlier setting.
         if Key::from_path(request.uri.path()).is_ok_and(|path| self.source.hides(path.as_str())) {
             return Some(plain(StatusCode::NOT_FOUND, "the key has no such object\n"));
         }
@@ -40,7 +39,7 @@ impl Files {
         self.source.check_query(request.uri.query()).err().map(|reason| plain(StatusCode::BAD_REQUEST, reason + "\n"))
     }
 
-    /// Answers a client.
+    /// Responds to a client.
     pub(super) async fn respond(&self, key: &Key, request: &Parts) -> Result<Response<Body>, ServeError> {
         for _ in 0..ATTEMPTS {
             let manifest = self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?;
@@ -55,7 +54,7 @@ impl Files {
                 response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
                 return Ok(response);
             };
-            match self.answer(key, request, object).await {
+            match self.serve_object(key, request, object).await {
                 Ok(mut response) => {
                     response.headers_mut().insert(VERSION, version);
                     return Ok(response);
@@ -64,10 +63,10 @@ impl Files {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(ServeError::Failed("a content that the manifest names is gone".into()))
+        Err(ServeError::Failed("a file listed in the manifest is missing".into()))
     }
 
-    async fn answer(&self, key: &Key, request: &Parts, object: &Object) -> io::Result<Response<Body>> {
+    async fn serve_object(&self, key: &Key, request: &Parts, object: &Object) -> io::Result<Response<Body>> {
         let (mut response, range) = head_of(request, object)?;
         let Some(range) = range.filter(|range| !range.is_empty()) else { return Ok(response) };
         *response.body_mut() = match self.cache.memory.read(object, &range) {
@@ -78,16 +77,16 @@ impl Files {
             None => {
                 let file = self.cache.open(key, &object.sha256).await?;
                 if file.length != object.size {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a content has the wrong size"));
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a cached file has the wrong size"));
                 }
-                let kept = kept_as(object).map(|hash| (self.cache.memory.clone(), hash));
+                let kept = cache_key(object).map(|hash| (self.cache.memory.clone(), hash));
                 content(file, object.sums.clone(), range, kept).await?
             }
         };
         Ok(response)
     }
 
-    /// Answers a peer: the manifest, or a content by its hash, or a part of one.
+    /// Serves a peer the manifest, a blob by its hash, or a range of one.
     pub(super) async fn export_to_peer(&self, key: &Key, request: &Parts) -> Result<Response<Body>, ServeError> {
         let (path, manifest) = (request.uri.path(), self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?);
         if path == "/manifest" {
@@ -96,18 +95,18 @@ impl Files {
             return Ok(response);
         }
         let Some(sha256) = path.strip_prefix("/contents/").filter(|name| is_sha256(name)) else {
-            return Ok(plain(StatusCode::NOT_FOUND, "nothing here\n"));
+            return Ok(plain(StatusCode::NOT_FOUND, "not found\n"));
         };
         match self.cache.open(key, sha256).await {
             Ok(file) => {
                 let object = manifest.object_of(sha256);
                 if object.is_some_and(|object| object.size != file.length) {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a content has the wrong size").into());
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a cached file has the wrong size").into());
                 }
                 let sums = object.map(|object| object.sums.clone()).unwrap_or_default();
-                let asked = object.map(|object| decide(&request.method, &request.headers, &object.validators()));
-                let (status, range) = match asked {
-                    Some(Answer::Part(range)) => (StatusCode::PARTIAL_CONTENT, range),
+                let outcome = object.map(|object| decide(&request.method, &request.headers, &object.validators()));
+                let (status, range) = match outcome {
+                    Some(Outcome::Part(range)) => (StatusCode::PARTIAL_CONTENT, range),
                     _ => (StatusCode::OK, 0..file.length),
                 };
                 let mut response = Response::new(content(file, sums, range, None).await?);
@@ -120,14 +119,14 @@ impl Files {
     }
 }
 
-/// The path of an object below its key, from the path of a request.
+/// Returns a request path relative to its key.
 fn path_below(key: &Key, path: &str) -> Option<String> {
     let path = Key::from_path(path).ok()?;
     let rest = path.as_str().strip_prefix(key.as_str())?;
     if rest.is_empty() { Some(String::new()) } else { rest.strip_prefix('/').map(str::to_owned) }
 }
 
-/// The bytes of `range`, checked. `kept`: where they are kept, and by which hash.
+/// Streams and verifies `range`, and adds its pieces to the memory cache in `kept`.
 async fn content(
     file: FileReader,
     sums: String,

@@ -1,4 +1,4 @@
-//! The parts of a provider of files, and how they are set up.
+//! Constructs the files provider.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     providers::{AllowList, Origin, key_store::KeyStore, origin_error::Access, parts::Incoming},
 };
 
-/// A provider of files; see the module.
+/// A provider of files; see the [module](super).
 ///
 /// ```
 /// use datad_gossip::{
@@ -37,7 +37,7 @@ pub struct Files {
 }
 
 impl fmt::Debug for Files {
-    /// Leaves out the source, which may carry a password.
+    /// Omits the source, which may contain a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { key_depth, allow, .. } = self;
         f.debug_struct("Files").field("key_depth", key_depth).field("allow", allow).finish_non_exhaustive()
@@ -45,8 +45,7 @@ impl fmt::Debug for Files {
 }
 
 impl Files {
-    /// Checks the configuration, opens the data directory and deletes what a crash left in it.
-    /// Blocks for as long as that takes.
+    /// Validates the settings, opens the cache directory and cleans up after a crash. Blocks.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -54,9 +53,9 @@ impl Files {
         Self::open_with(config, Source::open)
     }
 
-    /// Keeps what code of the program returns: the results of a slow function, or answers of a service. `data` is the directory for
-    /// them, which only one process at a time may use. They are durable, checked for damage, and served with ranges; other nodes
-    /// copy them, and `origin` is asked again only to bring them up to date. A result has to fit into memory while it is made.
+    /// Caches the results of `origin`, such as a slow function or a service call, in the directory `data`, which only
+    /// one process may use at a time. Results are durable, checksummed, replicated and served with ranges. `origin` is
+    /// called again only to refresh them. Each result must fit into memory.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -82,8 +81,8 @@ impl Files {
             return Err(FilesError::KeyDepth);
         }
         let at = |error| FilesError::Data { path: config.data.clone(), error };
-        let shelf = KeyStore::open(&config.data).map_err(at)?;
-        let mut except = vec![shelf.root().to_owned()];
+        let store = KeyStore::open(&config.data).map_err(at)?;
+        let mut except = vec![store.root().to_owned()];
         for path in &config.except {
             except.push(path.canonicalize().map_err(|error| FilesError::Data { path: path.clone(), error })?);
         }
@@ -92,12 +91,12 @@ impl Files {
             source,
             key_depth: config.key_depth,
             allow: config.allow,
-            cache: Arc::new(Cache::new(shelf)),
+            cache: Arc::new(Cache::new(store)),
             incoming: Incoming::default(),
         })
     }
 
-    /// Whether `key` may be fetched.
+    /// Checks that `key` may be fetched.
     pub(super) fn check(&self, key: &Key) -> Result<(), UpdateError> {
         self.allow.check(key)?;
         if self.key_depth.is_some_and(|depth| key.components().count() > depth) {
@@ -116,7 +115,7 @@ impl Files {
         }
     }
 
-    /// Whether `key` stands for everything below it.
+    /// Returns whether `key` stands for everything below it.
     pub(super) fn is_prefix(&self, key: &Key) -> bool {
         self.key_depth.is_some_and(|depth| key.components().count() >= depth)
     }

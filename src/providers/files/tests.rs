@@ -61,7 +61,7 @@ impl Lab {
     }
 
     fn contents(&self, files: &Files, name: &str) -> usize {
-        fs::read_dir(files.cache.shelf.slot(&key(name)).join("contents")).unwrap().count()
+        fs::read_dir(files.cache.store.key_dir(&key(name)).join("contents")).unwrap().count()
     }
 }
 
@@ -161,7 +161,7 @@ async fn an_update_follows_the_source_and_keeps_no_old_contents() {
     let lab = Lab::new();
     let files = lab.open("data", Some(2));
     files.update(&key("set/x"), alone()).await.unwrap();
-    let manifest = files.cache.shelf.slot(&key("set/x")).join(MANIFEST);
+    let manifest = files.cache.store.key_dir(&key("set/x")).join(MANIFEST);
     let written = fs::metadata(&manifest).unwrap().modified().unwrap();
     files.update(&key("set/x"), alone()).await.unwrap();
     assert_eq!(fs::metadata(&manifest).unwrap().modified().unwrap(), written, "nothing changed, so nothing is written");
@@ -215,8 +215,8 @@ async fn files_outside_the_source_and_the_nodes_own_files_are_not_served() {
     files.update(&key("inside"), alone()).await.unwrap();
     let own = fs::read_dir(lab.path("up/.own")).unwrap().count();
     assert!(own > 0);
-    let slot = files.cache.shelf.slot(&key("inside")).join(MANIFEST);
-    let own = slot.strip_prefix(lab.path("up").canonicalize().unwrap()).unwrap().to_str().unwrap().to_owned();
+    let key_dir = files.cache.store.key_dir(&key("inside")).join(MANIFEST);
+    let own = key_dir.strip_prefix(lab.path("up").canonicalize().unwrap()).unwrap().to_str().unwrap().to_owned();
     for name in ["out/key", "set/x/link", own.as_str()] {
         let outcome = files.update(&key(name), alone()).await;
         assert!(matches!(outcome, Err(UpdateError::NotFound)), "{name}: {outcome:?}");
@@ -313,12 +313,12 @@ async fn a_content_that_was_lost_is_noticed_and_fetched_again() {
     let lab = Lab::new();
     let files = lab.open("data", None);
     files.update(&key("a.txt"), alone()).await.unwrap();
-    let contents = files.cache.shelf.slot(&key("a.txt")).join("contents");
+    let contents = files.cache.store.key_dir(&key("a.txt")).join("contents");
     fs::remove_dir_all(&contents).unwrap();
     assert!(matches!(ask(&files, "a.txt", Method::GET, &[]).await, Err(ServeError::Failed(_))));
     files.update(&key("a.txt"), alone()).await.unwrap();
     assert_eq!(get(&files, "a.txt").await.1, "hello");
-    fs::write(files.cache.shelf.slot(&key("a.txt")).join(MANIFEST), "{").unwrap();
+    fs::write(files.cache.store.key_dir(&key("a.txt")).join(MANIFEST), "{").unwrap();
     files.update(&key("a.txt"), alone()).await.unwrap();
     assert_eq!(get(&files, "a.txt").await.1, "hello");
 }

@@ -1,4 +1,4 @@
-//! Finding damage: all contents of a key are read and compared with their hashes.
+//! Scrubbing: verifies all blobs of a key against their hashes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,58 +14,58 @@ use crate::{
 };
 
 impl Files {
-    /// Compares all that is held of `key` with what was written.
+    /// Verifies the manifest and the blobs of `key`.
     ///
     /// # Errors
     /// It is damaged, or not held.
-    pub(super) async fn compare(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
+    pub(super) async fn compare(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
         self.cache.forget(key);
-        if !self.cache.shelf.holds(key, super::cache::MANIFEST).await? {
+        if !self.cache.store.holds(key, super::cache::MANIFEST).await? {
             return Err(ServeError::NotHeld);
         }
         let manifest = self.cache.manifest(key).await?;
         let manifest = manifest.ok_or_else(|| ServeError::Failed("its manifest is damaged".into()))?;
-        self.cache.shelf.mend_name(key).await?;
-        let sound = self.cache.sound(key, &manifest, reading).await?;
+        self.cache.store.repair_name(key).await?;
+        let intact = self.cache.intact(key, &manifest, throttle).await?;
         let named: BTreeSet<&String> = manifest.objects.values().map(|object| &object.sha256).collect();
-        let damaged = named.iter().filter(|sha256| !sound.contains_key(**sha256)).count();
+        let damaged = named.iter().filter(|sha256| !intact.contains_key(**sha256)).count();
         if damaged > 0 {
-            return Err(ServeError::Failed(format!("{damaged} of {} contents are damaged", named.len()).into()));
+            return Err(ServeError::Failed(format!("{damaged} of {} files are damaged", named.len()).into()));
         }
-        Ok(self.cache.add_sums(key, &manifest, sound).await?)
+        Ok(self.cache.add_sums(key, &manifest, intact).await?)
     }
 }
 
 impl Cache {
-    /// The contents of `manifest` that are on disk as they were written, with their checksums.
-    pub(crate) async fn sound(
+    /// Returns the hashes of the intact blobs, with their checksums.
+    pub(crate) async fn intact(
         &self,
         key: &Key,
         manifest: &Manifest,
-        reading: &ScrubThrottle,
+        throttle: &ScrubThrottle,
     ) -> io::Result<BTreeMap<String, String>> {
-        let mut sound = BTreeMap::new();
+        let mut intact = BTreeMap::new();
         for object in manifest.objects.values() {
-            if sound.contains_key(&object.sha256) {
+            if intact.contains_key(&object.sha256) {
                 continue;
             }
-            match self.sums_of(key, &object.sha256, reading).await {
-                Ok(Some(sums)) => _ = sound.insert(object.sha256.clone(), sums),
+            match self.sums_of(key, &object.sha256, throttle).await {
+                Ok(Some(sums)) => _ = intact.insert(object.sha256.clone(), sums),
                 Ok(None) => {}
-                // Nothing follows from it about the content.
+                // A resource shortage does not mean that the blob is damaged.
                 Err(error) if is_shortage(&error) => return Err(error),
-                Err(error) => tracing::warn!(%key, content = object.sha256, %error, "a content cannot be read"),
+                Err(error) => tracing::warn!(%key, content = object.sha256, %error, "cannot read a cached file"),
             }
         }
-        Ok(sound)
+        Ok(intact)
     }
 
-    /// The checksums of a content, unless it is not the one that was written.
-    async fn sums_of(&self, key: &Key, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
-        sums_of(self.open(key, sha256).await?, sha256, reading).await
+    /// Computes the checksums of a blob, or returns `None` if it is damaged.
+    async fn sums_of(&self, key: &Key, sha256: &str, throttle: &ScrubThrottle) -> io::Result<Option<String>> {
+        sums_of(self.open(key, sha256).await?, sha256, throttle).await
     }
 
-    /// Adds the checksums that a manifest of an earlier version lacks, unless it has changed meanwhile.
+    /// Adds checksums to a manifest of an earlier release, unless it has changed in the meantime.
     async fn add_sums(
         self: &Arc<Self>,
         key: &Key,

@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// The requests that an origin got, unchanged.
-type Asked = Arc<Mutex<Vec<String>>>;
+type Requests = Arc<Mutex<Vec<String>>>;
 
-/// A web server that answers the n-th request with `answer(n, request)`, and closes.
-async fn origin(answer: impl Fn(usize, &str) -> Vec<u8> + Send + 'static) -> (String, Asked) {
+/// Starts a web server that sends `response(n, request)` for the n-th request, and closes the connection.
+async fn origin(response: impl Fn(usize, &str) -> Vec<u8> + Send + 'static) -> (String, Requests) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let asked = Asked::default();
-    let log = Arc::clone(&asked);
+    let requests = Requests::default();
+    let log = Arc::clone(&requests);
     tokio::spawn(async move {
         for number in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -39,11 +39,11 @@ async fn origin(answer: impl Fn(usize, &str) -> Vec<u8> + Send + 'static) -> (St
             }
             let head = String::from_utf8(head).unwrap().to_ascii_lowercase();
             log.lock().unwrap().push(head.clone());
-            let _ = stream.write_all(&answer(number, &head)).await;
+            let _ = stream.write_all(&response(number, &head)).await;
             let _ = stream.shutdown().await;
         }
     });
-    (url, asked)
+    (url, requests)
 }
 
 fn open(url: &str) -> (tempfile::TempDir, Files) {
@@ -73,9 +73,10 @@ async fn an_object_of_unknown_length_is_read_to_its_end_and_its_fields_are_passe
         ("etag", "\"v1\""),
         ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT"),
     ];
-    let said: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let answer = format!("HTTP/1.1 200 OK\r\n{said}transfer-encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n");
-    let (url, asked) = origin(move |_, _| answer.clone().into_bytes()).await;
+    let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let response =
+        format!("HTTP/1.1 200 OK\r\n{lines}transfer-encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n");
+    let (url, requests) = origin(move |_, _| response.clone().into_bytes()).await;
     let (_dir, files) = open(&url);
     files.update(&key("a"), alone()).await.unwrap();
     let (response, text) = ask(&files, &[]).await;
@@ -90,10 +91,10 @@ async fn an_object_of_unknown_length_is_read_to_its_end_and_its_fields_are_passe
     );
     files.update(&key("a"), alone()).await.unwrap();
     assert!(
-        asked.lock().unwrap()[1].contains("if-none-match: \"v1\""),
+        requests.lock().unwrap()[1].contains("if-none-match: \"v1\""),
         "the tag is compared, although there is no length"
     );
-    assert_eq!(asked.lock().unwrap().len(), 2);
+    assert_eq!(requests.lock().unwrap().len(), 2);
 }
 
 #[tokio::test]
@@ -150,40 +151,40 @@ fn in_pieces(text: &'static str, tag: &'static str) -> impl Fn(usize, &str) -> V
 
 #[tokio::test]
 async fn a_body_that_breaks_off_is_resumed_if_its_tag_is_the_same() {
-    let (url, asked) = origin(in_pieces("hello, world", "\"v1\"")).await;
+    let (url, requests) = origin(in_pieces("hello, world", "\"v1\"")).await;
     let (_dir, files) = open(&url);
     files.update(&key("a"), alone()).await.unwrap();
     assert_eq!(ask(&files, &[]).await.1, "hello, world");
-    let asked = asked.lock().unwrap().clone();
-    assert_eq!(asked.len(), 3);
-    assert!(asked[1].contains("range: bytes=4-") && asked[2].contains("range: bytes=8-"), "{asked:?}");
+    let requests = requests.lock().unwrap().clone();
+    assert_eq!(requests.len(), 3);
+    assert!(requests[1].contains("range: bytes=4-") && requests[2].contains("range: bytes=8-"), "{requests:?}");
 }
 
 #[tokio::test]
 async fn a_body_without_a_strong_tag_is_not_resumed() {
-    let (url, asked) = origin(in_pieces("hello, world", "W/\"v1\"")).await;
+    let (url, requests) = origin(in_pieces("hello, world", "W/\"v1\"")).await;
     let (_dir, files) = open(&url);
     let outcome = files.update(&key("a"), alone()).await;
     assert!(matches!(outcome, Err(UpdateError::Unavailable(_))), "{outcome:?}");
-    assert_eq!(asked.lock().unwrap().len(), 1);
+    assert_eq!(requests.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn an_origin_that_limits_the_rate_is_reported_as_such() {
-    for (said, expected) in [
+    for (lines, expected) in [
         ("403 Forbidden\r\nretry-after: 30", Some(30)),
         ("429 Too Many Requests\r\nretry-after: 7", Some(7)),
         ("429 Too Many Requests", Some(60)),
         ("503 Service Unavailable\r\nretry-after: 120", Some(120)),
         ("503 Service Unavailable", None),
     ] {
-        let (url, _) = origin(move |_, _| format!("HTTP/1.1 {said}\r\ncontent-length: 0\r\n\r\n").into_bytes()).await;
+        let (url, _) = origin(move |_, _| format!("HTTP/1.1 {lines}\r\ncontent-length: 0\r\n\r\n").into_bytes()).await;
         let (_dir, files) = open(&url);
         let outcome = files.update(&key("a"), alone()).await;
         match (&outcome, expected) {
-            (Err(UpdateError::Later { after, .. }), Some(seconds)) => assert_eq!(after.as_secs(), seconds, "{said}"),
+            (Err(UpdateError::Later { after, .. }), Some(seconds)) => assert_eq!(after.as_secs(), seconds, "{lines}"),
             (Err(UpdateError::Unavailable(_)), None) => {}
-            _ => panic!("{said}: {outcome:?}"),
+            _ => panic!("{lines}: {outcome:?}"),
         }
     }
 }
@@ -191,7 +192,7 @@ async fn an_origin_that_limits_the_rate_is_reported_as_such() {
 #[tokio::test]
 async fn a_redirect_to_a_sign_in_page_is_a_refusal() {
     for to in ["/users/sign_in?back=/a", "/login.html", "/-/../oauth2/authorize"] {
-        let (url, asked) = origin(move |_, head| {
+        let (url, requests) = origin(move |_, head| {
             let found = format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\n\r\n");
             let page = "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 4\r\n\r\nform".to_owned();
             if head.starts_with("get /a ") { found } else { page }.into_bytes()
@@ -200,7 +201,7 @@ async fn a_redirect_to_a_sign_in_page_is_a_refusal() {
         let (_dir, files) = open(&url);
         let outcome = files.update(&key("a"), alone()).await;
         assert!(matches!(outcome, Err(UpdateError::Forbidden(_))), "{to}: {outcome:?}");
-        assert_eq!(asked.lock().unwrap().len(), 2, "{to}");
+        assert_eq!(requests.lock().unwrap().len(), 2, "{to}");
     }
 }
 
@@ -218,7 +219,7 @@ async fn requests_that_differ_in_their_query_get_the_same_answer_only_if_the_sou
 #[tokio::test]
 async fn an_error_of_a_web_server_does_not_mean_that_it_lacks_an_object() {
     let statuses = ["200 OK", "404 Not Found", "503 Service Unavailable", "403 Forbidden"];
-    let (url, asked) = origin(move |number, _| {
+    let (url, requests) = origin(move |number, _| {
         format!("HTTP/1.1 {}\r\ncontent-length: 0\r\n\r\n", statuses[number.min(3)]).into_bytes()
     })
     .await;
@@ -227,7 +228,10 @@ async fn an_error_of_a_web_server_does_not_mean_that_it_lacks_an_object() {
     assert!(matches!(files.is_at_origin(&key("a")).await, Ok(Some(false))));
     assert!(!matches!(files.is_at_origin(&key("a")).await, Ok(Some(_))));
     assert!(!matches!(files.is_at_origin(&key("a")).await, Ok(Some(true))));
-    assert!(asked.lock().unwrap()[..3].iter().all(|head| head.starts_with("head ")), "GET follows only a failed HEAD");
+    assert!(
+        requests.lock().unwrap()[..3].iter().all(|head| head.starts_with("head ")),
+        "GET follows only a failed HEAD"
+    );
 }
 
 #[tokio::test]

@@ -151,7 +151,7 @@ async fn call<T: DeserializeOwned>(
     url: &str,
 ) -> Result<T, OriginError> {
     #[expect(clippy::disallowed_methods, reason = "the server compares the time with its own clock")]
-    let jwt = app.statement(SystemTime::now());
+    let jwt = app.jwt(SystemTime::now());
     let request = Request::builder()
         .method(method)
         .uri(url)

@@ -1,7 +1,7 @@
-//! From a request path to its repository, and to the operation of git's smart HTTP. Pure.
+//! Maps a request path to its key and its smart HTTP or LFS operation. Pure.
 //!
-//! Clients add their own tails to the URL that a user typed (gitprotocol-http(5)), and users write
-//! it with or without `.git`; all of these name one key.
+//! Clients append an endpoint to the repository URL (gitprotocol-http(5)), and `.git` is optional. All spellings map to
+//! one key.
 
 use http::{Method, StatusCode, request::Parts};
 
@@ -11,16 +11,16 @@ use super::{
 };
 use crate::key::{Key, KeyError};
 
-/// The tails of files and services.
+/// The fixed endpoints below a repository.
 const TAILS: [&str; 6] =
     ["/info/refs", BUNDLE, "/git-upload-pack", "/git-receive-pack", "/git-upload-archive", "/HEAD"];
 
-/// The mirror as one file.
+/// The endpoint of the mirror's bundle.
 const BUNDLE: &str = "/info/bundle";
-/// Paths of Git LFS begin with this.
+/// The prefix of all LFS endpoints.
 const LFS: &str = "/info/lfs/";
 
-/// The key of `path`, as it is in the request line.
+/// Returns the key of a percent-encoded request path.
 pub(crate) fn key_of(path: &str, origins: &Origins) -> Result<Key, KeyError> {
     let whole = Key::from_path(&without_last_slashes(path))?;
     let rooted = format!("/{whole}");
@@ -39,15 +39,14 @@ pub(crate) fn key_of(path: &str, origins: &Origins) -> Result<Key, KeyError> {
     }
 }
 
-/// The path without slashes after the repository: users write `org/repo/`, and git puts its tail
-/// after that.
+/// Removes extra slashes after the repository name, which result from a URL such as `org/repo/`.
 fn without_last_slashes(path: &str) -> String {
     let path = path.trim_end_matches('/');
     let (repository, tail) = path.split_at(without_tail(path).len());
     format!("{}{tail}", repository.trim_end_matches('/'))
 }
 
-/// The rules for the keys of git mirrors, beyond those for all keys.
+/// Checks that `key` is a valid repository name.
 pub(crate) fn check(key: &Key) -> Result<(), KeyError> {
     let allowed = |c: char| c.is_alphanumeric() || "._~+@/- ()".contains(c);
     if !key.as_str().chars().all(allowed) {
@@ -63,12 +62,12 @@ pub(crate) fn check(key: &Key) -> Result<(), KeyError> {
     }
     let rooted = format!("/{key}");
     if without_tail(&rooted).len() < rooted.len() {
-        return Err(KeyError::Refused("it ends like a request of git, not like a repository".to_owned()));
+        return Err(KeyError::Refused("it ends in a git endpoint, such as /info/refs".to_owned()));
     }
     Ok(())
 }
 
-/// Cuts off the tail that a git client added.
+/// Removes the endpoint that a client appended.
 fn without_tail(path: &str) -> &str {
     if let Some(repository) = TAILS.iter().find_map(|tail| path.strip_suffix(tail)) {
         return repository;
@@ -82,7 +81,7 @@ fn without_tail(path: &str) -> &str {
     }
 }
 
-/// `info/packs`, `pack/pack-HASH.idx`, `3f/HASH` and the like.
+/// Matches paths of the dumb protocol, such as `info/packs`, `pack/pack-HASH.idx` and `3f/HASH`.
 fn is_object(tail: &str) -> bool {
     let hex = |text: &str, len: usize| text.len() >= len && text.bytes().all(|b| b.is_ascii_hexdigit());
     match tail.split_once('/') {
@@ -92,12 +91,12 @@ fn is_object(tail: &str) -> bool {
     }
 }
 
-/// `objects/batch`, `locks`, `locks/verify` and the like.
+/// Matches `objects/batch`, `locks/verify` and the like.
 fn is_lfs_endpoint(tail: &str) -> bool {
     ["objects", "locks", "verify"].contains(&tail.split('/').next().unwrap_or_default())
 }
 
-/// The operation that a request is for.
+/// The kind of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum GitRequest {
     /// The advertisement that every fetch begins with.
@@ -106,23 +105,22 @@ pub(crate) enum GitRequest {
     UploadPack,
     /// The bundle, or a part of it.
     Bundle,
-    /// A question of Git LFS for objects.
+    /// An LFS batch request.
     Batch,
-    /// An object of Git LFS.
+    /// The download of an LFS object.
     Object,
     /// Either request of a push.
     Push,
     /// A request to the LFS locking API.
     Locks,
-    /// Another request of Git LFS, which is refused, and the answer.
+    /// An unsupported LFS request, and its response.
     RefusedLfs(StatusCode, &'static str),
-    /// A request that is refused, and the answer.
+    /// Any other unsupported request, and its response.
     Refused(StatusCode, &'static str),
 }
 
-/// Reads a request. Only fetching by smart HTTP is served: mirrors accept no pushes, and the dumb
-/// protocol, which would serve single files of a mirror that is being repacked, is not needed since
-/// git 1.6.6.
+/// Classifies a request. The dumb protocol is unsupported: it would expose files that a repack deletes, and git has not
+/// needed it since 1.6.6.
 pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitRequest {
     let service = query.unwrap_or("").split('&').find_map(|pair| pair.strip_prefix("service="));
     if path.ends_with("/git-receive-pack") || service == Some("git-receive-pack") {
@@ -145,7 +143,7 @@ pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitR
     }
 }
 
-/// The part of a path of Git LFS that tells what it is for.
+/// Returns the part of an LFS path after `/info/lfs/`.
 pub(super) fn lfs_endpoint(path: &str) -> Option<&str> {
     path.rfind(LFS).map(|at| &path[at + LFS.len()..]).filter(|tail| is_lfs_endpoint(tail))
 }

@@ -1,21 +1,21 @@
-//! The head of a response, from what is known about a content. Pure.
+//! Builds response headers from a blob's validators. Pure.
 
 use std::ops::Range;
 
 use headers::{AcceptRanges, ContentLength, ContentRange, HeaderMapExt, LastModified};
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 
-use super::decide::{Answer, Validators, decide};
+use super::conditional::{Outcome, Validators, decide};
 use crate::provider::{Body, empty, full};
 
-/// The response to `request` without its body, and the part of the content that is the body, if there is one.
+/// Returns the response without its body, and the byte range to send, if any.
 pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Option<Range<u64>>) {
     let (status, range) = match decide(&request.method, &request.headers, &known) {
-        Answer::Whole => (StatusCode::OK, 0..known.size),
-        Answer::Part(range) => (StatusCode::PARTIAL_CONTENT, range),
-        Answer::NotModified => (StatusCode::NOT_MODIFIED, 0..0),
-        Answer::PreconditionFailed => return (plain(StatusCode::PRECONDITION_FAILED, ""), None),
-        Answer::RangeNotSatisfiable => {
+        Outcome::Whole => (StatusCode::OK, 0..known.size),
+        Outcome::Part(range) => (StatusCode::PARTIAL_CONTENT, range),
+        Outcome::NotModified => (StatusCode::NOT_MODIFIED, 0..0),
+        Outcome::PreconditionFailed => return (plain(StatusCode::PRECONDITION_FAILED, ""), None),
+        Outcome::RangeNotSatisfiable => {
             let mut response = plain(StatusCode::RANGE_NOT_SATISFIABLE, "");
             response.headers_mut().typed_insert(ContentRange::unsatisfied_bytes(known.size));
             return (response, None);
@@ -40,7 +40,7 @@ pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Op
     (response, (request.method == Method::GET).then_some(range))
 }
 
-/// A response without a content, with a text that says why.
+/// Builds a plain text response.
 pub(crate) fn plain(status: StatusCode, text: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(full(text));
     *response.status_mut() = status;

@@ -1,13 +1,12 @@
-//! Contents that are still being fetched, and the part of them that has arrived.
+//! Lets clients read a download that is still in progress.
 //!
 //! ```text
 //!   update:  source --> part file, and how far it is readable --> commit
 //!   client:             wait for the first byte that is wanted --> head, then bytes as they come
 //! ```
 //!
-//! Only for contents of which the length and a strong tag are known: so the part belongs to the version
-//! that the tag names, and a client or node can compare it with another copy. What must hold: a body
-//! that cannot be sent to its end breaks off.
+//! This requires a known length and a strong `ETag`, so that a reader can resume at another copy. If the download
+//! fails, the response body fails too.
 
 use std::{
     collections::BTreeMap,
@@ -30,22 +29,22 @@ use crate::{
     provider::{Body, BoxError, body},
 };
 
-/// The contents that are being fetched, by their names.
+/// The downloads in progress, by object name.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming(Mutex<BTreeMap<Key, Arc<Download>>>);
 
-/// The response to a request for a content without its body, and the part of the content that is the body.
+/// Builds a response without its body, and the byte range to send.
 type Head = dyn Fn(&Parts) -> io::Result<(Response<Body>, Option<Range<u64>>)> + Send + Sync;
 
-/// One content that is being fetched.
+/// One download in progress.
 struct Download {
-    /// By what is known about it.
+    /// Built from the origin's metadata.
     head: Box<Head>,
     /// The file that it is written to.
     file: OnceLock<PathBuf>,
-    /// The number of its bytes in the file. `None`: no more will follow.
+    /// The number of readable bytes, or `None` after a failure.
     readable: watch::Sender<Option<u64>>,
-    /// Notified by a client that wants to read the part that has arrived.
+    /// Tells the writer that a reader is waiting.
     wanted: Notify,
 }
 
@@ -56,8 +55,7 @@ impl fmt::Debug for Download {
 }
 
 impl Incoming {
-    /// Registers a content as being fetched under this name, until the entry is ended or dropped. `head` makes
-    /// the head of a response.
+    /// Registers a download until the returned entry is ended or dropped.
     pub(crate) fn begin(
         &self,
         name: &Key,
@@ -69,9 +67,8 @@ impl Incoming {
         Entry { incoming: self, name: name.clone(), download, is_whole: false }
     }
 
-    /// Answers a request for a content or a part of it, as soon as the first requested byte has
-    /// arrived. `None`: no content of this name is being fetched.
-    pub(crate) async fn answer(
+    /// Responds as soon as the first requested byte has arrived. Returns `None` if `name` is not being downloaded.
+    pub(crate) async fn respond(
         &self,
         name: &Key,
         request: &Parts,
@@ -89,7 +86,7 @@ impl Incoming {
         let Some(path) = download.file.get() else { return Ok(None) };
         let file = match durable.open(path.clone()).await {
             Ok(file) => file,
-            // It is complete by now, and has its final name.
+            // The download has finished and the file was renamed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -102,14 +99,13 @@ impl Incoming {
     }
 }
 
-/// Waits until the byte at `position` is in the file, and returns the number of bytes then. `None`
-/// if it will not arrive.
+/// Waits for the byte at `position`, and returns the readable length, or `None` if the download fails.
 async fn reaches(readable: &mut watch::Receiver<Option<u64>>, position: u64) -> Option<u64> {
     let there = readable.wait_for(|readable| readable.is_none_or(|bytes| bytes > position)).await;
     there.ok().and_then(|readable| *readable)
 }
 
-/// The bytes of `range`, as they arrive.
+/// Streams `range` as it arrives.
 fn follow(
     file: FileReader,
     readable: watch::Receiver<Option<u64>>,
@@ -120,7 +116,7 @@ fn follow(
             return Ok(None);
         }
         let Some(there) = reaches(&mut readable, range.start).await else {
-            return Err("the fetch of the content has failed".into());
+            return Err("the download failed".into());
         };
         let bytes = file.read(range.start..there.min(range.end)).await?;
         let rest = range.start + bytes.len() as u64..range.end;
@@ -128,7 +124,7 @@ fn follow(
     })
 }
 
-/// A content that is being fetched.
+/// The writer's handle to a download.
 #[derive(Debug)]
 pub(crate) struct Entry<'i> {
     incoming: &'i Incoming,
@@ -138,7 +134,7 @@ pub(crate) struct Entry<'i> {
 }
 
 impl Entry<'_> {
-    /// Waits until a client wants to read the part that has arrived. Cancel safe.
+    /// Waits for a reader. Cancel safe.
     pub(crate) async fn wanted(entry: Option<&Self>) {
         match entry {
             Some(entry) => entry.download.wanted.notified().await,
@@ -146,18 +142,18 @@ impl Entry<'_> {
         }
     }
 
-    /// Whether a client reads it already.
+    /// Returns whether there is a reader.
     pub(crate) fn is_read(&self) -> bool {
         self.download.readable.receiver_count() > 0
     }
 
-    /// Reports that `bytes` bytes of it are in `file`.
+    /// Makes the first `bytes` bytes of `file` readable.
     pub(crate) fn reached(&self, file: &Path, bytes: u64) {
         self.download.file.get_or_init(|| file.to_owned());
         self.download.readable.send_if_modified(|readable| readable.replace(bytes) != Some(bytes));
     }
 
-    /// Reports that all of its bytes are in the file; the argument is their number.
+    /// Marks the download as complete, with its final size.
     pub(crate) fn end(mut self, bytes: u64) {
         self.is_whole = true;
         self.download.readable.send_replace(Some(bytes));
@@ -208,12 +204,12 @@ mod tests {
             let mut file = tempfile::NamedTempFile::new().unwrap();
             let asked = ask(&[("range", "bytes=2-5")]);
             let (name, durable) = (key("a"), Durable::default());
-            let mut answer = Box::pin(incoming.answer(&name, &asked, &durable));
-            assert!(futures::poll!(&mut answer).is_pending());
+            let mut respond = Box::pin(incoming.respond(&name, &asked, &durable));
+            assert!(futures::poll!(&mut respond).is_pending());
             assert!(entry.is_read());
             file.write_all(b"abcd").unwrap();
             entry.reached(file.path(), 4);
-            let response = answer.await.unwrap().unwrap();
+            let response = respond.await.unwrap().unwrap();
             assert_eq!(response.headers()[header::CONTENT_RANGE], "bytes 2-5/9");
             assert_eq!(response.headers()[header::ETAG], "\"v\"");
             let mut body = response.into_body();
@@ -227,7 +223,7 @@ mod tests {
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "ef");
             }
             assert!(
-                incoming.answer(&name, &asked, &durable).await.unwrap().is_none(),
+                incoming.respond(&name, &asked, &durable).await.unwrap().is_none(),
                 "it is not being fetched any more"
             );
         }
@@ -249,7 +245,7 @@ mod tests {
             (&[("if-none-match", "\"v\"")], 304, ""),
             (&[("if-match", "\"other\"")], 412, ""),
         ] {
-            let response = incoming.answer(&key("a"), &ask(fields), &Durable::default()).await.unwrap().unwrap();
+            let response = incoming.respond(&key("a"), &ask(fields), &Durable::default()).await.unwrap().unwrap();
             assert_eq!(response.status().as_u16(), status, "{fields:?}");
             assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), content, "{fields:?}");
         }

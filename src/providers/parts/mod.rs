@@ -1,37 +1,37 @@
-//! Parts of large contents.
+//! Downloading, storing and serving blobs in pieces, for files and Git LFS.
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `decide` | what a request gets: all, a part, or neither (pure) |
-//! | `head` | the head of the response to it (pure) |
-//! | `sums` | checksums of the pieces of a content (pure) |
-//! | `resume` | continuing a read that broke off |
-//! | `written` | writing a content as it arrives |
-//! | `incoming` | contents that are being fetched, for clients that want them already |
-//! | `stored` | reading a content from the disk, and finding damage in it |
-//! | `several` | reading a content from several holders at once |
+//! | `conditional` | conditional and range requests (pure) |
+//! | `head` | response headers (pure) |
+//! | `checksums` | per-piece checksums (pure) |
+//! | `resume` | resuming an interrupted download |
+//! | `written` | writing a download to disk |
+//! | `incoming` | reading a download in progress |
+//! | `stored` | reading and verifying a stored blob |
+//! | `multi_source` | downloading from several holders in parallel |
 
-mod decide;
+mod checksums;
+mod conditional;
 mod head;
 mod incoming;
+pub(super) mod multi_source;
 mod resume;
-pub(super) mod several;
 mod stored;
-mod sums;
 mod written;
 
 pub(crate) use self::{
-    decide::Validators,
+    checksums::are_valid,
+    conditional::Validators,
     head::{head_of, plain},
     incoming::Incoming,
-    resume::{Arriving, resumable},
+    resume::{ByteStream, resumable},
     stored::{checked, sums_of},
-    sums::are_valid,
     written::{Expected, Written, write},
 };
 #[cfg(feature = "files")]
 pub(crate) use self::{
-    decide::{Answer, decide},
+    checksums::is_intact,
+    conditional::{Outcome, decide},
     incoming::Entry,
-    sums::is_sound,
 };

@@ -1,8 +1,7 @@
-//! Continues to read where an origin broke off.
+//! Resumes an interrupted download.
 //!
-//! Only for a content whose rest certainly belongs to what came before. After each progress, the
-//! origin has the full number of attempts again: a fetch is limited by standing still, not by its
-//! length.
+//! The caller must ensure that the rest belongs to the same version. Any progress resets the retry count, so only a
+//! stall ends a long download.
 
 use std::time::Duration;
 
@@ -15,70 +14,71 @@ use futures::{
 
 use crate::provider::UpdateError;
 
-/// Attempts without a byte in between, and the pause before the first one. Each pause is twice as
-/// long.
+/// The number of retries without progress, and the initial backoff, which doubles each time.
 const ATTEMPTS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF: Duration = Duration::from_millis(250);
 
-/// The bytes of a content, as they arrive.
-pub(crate) type Arriving<'a> = BoxStream<'a, Result<Bytes, UpdateError>>;
+/// The bytes of a download.
+pub(crate) type ByteStream<'a> = BoxStream<'a, Result<Bytes, UpdateError>>;
 
-struct Reading<'a, F> {
-    /// The content's name, for the log.
+struct Download<'a, F> {
+    /// For the log.
     name: String,
-    /// Asks the origin for the rest from a position on.
+    /// Requests the rest from an offset.
     rest: F,
-    at: u64,
+    offset: u64,
     /// Attempts since the last byte.
     attempts: u32,
-    bytes: Arriving<'a>,
+    bytes: ByteStream<'a>,
 }
 
-/// `bytes` of the content `name`. If they break off, they continue with what `rest` returns: the rest
-/// from a position on.
-pub(crate) fn resumable<'a, F>(name: String, bytes: Arriving<'a>, rest: F) -> Arriving<'a>
+/// Wraps `bytes` so that after an error they continue with `rest(offset)`.
+pub(crate) fn resumable<'a, F>(name: String, bytes: ByteStream<'a>, rest: F) -> ByteStream<'a>
 where
-    F: Fn(u64) -> BoxFuture<'a, Result<Arriving<'a>, UpdateError>> + Send + 'a,
+    F: Fn(u64) -> BoxFuture<'a, Result<ByteStream<'a>, UpdateError>> + Send + 'a,
 {
-    let reading = Reading { name, rest, at: 0, attempts: 0, bytes };
-    stream::try_unfold(reading, |mut reading| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) })
-        .boxed()
+    let download = Download { name, rest, offset: 0, attempts: 0, bytes };
+    stream::try_unfold(
+        download,
+        |mut download| async move { Ok(download.next().await?.map(|bytes| (bytes, download))) },
+    )
+    .boxed()
 }
 
-impl<'a, F> Reading<'a, F>
+impl<'a, F> Download<'a, F>
 where
-    F: Fn(u64) -> BoxFuture<'a, Result<Arriving<'a>, UpdateError>> + Send,
+    F: Fn(u64) -> BoxFuture<'a, Result<ByteStream<'a>, UpdateError>> + Send,
 {
     async fn next(&mut self) -> Result<Option<Bytes>, UpdateError> {
         loop {
             let error = match self.bytes.try_next().await {
                 Ok(None) => return Ok(None),
                 Ok(Some(bytes)) => {
-                    self.at += bytes.len() as u64;
+                    self.offset += bytes.len() as u64;
                     self.attempts = 0;
                     return Ok(Some(bytes));
                 }
                 Err(error) => error,
             };
-            self.go_on(error).await?;
+            self.resume(error).await?;
         }
     }
 
-    /// Asks for the rest. Fails with the error that broke it off if there is no rest.
-    async fn go_on(&mut self, broken: UpdateError) -> Result<(), UpdateError> {
+    /// Retries with backoff. Fails with the original error, or immediately with a rate limit.
+    async fn resume(&mut self, interruption: UpdateError) -> Result<(), UpdateError> {
         while self.attempts < ATTEMPTS {
-            tokio::time::sleep(PAUSE * 2u32.pow(self.attempts)).await;
+            tokio::time::sleep(BACKOFF * 2u32.pow(self.attempts)).await;
             self.attempts += 1;
-            tracing::debug!(path = self.name, at = self.at, error = %broken, "broke off; asking for the rest");
-            match (self.rest)(self.at).await {
+            tracing::debug!(path = self.name, offset = self.offset, error = %interruption, "download interrupted; resuming");
+            match (self.rest)(self.offset).await {
                 Ok(bytes) => {
                     self.bytes = bytes;
                     return Ok(());
                 }
                 Err(error @ UpdateError::Later { .. }) => return Err(error),
-                Err(error) => tracing::debug!(path = self.name, %error, "no rest"),
+                Err(error) => tracing::debug!(path = self.name, %error, "cannot resume the download"),
             }
         }
-        Err(broken)
+        Err(interruption)
     }
 }

@@ -1,4 +1,4 @@
-//! Reading a content from the disk, and finding damage in it.
+//! Reads and verifies stored blobs.
 
 use std::{future::ready, io, ops::Range};
 
@@ -8,14 +8,14 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use sha2::{Digest, Sha256};
 
-use super::sums::{Sums, is_sound};
+use super::checksums::{Sums, is_intact};
 use crate::{
     durable::{FileReader, PIECE_BYTES},
     provider::{Body, BoxError, Damaged, ScrubThrottle, body, empty, is_shortage},
 };
 
-/// The bytes of `range`, of which each piece is compared with its checksum before it is sent: the first one
-/// before the response begins. `seen` gets each piece with its number.
+/// Streams `range`, verifying each piece before it is sent, and the first one before returning. `seen` receives each
+/// piece and its index.
 pub(crate) async fn checked(
     file: FileReader,
     sums: String,
@@ -29,8 +29,8 @@ pub(crate) async fn checked(
         let number = range.start / PIECE_BYTES;
         let begin = number * PIECE_BYTES;
         let piece = file.read(begin..file.length.min(begin + PIECE_BYTES)).await?;
-        if !is_sound(&sums, number, &piece) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a content differs from its checksum"));
+        if !is_intact(&sums, number, &piece) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch in a cached file"));
         }
         seen(number, &piece);
         let end = range.end.min(begin + PIECE_BYTES);
@@ -47,7 +47,7 @@ pub(crate) async fn checked(
     Ok(body(StreamBody::new(stream::once(ready(Ok(first))).chain(rest).map_ok(Frame::data))))
 }
 
-/// The checksums of a content, unless it is not the one with this hash.
+/// Computes the checksums of a file, or returns `None` if its hash is wrong.
 pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
     let (mut hash, mut sums, length) = (Sha256::new(), Sums::default(), file.length);
     let mut pieces = std::pin::pin!(file.bytes(0..length));

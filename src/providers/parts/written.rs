@@ -1,4 +1,4 @@
-//! Writing a content as it arrives, and what is known about it afterwards.
+//! Writes a download to disk while hashing it.
 
 use std::path::{Path, PathBuf};
 
@@ -6,20 +6,19 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use sha2::{Digest, Sha256};
 
-use super::{incoming::Entry, sums::Sums};
+use super::{checksums::Sums, incoming::Entry};
 use crate::{
     durable::Durable,
     provider::{Capacity, UpdateError},
     providers::key_store::capacity_of,
 };
 
-/// For contents of at least this size, the free space is checked before the fetch; smaller ones are
-/// not worth the check.
-const SIZE_LOOKED_AT: u64 = 1 << 20;
-/// Bytes of a content of unknown size between two checks of the free space.
-const UNKNOWN_LOOKED_AT: u64 = 64 << 20;
+/// The smallest size for which free space is checked in advance.
+const SPACE_CHECK_BYTES_MIN: u64 = 1 << 20;
+/// How often free space is checked if the size is unknown.
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 20;
 
-/// A content that has been written.
+/// A blob that has been written.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) sha256: String,
@@ -29,7 +28,7 @@ pub(crate) struct Written {
     pub(crate) sums: String,
 }
 
-/// What a content has to be.
+/// The size and hash to verify, if known.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Expected<'e> {
     /// In bytes. Without it, the content is read to the end of the stream.
@@ -37,11 +36,11 @@ pub(crate) struct Expected<'e> {
     pub(crate) sha256: Option<&'e str>,
 }
 
-/// Writes a content to `part`, and gives it the name that `name` makes of its hash, durably once the folder is
-/// synced. A wrong content is not kept. `incoming` receives the progress.
+/// Writes a blob to `part`, verifies it, and renames it to `name(hash)`. It is durable once the folder is synced.
+/// `incoming` receives the progress.
 ///
 /// # Errors
-/// The stream breaks off, has another size or hash, or the disk fails.
+/// The stream is interrupted, its size or hash is wrong, or the disk fails.
 pub(crate) async fn write<S>(
     durable: &Durable,
     part: PathBuf,
@@ -53,7 +52,7 @@ pub(crate) async fn write<S>(
 where
     S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
 {
-    check_room(durable, &part, expected.size.unwrap_or(0)).await?;
+    check_free_space(durable, &part, expected.size.unwrap_or(0)).await?;
     let written = write_part(durable, &part, name, bytes, expected, incoming).await;
     if written.is_err() {
         let _ = durable.run(move |durable| durable.system().remove_file(&part)).await;
@@ -61,18 +60,18 @@ where
     written
 }
 
-/// A content that is announced as larger than the free space need not be fetched to find that out.
-async fn check_room(durable: &Durable, part: &Path, size: u64) -> Result<(), UpdateError> {
-    if size < SIZE_LOOKED_AT {
+/// Fails early if `size` exceeds the free space.
+async fn check_free_space(durable: &Durable, part: &Path, size: u64) -> Result<(), UpdateError> {
+    if size < SPACE_CHECK_BYTES_MIN {
         return Ok(());
     }
     let folder = part.parent().expect("it is in a scratch folder");
     let Capacity { used, total } = capacity_of(durable, folder).await?;
-    let room = total.saturating_sub(used);
-    if size <= room {
+    let free = total.saturating_sub(used);
+    if size <= free {
         return Ok(());
     }
-    Err(UpdateError::NoRoom(format!("No space left: it has {size} bytes, and there is room for {room}")))
+    Err(UpdateError::NoRoom(format!("No space left: {size} bytes needed, {free} free")))
 }
 
 async fn write_part<S>(
@@ -88,7 +87,7 @@ where
 {
     let Expected { size, sha256: wanted } = expected;
     let (mut hash, mut sums, mut written, mut looked_at) = (Sha256::new(), Sums::default(), 0u64, 0u64);
-    // Readers get the last byte once the hash has proved right.
+    // Withhold the last byte from readers until the hash is verified.
     let shown_max = wanted.and(size).map_or(u64::MAX, |size| size.saturating_sub(1));
     let mut file = durable.stream(part.to_owned());
     loop {
@@ -101,9 +100,9 @@ where
         if size.is_some_and(|size| written > size) {
             break;
         }
-        if size.is_none() && written >= looked_at + UNKNOWN_LOOKED_AT {
+        if size.is_none() && written >= looked_at + SPACE_CHECK_INTERVAL_BYTES {
             looked_at = written;
-            check_room(durable, part, UNKNOWN_LOOKED_AT).await?;
+            check_free_space(durable, part, SPACE_CHECK_INTERVAL_BYTES).await?;
         }
         hash.update(&chunk);
         sums.update(&chunk);
@@ -116,11 +115,11 @@ where
         }
     }
     if let Some(size) = size.filter(|size| *size != written) {
-        return Err(UpdateError::Unavailable(format!("{written} bytes came instead of {size}")));
+        return Err(UpdateError::Unavailable(format!("received {written} bytes instead of {size}")));
     }
     let sha256 = hex::encode(hash.finalize());
     if wanted.is_some_and(|wanted| wanted != sha256) {
-        return Err(UpdateError::Unavailable("the content does not have the hash that was announced".to_owned()));
+        return Err(UpdateError::Unavailable("the download does not match its expected SHA-256".to_owned()));
     }
     file.finish(&name(&sha256)).await?;
     Ok(Written { sha256, size: written, sums: sums.finish() })

@@ -85,7 +85,7 @@ impl Source {
         !matches!(self, Self::Code(_))
     }
 
-    /// Returns whether the source knows the node's identity, which only HTTP requests can lack.
+    /// Returns whether requests carry credentials. Local sources count as authenticated.
     pub(super) fn is_authenticated(&self) -> bool {
         match self {
             Self::Web(web) => web.sends_credentials(),

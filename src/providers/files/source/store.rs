@@ -28,7 +28,7 @@ use crate::{
     key::Key,
     provider::UpdateError,
     providers::{
-        client::{CONNECT_TIMEOUT, READ_TIMEOUT, USER_AGENT, choose_crypto, lacks_authorities},
+        client::{CONNECT_TIMEOUT, READ_TIMEOUT, USER_AGENT, install_crypto_provider, lacks_system_cas},
         credentials::scrub,
         files::{
             content::{Content, Metadata, Representation},
@@ -57,7 +57,7 @@ pub(in crate::providers::files) struct Store {
 impl Store {
     /// Opens a bucket, configured by the `AWS_*` variables.
     pub(super) fn s3(url: Url, ca: &OriginCa) -> object_store::Result<Self> {
-        choose_crypto();
+        install_crypto_provider();
         let (options, (_, prefix)) = (s3_options(ca)?, ObjectStoreScheme::parse(&url)?);
         let client = ClassifyingClient(ReqwestConnector::default().connect(&options)?);
         let builder =
@@ -78,7 +78,7 @@ impl Store {
 
     /// Opens a store whose `object_store` feature the embedding program has enabled.
     pub(super) fn other(url: Url) -> Result<Self, String> {
-        choose_crypto();
+        install_crypto_provider();
         let (store, prefix) = object_store::parse_url(&url)
             .map_err(|error| format!("{error}; use a directory, or an http, https or s3 URL"))?;
         Ok(Self { store: store.into(), url, prefix, is_signed: true })
@@ -239,7 +239,7 @@ fn s3_options(ca: &OriginCa) -> object_store::Result<ClientOptions> {
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_read_timeout(READ_TIMEOUT)
         .with_user_agent(USER_AGENT)
-        .with_no_system_certificates(lacks_authorities());
+        .with_no_system_certificates(lacks_system_cas());
     for certificate in ca.certificates() {
         options = options.with_root_certificate(Certificate::from_der(certificate)?);
     }

@@ -11,7 +11,7 @@ use crate::provider::{Body, full};
 /// The media type of all messages.
 pub(super) const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/vnd.git-lfs+json");
 
-/// Objects in one request. git-lfs asks for 100 at a time.
+/// The maximum batch size. git-lfs uses 100.
 const OBJECTS_MAX: usize = 1_000;
 
 const NO_UPLOADS: &str = "this mirror accepts no LFS uploads; to push to the origin directly, run \
@@ -32,10 +32,10 @@ fn sha256() -> String {
     "sha256".to_owned()
 }
 
-/// Why a client does not get an object.
+/// The error of one object in a batch response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ObjectError {
-    /// A status of HTTP.
+    /// An HTTP status.
     pub(super) code: u16,
     #[serde(default)]
     pub(super) message: String,
@@ -52,7 +52,7 @@ impl ObjectError {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Download {
     pub(super) href: String,
-    /// Fields of the request for it.
+    /// Headers to send with the download request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) header: Option<BTreeMap<String, String>>,
 }
@@ -79,7 +79,7 @@ struct Object {
     error: Option<ObjectError>,
 }
 
-/// What an origin answers, as far as it matters.
+/// The relevant fields of an origin's batch response.
 #[derive(Deserialize)]
 struct OriginResponse {
     objects: Vec<OriginObject>,
@@ -112,19 +112,19 @@ pub(super) fn parse_request(bytes: &[u8]) -> Result<Vec<Pointer>, (StatusCode, S
     match request.operation.as_str() {
         "download" => {}
         "upload" => return Err((StatusCode::FORBIDDEN, NO_UPLOADS.to_owned())),
-        _ => return Err((StatusCode::UNPROCESSABLE_ENTITY, "the operation has to be `download`".to_owned())),
+        _ => return Err((StatusCode::UNPROCESSABLE_ENTITY, "the operation must be `download`".to_owned())),
     }
     if request.hash_algo != sha256() {
-        return Err((StatusCode::CONFLICT, "objects are named by their SHA-256 only".to_owned()));
+        return Err((StatusCode::CONFLICT, "only the hash algorithm sha256 is supported".to_owned()));
     }
     if request.objects.len() > OBJECTS_MAX {
-        let reason = format!("ask for at most {OBJECTS_MAX} objects at a time");
+        let reason = format!("a batch is limited to {OBJECTS_MAX} objects");
         return Err((StatusCode::PAYLOAD_TOO_LARGE, reason));
     }
     Ok(request.objects)
 }
 
-/// The response to a client: links below `base`, but for those objects that are `missing`.
+/// Builds a batch response with a link below `base` for each object that is not `missing`.
 pub(super) fn response(base: &str, objects: Vec<Pointer>, missing: &BTreeMap<Pointer, ObjectError>) -> Response<Body> {
     let object = |pointer: Pointer| {
         let error = missing.get(&pointer).cloned();
@@ -136,7 +136,7 @@ pub(super) fn response(base: &str, objects: Vec<Pointer>, missing: &BTreeMap<Poi
     message(StatusCode::OK, &BatchResponse { transfer: "basic", hash_algo: sha256(), objects })
 }
 
-/// An error in the form that git-lfs shows to its user.
+/// Builds an error response whose message git-lfs displays.
 pub(in crate::providers::git) fn refusal(status: StatusCode, text: &str) -> Response<Body> {
     message(status, &serde_json::json!({ "message": text }))
 }
@@ -148,17 +148,17 @@ fn message(status: StatusCode, content: &impl Serialize) -> Response<Body> {
     response
 }
 
-/// The request for `objects` to an origin.
+/// Serializes a download request.
 pub(super) fn request(objects: &[Pointer]) -> Vec<u8> {
     let (operation, transfers) = ("download".to_owned(), vec!["basic".to_owned()]);
     let request = BatchRequest { operation, transfers, hash_algo: sha256(), objects: objects.to_vec() };
     serde_json::to_vec(&request).expect("texts and numbers")
 }
 
-/// Where the origin has each of `objects`, by its response.
+/// Parses a batch response into one result for each of `objects`.
 ///
 /// # Errors
-/// It is not an response of a batch API.
+/// The response is malformed.
 pub(super) fn parse_response(
     bytes: &[u8],
     objects: &[Pointer],

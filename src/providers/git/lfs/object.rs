@@ -28,7 +28,7 @@ use crate::{
         },
         key_store::{KEY_FILE, KeyStore},
         origin_error::Access,
-        parts::{Arriving, Expected, Incoming, Written, are_valid, checked, resumable, sums_of, write},
+        parts::{ByteStream, Expected, Incoming, Written, are_valid, checked, resumable, sums_of, write},
         version_of,
         versions::write_version,
     },
@@ -111,7 +111,7 @@ impl Resource for LfsObject<'_> {
     }
 
     async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        Ok(self.lfs.incoming.answer(self.key, &request.into_parts().0, &self.lfs.store.durable).await?)
+        Ok(self.lfs.incoming.respond(self.key, &request.into_parts().0, &self.lfs.store.durable).await?)
     }
 
     async fn version(&self) -> Result<Option<DataVersion>, ProviderError> {
@@ -155,7 +155,7 @@ impl LfsObject<'_> {
         server: &'s Server<'_>,
         offset: u64,
         context: &'s UpdateContext,
-    ) -> Result<Arriving<'s>, UpdateError> {
+    ) -> Result<ByteStream<'s>, UpdateError> {
         if let Some(link) = self.lfs.batches.cached_link(&self.repository, &self.pointer) {
             match server.read(&link, offset).await {
                 result @ (Ok(_) | Err(UpdateError::Later { .. })) => return result,
@@ -167,7 +167,7 @@ impl LfsObject<'_> {
     }
 
     /// Writes and verifies the content. Clients can read it as it arrives.
-    async fn store(&self, bytes: Arriving<'_>, context: &UpdateContext) -> Result<(), UpdateError> {
+    async fn store(&self, bytes: ByteStream<'_>, context: &UpdateContext) -> Result<(), UpdateError> {
         let (store, pointer) = (self.lfs.store.clone(), self.pointer.clone());
         let staging = store.staging()?;
         let incoming = self.lfs.incoming.begin(self.key, move |request| Ok(pointer.head_of(request)));

@@ -34,7 +34,7 @@ use crate::{
             path::lfs_url,
         },
         origin_error::{OriginError, host},
-        parts::Arriving,
+        parts::ByteStream,
     },
     util::body::buffer_prefix,
 };
@@ -98,7 +98,7 @@ impl<'a> Server<'a> {
     ///
     /// # Errors
     /// The request fails, or the server ignores the offset.
-    pub(super) async fn read(&self, link: &Download, offset: u64) -> Result<Arriving<'static>, UpdateError> {
+    pub(super) async fn read(&self, link: &Download, offset: u64) -> Result<ByteStream<'static>, UpdateError> {
         let response = self.follow(link, offset).await?;
         let range = response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range());
         if range.map_or(0, |(first, _)| first) != offset {

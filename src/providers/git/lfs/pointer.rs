@@ -1,7 +1,7 @@
-//! The name of an object of Git LFS, and its key. Pure.
+//! The name and key of an LFS object. Pure.
 //!
-//! The key is `REPOSITORY/info/lfs/objects/OID/SIZE`, which is also the path of its requests. The name of a repository never
-//! ends like this (`path`). The size is a part of it because LFS servers are asked for an object with its size.
+//! The key is `REPOSITORY/info/lfs/objects/OID/SIZE`, which is also its request path and never a valid repository name.
+//! It includes the size because batch requests require it.
 
 use std::{fmt, ops::Range};
 
@@ -14,10 +14,10 @@ use crate::{
     providers::parts::{Validators, head_of},
 };
 
-/// What is between a repository and the name of an object.
+/// Separates the repository from the object's name.
 pub(in crate::providers::git) const OBJECTS: &str = "/info/lfs/objects/";
 
-/// The name of an object: its SHA-256 in lower-case hexadecimal, and its size in bytes.
+/// The name of an object: its SHA-256 in lowercase hexadecimal, and its size in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Unchecked")]
 pub(crate) struct Pointer {
@@ -47,20 +47,20 @@ impl fmt::Display for Pointer {
 }
 
 impl Pointer {
-    /// Reads `OID/SIZE`. Each object has only one such name.
+    /// Parses `OID/SIZE`, in its canonical spelling only.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (oid, size) = text.split_once('/')?;
         let pointer = Self::try_from(Unchecked { oid: oid.to_owned(), size: size.parse().ok()? }).ok()?;
         (pointer.to_string() == text).then_some(pointer)
     }
 
-    /// The repository and the object of a key; `None` for the key of a repository.
+    /// Returns the repository and the object of a key, or `None` for the key of a repository.
     pub(crate) fn of(key: &Key) -> Option<(Key, Self)> {
         let (repository, name) = key.as_str().rsplit_once(OBJECTS)?;
         Some((Key::new(repository).ok()?, Self::parse(name)?))
     }
 
-    /// The key of this object of `repository`.
+    /// Returns the key of this object of `repository`.
     ///
     /// # Errors
     /// It is too long.
@@ -68,7 +68,7 @@ impl Pointer {
         Key::new(format!("{repository}{OBJECTS}{self}"))
     }
 
-    /// The head of the response to `request`, and the part of the object that is its body.
+    /// Returns the response without its body, and the byte range to send, if any.
     pub(super) fn head_of(&self, request: &Parts) -> (Response<Body>, Option<Range<u64>>) {
         let etag = format!("\"{}\"", self.oid).parse().expect("hexadecimal digits in quotes are a tag");
         let (mut response, range) = head_of(request, Validators { size: self.size, etag, modified: None });

@@ -18,7 +18,7 @@ use crate::{
     provider::{UpdateContext, UpdateError, empty},
     providers::{
         git::{origin::template::url_encoded, protocol::references::Format, serve::bundle::write_record},
-        parts::several::{self, Ask},
+        parts::multi_source::{self, FetchRange},
     },
 };
 
@@ -47,7 +47,7 @@ impl Mirrors {
         let Some(Offer { etag, bytes, holders }) = offered(key, context).await else { return Ok(false) };
         tracing::debug!(%key, bytes, holders = holders.len(), "copying from a bundle");
         context.expect_bytes(bytes);
-        let mut parts = several::read(holders, bytes, parts_of(key, etag, context));
+        let mut parts = multi_source::read(holders, bytes, parts_of(key, etag, context));
         let mut head = BytesMut::new();
         let end = loop {
             let Some(part) = parts.try_next().await? else { return Err(unusable("ends before its pack")) };
@@ -100,7 +100,7 @@ async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
         }
     };
     let answers = join_all(context.peers().iter().take(PEERS_MAX).map(ask)).await;
-    let large = answers.into_iter().flatten().filter(|(_, _, bytes)| *bytes >= several::BYTES_MIN);
+    let large = answers.into_iter().flatten().filter(|(_, _, bytes)| *bytes >= multi_source::BYTES_MIN);
     let large: Vec<(NodeName, ETag, u64)> = large.collect();
     let (_, etag, bytes) = large.first()?.clone();
     let holders = large.into_iter().filter(|(_, other, _)| *other == etag).map(|(holder, ..)| holder).collect();
@@ -108,7 +108,7 @@ async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
 }
 
 /// Returns a function that requests a range of the bundle.
-fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> Ask {
+fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> FetchRange {
     let (key, context) = (key.clone(), context.clone());
     Arc::new(move |holder, range| {
         let (key, context, length) = (key.clone(), context.clone(), range.end - range.start);

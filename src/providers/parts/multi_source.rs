@@ -1,14 +1,13 @@
-//! Reads a large content from several holders at once, in parts.
+//! Downloads a large blob from several holders in parallel.
 //!
 //! ```text
 //!   holder 1:  part 0, part 2 ...          in order
 //!   holder 2:  part 1, part 3 ...   --->   0, 1, 2, 3 ...  --> hash, disk
 //! ```
 //!
-//! Each holder has a few requests at a time, so a fast one gets more of them. A holder that has nothing to do is asked
-//! for the part that all others wait for, too. If it is faster, the first one is much too slow, and is not asked any
-//! more. This is the endgame of BitTorrent (Cohen, "Incentives Build Robustness in BitTorrent", 2003), applied
-//! throughout.
+//! Each holder has a few requests in flight, so faster ones serve more parts. An idle holder also gets a hedged request
+//! for the part that blocks the stream. If it wins, the slow holder is dropped. This is BitTorrent's endgame mode
+//! (Cohen, "Incentives Build Robustness in BitTorrent", 2003), applied throughout.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,54 +21,56 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::{durable::PIECE_BYTES, key::NodeName, provider::UpdateError};
 
-/// A content of at least this size is read from several holders.
+/// A blob of at least this size is read from several holders.
 pub(crate) const BYTES_MIN: u64 = 16 * PART_BYTES;
-/// Parts are requested by themselves; each is whole pieces, which have checksums.
+/// The size of one request: a multiple of the checksummed piece size.
 const PART_BYTES: u64 = 8 * PIECE_BYTES;
-/// Holders at a time.
+/// The maximum number of holders to read from.
 const HOLDERS_MAX: usize = 4;
-/// Requests to one holder at a time: while one answer arrives, the next is on its way.
-const AT_ONCE: usize = 2;
-/// Parts that may be in memory for each holder, because one before them is missing.
-const AHEAD: u64 = 4;
-/// Holders that are asked for the same part at a time.
-const SAME: usize = 2;
+/// Concurrent requests per holder, to hide the round trip.
+const REQUESTS_PER_HOLDER: usize = 2;
+/// The size of the reorder buffer, in parts per holder.
+const READ_AHEAD_PARTS: u64 = 4;
+/// The maximum number of concurrent requests for one part.
+const REQUESTS_PER_PART: usize = 2;
 
-/// Requests a part of the content from a holder.
-pub(crate) type Ask = Arc<dyn Fn(NodeName, Range<u64>) -> BoxFuture<'static, Result<Bytes, UpdateError>> + Send + Sync>;
+/// Fetches a range from a holder.
+pub(crate) type FetchRange =
+    Arc<dyn Fn(NodeName, Range<u64>) -> BoxFuture<'static, Result<Bytes, UpdateError>> + Send + Sync>;
 
-/// The content of `size` bytes from the first of `holders`, in order. `ask` has to check what it returns.
-/// Fails with the last error once no holder is left.
+/// Streams a blob in order. `fetch` must verify each range. Fails with the last error once all holders have failed.
 pub(crate) fn read(
     holders: Vec<NodeName>,
     size: u64,
-    ask: Ask,
+    fetch: FetchRange,
 ) -> impl Stream<Item = Result<Bytes, UpdateError>> + Send + Unpin {
     let plan = Plan::new(holders.len().min(HOLDERS_MAX), size.div_ceil(PART_BYTES));
-    let reading = Reading { holders, size, ask, plan, underway: JoinSet::new(), aborts: BTreeMap::new(), error: None };
-    Box::pin(stream::try_unfold(reading, |mut reading| async move {
-        Ok(reading.next().await?.map(|bytes| (bytes, reading)))
+    let download =
+        Download { holders, size, fetch, plan, in_flight: JoinSet::new(), aborts: BTreeMap::new(), error: None };
+    Box::pin(stream::try_unfold(download, |mut download| async move {
+        Ok(download.next().await?.map(|bytes| (bytes, download)))
     }))
 }
 
-struct Reading {
+struct Download {
     holders: Vec<NodeName>,
     size: u64,
-    ask: Ask,
+    fetch: FetchRange,
     plan: Plan,
-    underway: JoinSet<(Request, Result<Bytes, UpdateError>)>,
+    in_flight: JoinSet<(Request, Result<Bytes, UpdateError>)>,
     aborts: BTreeMap<Request, AbortHandle>,
-    /// The last one.
+    /// The most recent failure.
     error: Option<UpdateError>,
 }
 
-impl Reading {
+impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>, UpdateError> {
         loop {
             while let Some(request) = self.plan.next() {
                 let begin = request.part * PART_BYTES;
-                let asked = (self.ask)(self.holders[request.holder].clone(), begin..self.size.min(begin + PART_BYTES));
-                self.aborts.insert(request, self.underway.spawn(async move { (request, asked.await) }));
+                let requested =
+                    (self.fetch)(self.holders[request.holder].clone(), begin..self.size.min(begin + PART_BYTES));
+                self.aborts.insert(request, self.in_flight.spawn(async move { (request, requested.await) }));
             }
             if let Some(bytes) = self.plan.take() {
                 return Ok(Some(bytes));
@@ -77,12 +78,12 @@ impl Reading {
             if self.plan.is_over() {
                 return Ok(None);
             }
-            let (request, outcome) = match self.underway.join_next().await {
+            let (request, outcome) = match self.in_flight.join_next().await {
                 Some(Ok(ended)) => ended,
                 // It was aborted.
                 Some(Err(_)) => continue,
                 None => {
-                    let nobody = || UpdateError::Unavailable("no holder is left".to_owned());
+                    let nobody = || UpdateError::Unavailable("all holders failed".to_owned());
                     return Err(self.error.take().unwrap_or_else(nobody));
                 }
             };
@@ -94,7 +95,7 @@ impl Reading {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(holder = %self.holders[request.holder], %error, "its parts come from others");
+                    tracing::debug!(holder = %self.holders[request.holder], %error, "holder failed; using the others");
                     self.plan.failed(request.holder);
                     self.error = Some(error);
                 }
@@ -103,95 +104,96 @@ impl Reading {
     }
 }
 
-/// A part that a holder was asked for.
+/// A request for one part to one holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Request {
     part: u64,
     holder: usize,
-    /// Whether another holder was asked for it before.
-    is_second: bool,
+    /// Whether another holder already has a request for this part.
+    is_hedge: bool,
 }
 
 /// Which part to request from which holder. Pure.
 #[derive(Debug)]
 struct Plan {
-    /// The number of all parts.
+    /// The total number of parts.
     parts: u64,
-    /// The first part that was not passed on yet.
+    /// The next part to yield.
     first: u64,
-    /// The first part that no holder was asked for.
+    /// The first part that has not been requested.
     new: u64,
-    /// Those before it that have to be asked for again.
-    again: BTreeSet<u64>,
+    /// Parts to retry.
+    retries: BTreeSet<u64>,
     /// Holders that have not failed.
     holders: BTreeSet<usize>,
-    underway: BTreeSet<Request>,
+    in_flight: BTreeSet<Request>,
     arrived: BTreeMap<u64, Bytes>,
 }
 
 impl Plan {
     fn new(holders: usize, parts: u64) -> Self {
-        let (again, underway, arrived) = Default::default();
-        Self { parts, first: 0, new: 0, again, holders: (0..holders).collect(), underway, arrived }
+        let (retries, in_flight, arrived) = Default::default();
+        Self { parts, first: 0, new: 0, retries, holders: (0..holders).collect(), in_flight, arrived }
     }
 
-    /// The next request, which begins now.
+    /// Chooses the next request and records it as in flight.
     fn next(&mut self) -> Option<Request> {
-        let busy = |holder: &usize| self.underway.iter().filter(|request| request.holder == *holder).count();
+        let busy = |holder: &usize| self.in_flight.iter().filter(|request| request.holder == *holder).count();
         let (count, holder) = self.holders.iter().map(|holder| (busy(holder), *holder)).min()?;
-        let (part, is_second) = if count >= AT_ONCE {
+        let (part, is_hedge) = if count >= REQUESTS_PER_HOLDER {
             return None;
-        } else if let Some(part) = self.again.pop_first() {
+        } else if let Some(part) = self.retries.pop_first() {
             (part, false)
-        } else if self.new < self.parts.min(self.first + AHEAD * self.holders.len() as u64) {
+        } else if self.new < self.parts.min(self.first + READ_AHEAD_PARTS * self.holders.len() as u64) {
             self.new += 1;
             (self.new - 1, false)
-        } else if count == 0 && (1..SAME).contains(&self.asked(self.first)) {
+        } else if count == 0 && (1..REQUESTS_PER_PART).contains(&self.requested(self.first)) {
             (self.first, true)
         } else {
             return None;
         };
-        let request = Request { part, holder, is_second };
-        self.underway.insert(request);
+        let request = Request { part, holder, is_hedge };
+        self.in_flight.insert(request);
         Some(request)
     }
 
-    /// Takes out the requests for which `ends` is true.
+    /// Removes the requests that match `ends`.
     fn end(&mut self, ends: impl Fn(&Request) -> bool) -> Vec<Request> {
-        let ended = self.underway.iter().filter(|request| ends(request)).copied().collect();
-        self.underway.retain(|request| !ends(request));
+        let ended = self.in_flight.iter().filter(|request| ends(request)).copied().collect();
+        self.in_flight.retain(|request| !ends(request));
         ended
     }
 
-    /// How many holders are asked for this part now.
-    fn asked(&self, part: u64) -> usize {
-        self.underway.iter().filter(|request| request.part == part).count()
+    /// Counts the requests in flight for this part.
+    fn requested(&self, part: u64) -> usize {
+        self.in_flight.iter().filter(|request| request.part == part).count()
     }
 
     /// Records that a part has arrived. Returns the requests that are obsolete now.
-    fn arrived(&mut self, Request { part, is_second, .. }: Request, bytes: Bytes) -> Vec<Request> {
+    fn arrived(&mut self, Request { part, is_hedge, .. }: Request, bytes: Bytes) -> Vec<Request> {
         let mut obsolete: Vec<Request> = self.end(|request| request.part == part);
-        self.again.remove(&part);
+        self.retries.remove(&part);
         if part >= self.first {
             self.arrived.insert(part, bytes);
         }
-        if let Some(slow) = obsolete.iter().find(|request| is_second && !request.is_second).map(|slow| slow.holder) {
-            obsolete.extend(self.underway.iter().filter(|request| request.holder == slow));
+        if let Some(slow) = obsolete.iter().find(|request| is_hedge && !request.is_hedge).map(|slow| slow.holder) {
+            obsolete.extend(self.in_flight.iter().filter(|request| request.holder == slow));
             self.failed(slow);
         }
         obsolete
     }
 
-    /// Records that a holder has failed, or is too slow: the others get its parts.
+    /// Drops a failed or slow holder and requeues its parts.
     fn failed(&mut self, holder: usize) {
         self.holders.remove(&holder);
         let lost = self.end(|request| request.holder == holder);
-        let missing = |part: &u64| *part >= self.first && !self.arrived.contains_key(part) && self.asked(*part) == 0;
+        let missing =
+            |part: &u64| *part >= self.first && !self.arrived.contains_key(part) && self.requested(*part) == 0;
         let missing: Vec<u64> = lost.iter().map(|request| request.part).filter(missing).collect();
-        self.again.extend(missing);
+        self.retries.extend(missing);
     }
 
-    /// The next part in order, if it is there.
+    /// Returns the next part in order, if it is there.
     fn take(&mut self) -> Option<Bytes> {
         let bytes = self.arrived.remove(&self.first)?;
         self.first += 1;
@@ -228,7 +230,7 @@ mod tests {
         let free: Arc<[tokio::sync::Mutex<()>]> = pace.iter().map(|_| tokio::sync::Mutex::default()).collect();
         let size = parts * PART_BYTES - 7;
         let counted = sent.clone();
-        let ask: Ask = Arc::new(move |holder, range| {
+        let fetch: FetchRange = Arc::new(move |holder, range| {
             let number: usize = holder.as_str()[1..].parse().unwrap();
             let (pace, sent, free) = (pace.clone(), counted.clone(), free.clone());
             async move {
@@ -244,7 +246,7 @@ mod tests {
             .boxed()
         });
         let begun = Instant::now();
-        let read: Vec<Bytes> = read(names(sent.len()), size, ask).try_collect().await.unwrap();
+        let read: Vec<Bytes> = read(names(sent.len()), size, fetch).try_collect().await.unwrap();
         let expected: Vec<Bytes> =
             (0..parts).map(|part| Bytes::copy_from_slice(&(part * PART_BYTES).to_be_bytes())).collect();
         assert_eq!(read, expected, "all parts, in order");
@@ -272,19 +274,19 @@ mod tests {
 
     #[tokio::test]
     async fn parts_of_a_holder_that_fails_come_from_the_others_and_the_last_failure_is_reported() {
-        let ask = |is_good: fn(&str) -> bool| -> Ask {
+        let fetch = |is_good: fn(&str) -> bool| -> FetchRange {
             Arc::new(move |holder, range| {
-                let answer = if is_good(holder.as_str()) || range.start == 0 {
+                let respond = if is_good(holder.as_str()) || range.start == 0 {
                     Ok(Bytes::from_static(b"x"))
                 } else {
                     Err(UpdateError::Unavailable(holder.to_string()))
                 };
-                std::future::ready(answer).boxed()
+                std::future::ready(respond).boxed()
             })
         };
-        let read = async |ask| read(names(3), 40 * PART_BYTES, ask).try_collect::<Vec<Bytes>>().await;
-        assert_eq!(read(ask(|name| name == "n1")).await.unwrap().len(), 40);
-        assert!(matches!(read(ask(|_| false)).await, Err(UpdateError::Unavailable(_))));
+        let read = async |fetch| read(names(3), 40 * PART_BYTES, fetch).try_collect::<Vec<Bytes>>().await;
+        assert_eq!(read(fetch(|name| name == "n1")).await.unwrap().len(), 40);
+        assert!(matches!(read(fetch(|_| false)).await, Err(UpdateError::Unavailable(_))));
     }
 
     proptest! {
@@ -292,25 +294,25 @@ mod tests {
         fn every_part_arrives_whatever_the_order_of_answers_and_failures(
             steps in proptest::collection::vec((any::<prop::sample::Index>(), 0..10u8), 300),
         ) {
-            let (mut plan, mut taken, mut underway) = (Plan::new(4, 30), 0, Vec::new());
+            let (mut plan, mut taken, mut in_flight) = (Plan::new(4, 30), 0, Vec::new());
             for (which, outcome) in steps {
                 while plan.take().is_some() {
                     taken += 1;
                 }
                 while let Some(request) = plan.next() {
-                    prop_assert!(plan.asked(request.part) <= SAME && request.part < 30);
-                    underway.push(request);
+                    prop_assert!(plan.requested(request.part) <= REQUESTS_PER_PART && request.part < 30);
+                    in_flight.push(request);
                 }
                 if plan.is_over() {
                     break;
                 }
-                let request: Request = underway.remove(which.index(underway.len()));
+                let request: Request = in_flight.remove(which.index(in_flight.len()));
                 if outcome == 0 && plan.holders.len() > 1 {
                     plan.failed(request.holder);
-                    underway.retain(|other| other.holder != request.holder);
+                    in_flight.retain(|other| other.holder != request.holder);
                 } else {
                     let obsolete = plan.arrived(request, Bytes::new());
-                    underway.retain(|other| !obsolete.contains(other));
+                    in_flight.retain(|other| !obsolete.contains(other));
                 }
             }
             prop_assert_eq!(taken, 30);

@@ -1,4 +1,4 @@
-//! What this provider reads from clients, peers and disks, as functions of bytes; see [`crate::malformed`].
+//! Fuzz targets for input from clients, peers and disks.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -7,10 +7,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use super::manifest::{Manifest, Object};
 use crate::{
     key::Key,
-    providers::parts::{Answer, Validators, decide},
+    providers::parts::{Outcome, Validators, decide},
 };
 
-/// The conditions and ranges of a request: a field a line.
+/// Parses conditional and range headers, one per line.
 pub(crate) fn read_conditions(bytes: &[u8]) {
     let field = |line: &[u8]| {
         let colon = line.iter().position(|byte| *byte == b':')?;
@@ -20,7 +20,7 @@ pub(crate) fn read_conditions(bytes: &[u8]) {
     let headers: HeaderMap = bytes.split(|byte| *byte == b'\n').filter_map(field).collect();
     for size in [0, 1, 10, u64::MAX] {
         let object = Validators { size, etag: "\"e\"".parse().expect("a tag"), modified: Some(SystemTime::UNIX_EPOCH) };
-        if let Answer::Part(part) = decide(&Method::GET, &headers, &object) {
+        if let Outcome::Part(part) = decide(&Method::GET, &headers, &object) {
             assert!(part.start < part.end && part.end <= size);
         }
     }
@@ -30,7 +30,7 @@ fn key() -> Key {
     Key::new("a/b").expect("valid")
 }
 
-/// The list of the objects of a key.
+/// Parses a manifest.
 pub(crate) fn read_manifest(bytes: &[u8]) {
     if let Ok(manifest) = Manifest::parse(bytes, &key()) {
         assert_eq!(Manifest::parse(&manifest.to_bytes(), &key()).as_ref(), Ok(&manifest));
@@ -43,6 +43,6 @@ pub(crate) fn some_manifest() -> Vec<u8> {
     let [validator, sums] = [(); 2].map(|()| String::new());
     let object = Object { size: 0, sha256, modified: 1, content_type, validator, sums, headers: BTreeMap::new() };
     let text = Manifest::new(key(), [("c".to_owned(), object)].into()).to_bytes();
-    // Without its checksum, which no change would pass.
+    // Omit the checksum, which would reject every mutation.
     [b"{", &text[text.iter().position(|byte| *byte == b',').expect("a second field") + 1..]].concat()
 }

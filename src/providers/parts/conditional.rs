@@ -1,5 +1,4 @@
-//! What a request for an object gets: all of it, a part, or neither (RFC 9110, sections 13 and 14).
-//! Pure.
+//! Evaluates conditional and range requests (RFC 9110, sections 13 and 14). Pure.
 //!
 //! Preconditions are evaluated in the order of section 13.2.2. A request for several ranges gets
 //! the whole object, which the RFC allows.
@@ -11,19 +10,19 @@ use headers::{
 };
 use http::{Method, header};
 
-/// What is known of an object.
+/// The metadata that conditions are evaluated against.
 pub(crate) struct Validators {
     /// In bytes.
     pub(crate) size: u64,
-    /// A strong tag.
+    /// Always strong.
     pub(crate) etag: ETag,
-    /// `None` if the origin does not report it: conditions about it then neither hold nor fail.
+    /// If `None`, date conditions are ignored.
     pub(crate) modified: Option<SystemTime>,
 }
 
-/// The answer to a GET or HEAD.
+/// The kind of response to a GET or HEAD.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Outcome {
     /// 200.
     Whole,
     /// 206, and these bytes.
@@ -36,8 +35,8 @@ pub(crate) enum Answer {
     RangeNotSatisfiable,
 }
 
-/// Decides for a GET or HEAD with these headers.
-pub(crate) fn decide(method: &Method, headers: &HeaderMap, object: &Validators) -> Answer {
+/// Evaluates the headers of a GET or HEAD.
+pub(crate) fn decide(method: &Method, headers: &HeaderMap, object: &Validators) -> Outcome {
     if let Some(failed) = precondition(headers, object) {
         return failed;
     }
@@ -45,40 +44,40 @@ pub(crate) fn decide(method: &Method, headers: &HeaderMap, object: &Validators) 
     let unchanged = |condition: IfRange| !condition.is_modified(Some(&object.etag), modified.as_ref());
     // A condition that cannot be parsed does not hold.
     let fresh = !headers.contains_key(header::IF_RANGE) || headers.typed_get::<IfRange>().is_some_and(unchanged);
-    let asked = headers.get(header::RANGE).and_then(|value| value.to_str().ok());
-    match asked.and_then(parse_range) {
+    let requested = headers.get(header::RANGE).and_then(|value| value.to_str().ok());
+    match requested.and_then(parse_range) {
         Some(range) if *method == Method::GET && fresh => {
-            range.within(object.size).map_or(Answer::RangeNotSatisfiable, Answer::Part)
+            range.within(object.size).map_or(Outcome::RangeNotSatisfiable, Outcome::Part)
         }
-        _ => Answer::Whole,
+        _ => Outcome::Whole,
     }
 }
 
-fn precondition(headers: &HeaderMap, object: &Validators) -> Option<Answer> {
+fn precondition(headers: &HeaderMap, object: &Validators) -> Option<Outcome> {
     if let Some(condition) = headers.typed_get::<IfMatch>() {
         if !condition.precondition_passes(&object.etag) {
-            return Some(Answer::PreconditionFailed);
+            return Some(Outcome::PreconditionFailed);
         }
     } else if let Some(condition) = headers.typed_get::<IfUnmodifiedSince>()
         && object.modified.is_some_and(|modified| !condition.precondition_passes(modified))
     {
-        return Some(Answer::PreconditionFailed);
+        return Some(Outcome::PreconditionFailed);
     }
     if let Some(condition) = headers.typed_get::<IfNoneMatch>() {
-        return (!condition.precondition_passes(&object.etag)).then_some(Answer::NotModified);
+        return (!condition.precondition_passes(&object.etag)).then_some(Outcome::NotModified);
     }
     let since = headers.typed_get::<IfModifiedSince>()?;
-    (!since.is_modified(object.modified?)).then_some(Answer::NotModified)
+    (!since.is_modified(object.modified?)).then_some(Outcome::NotModified)
 }
 
 /// One requested range, both ends included.
 #[derive(Debug, Clone, Copy)]
-enum Asked {
+enum RangeSpec {
     From(u64, Option<u64>),
     Last(u64),
 }
 
-impl Asked {
+impl RangeSpec {
     fn within(self, size: u64) -> Option<Range<u64>> {
         match self {
             Self::From(first, last) if first < size => {
@@ -90,8 +89,8 @@ impl Asked {
     }
 }
 
-/// `None` for a range to ignore: another unit, several ranges, invalid syntax.
-fn parse_range(text: &str) -> Option<Asked> {
+/// Parses `Range`. Returns `None` for other units, multiple ranges and invalid syntax, which are all ignored.
+fn parse_range(text: &str) -> Option<RangeSpec> {
     let number = |text: &str| -> Option<u64> { text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())? };
     let (unit, spec) = text.split_once('=')?;
     let (first, last) = spec.trim().split_once('-')?;
@@ -99,11 +98,11 @@ fn parse_range(text: &str) -> Option<Asked> {
         return None;
     }
     match (first, last) {
-        ("", count) => number(count).map(Asked::Last),
-        (first, "") => number(first).map(|first| Asked::From(first, None)),
+        ("", count) => number(count).map(RangeSpec::Last),
+        (first, "") => number(first).map(|first| RangeSpec::From(first, None)),
         (first, last) => {
             let (first, last) = (number(first)?, number(last)?);
-            (first <= last).then_some(Asked::From(first, Some(last)))
+            (first <= last).then_some(RangeSpec::From(first, Some(last)))
         }
     }
 }
@@ -120,12 +119,12 @@ mod tests {
     const DATE: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
     const BEFORE: &str = "Wed, 31 Dec 2025 00:00:00 GMT";
 
-    fn answer(size: u64, headers: &[(&'static str, &str)]) -> Answer {
+    fn respond(size: u64, headers: &[(&'static str, &str)]) -> Outcome {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_225_600);
         answer_of(size, Some(modified), headers)
     }
 
-    fn answer_of(size: u64, modified: Option<SystemTime>, headers: &[(&'static str, &str)]) -> Answer {
+    fn answer_of(size: u64, modified: Option<SystemTime>, headers: &[(&'static str, &str)]) -> Outcome {
         let object = Validators { size, etag: "\"e\"".parse().unwrap(), modified };
         let map = headers
             .iter()
@@ -136,53 +135,53 @@ mod tests {
     #[test]
     fn ranges_are_cut_to_the_object() {
         for (text, expected) in [
-            ("bytes=0-0", Answer::Part(0..1)),
-            ("bytes=2-", Answer::Part(2..10)),
-            ("bytes=2-99", Answer::Part(2..10)),
-            ("bytes=-3", Answer::Part(7..10)),
-            ("bytes=-99", Answer::Part(0..10)),
-            ("Bytes=1-18446744073709551615", Answer::Part(1..10)),
-            ("bytes=10-", Answer::RangeNotSatisfiable),
-            ("bytes=-0", Answer::RangeNotSatisfiable),
-            ("bytes=5-2", Answer::Whole),
-            ("bytes=0-1,3-4", Answer::Whole),
-            ("bytes=+1-2", Answer::Whole),
-            ("lines=1-2", Answer::Whole),
-            ("bytes=-", Answer::Whole),
-            ("bytes=99999999999999999999-", Answer::Whole),
+            ("bytes=0-0", Outcome::Part(0..1)),
+            ("bytes=2-", Outcome::Part(2..10)),
+            ("bytes=2-99", Outcome::Part(2..10)),
+            ("bytes=-3", Outcome::Part(7..10)),
+            ("bytes=-99", Outcome::Part(0..10)),
+            ("Bytes=1-18446744073709551615", Outcome::Part(1..10)),
+            ("bytes=10-", Outcome::RangeNotSatisfiable),
+            ("bytes=-0", Outcome::RangeNotSatisfiable),
+            ("bytes=5-2", Outcome::Whole),
+            ("bytes=0-1,3-4", Outcome::Whole),
+            ("bytes=+1-2", Outcome::Whole),
+            ("lines=1-2", Outcome::Whole),
+            ("bytes=-", Outcome::Whole),
+            ("bytes=99999999999999999999-", Outcome::Whole),
         ] {
-            assert_eq!(answer(10, &[("range", text)]), expected, "{text}");
+            assert_eq!(respond(10, &[("range", text)]), expected, "{text}");
         }
-        assert_eq!(answer(0, &[("range", "bytes=0-")]), Answer::RangeNotSatisfiable);
+        assert_eq!(respond(0, &[("range", "bytes=0-")]), Outcome::RangeNotSatisfiable);
     }
 
     #[test]
     fn a_range_is_given_only_of_the_requested_version() {
-        let with = |condition| answer(10, &[("range", "bytes=0-1"), ("if-range", condition)]);
-        assert_eq!(with("\"e\""), Answer::Part(0..2));
-        assert_eq!(with("\"x\""), Answer::Whole);
-        assert_eq!(with("W/\"e\""), Answer::Whole);
-        assert_eq!(with(DATE), Answer::Part(0..2));
-        assert_eq!(with(BEFORE), Answer::Whole);
-        assert_eq!(with("nonsense"), Answer::Whole);
+        let with = |condition| respond(10, &[("range", "bytes=0-1"), ("if-range", condition)]);
+        assert_eq!(with("\"e\""), Outcome::Part(0..2));
+        assert_eq!(with("\"x\""), Outcome::Whole);
+        assert_eq!(with("W/\"e\""), Outcome::Whole);
+        assert_eq!(with(DATE), Outcome::Part(0..2));
+        assert_eq!(with(BEFORE), Outcome::Whole);
+        assert_eq!(with("nonsense"), Outcome::Whole);
     }
 
     #[test]
     fn conditions_are_evaluated_in_their_order() {
         for (headers, expected) in [
-            (&[("if-none-match", "\"e\"")][..], Answer::NotModified),
-            (&[("if-none-match", "*")], Answer::NotModified),
-            (&[("if-none-match", "W/\"e\"")], Answer::NotModified),
-            (&[("if-none-match", "\"x\""), ("if-modified-since", DATE)], Answer::Whole),
-            (&[("if-modified-since", DATE)], Answer::NotModified),
-            (&[("if-modified-since", BEFORE)], Answer::Whole),
-            (&[("if-match", "\"x\"")], Answer::PreconditionFailed),
-            (&[("if-match", "\"e\""), ("if-unmodified-since", BEFORE)], Answer::Whole),
-            (&[("if-unmodified-since", BEFORE)], Answer::PreconditionFailed),
-            (&[("if-match", "\"x\""), ("if-none-match", "\"e\"")], Answer::PreconditionFailed),
-            (&[("if-none-match", "\"e\""), ("range", "bytes=0-1")], Answer::NotModified),
+            (&[("if-none-match", "\"e\"")][..], Outcome::NotModified),
+            (&[("if-none-match", "*")], Outcome::NotModified),
+            (&[("if-none-match", "W/\"e\"")], Outcome::NotModified),
+            (&[("if-none-match", "\"x\""), ("if-modified-since", DATE)], Outcome::Whole),
+            (&[("if-modified-since", DATE)], Outcome::NotModified),
+            (&[("if-modified-since", BEFORE)], Outcome::Whole),
+            (&[("if-match", "\"x\"")], Outcome::PreconditionFailed),
+            (&[("if-match", "\"e\""), ("if-unmodified-since", BEFORE)], Outcome::Whole),
+            (&[("if-unmodified-since", BEFORE)], Outcome::PreconditionFailed),
+            (&[("if-match", "\"x\""), ("if-none-match", "\"e\"")], Outcome::PreconditionFailed),
+            (&[("if-none-match", "\"e\""), ("range", "bytes=0-1")], Outcome::NotModified),
         ] {
-            assert_eq!(answer(10, headers), expected, "{headers:?}");
+            assert_eq!(respond(10, headers), expected, "{headers:?}");
         }
     }
 
@@ -192,14 +191,14 @@ mod tests {
         for headers in
             [&[("if-modified-since", DATE)][..], &[("if-unmodified-since", BEFORE)], &[("if-range", DATE), range]]
         {
-            assert_eq!(answer_of(10, None, headers), Answer::Whole, "{headers:?}");
+            assert_eq!(answer_of(10, None, headers), Outcome::Whole, "{headers:?}");
         }
     }
 
     proptest! {
         #[test]
         fn a_part_is_never_empty_and_never_beyond_the_end(text in "bytes=[0-9]{0,20}-[0-9]{0,20}", size in 0u64..1000) {
-            if let Answer::Part(range) = answer(size, &[("range", &text)]) {
+            if let Outcome::Part(range) = respond(size, &[("range", &text)]) {
                 prop_assert!(range.start < range.end && range.end <= size);
             }
         }

@@ -1,7 +1,7 @@
-//! Checksums of the pieces of a content, so that each piece is checked before a client gets it. Pure.
+//! Per-piece checksums, so that data is verified before a client receives it. Pure.
 //!
-//! The SHA-256 of a content shows damage only at its end, when most of it is sent. A CRC-32 finds every flipped
-//! byte of a piece, and is as fast as memory.
+//! A SHA-256 reveals damage only after the whole blob has been read. A CRC-32 detects any single corrupt byte of a
+//! piece, at memory speed.
 
 use crc32fast::Hasher;
 
@@ -10,7 +10,7 @@ use crate::durable::PIECE_BYTES;
 /// Digits of a checksum in the manifest.
 const DIGITS: usize = 8;
 
-/// Computes the checksums of a content that arrives in any portions.
+/// Computes checksums from chunks of any size.
 #[derive(Debug, Default)]
 pub(crate) struct Sums {
     piece: Hasher,
@@ -32,7 +32,7 @@ impl Sums {
         }
     }
 
-    /// All checksums, in order.
+    /// Returns the concatenated checksums.
     pub(crate) fn finish(mut self) -> String {
         if self.filled > 0 {
             self.end_piece();
@@ -47,14 +47,14 @@ impl Sums {
     }
 }
 
-/// Whether `sums` can be those of a content with `size` bytes. Contents of earlier versions have none.
+/// Returns whether `sums` are well formed for `size` bytes. Blobs of earlier releases have none.
 pub(crate) fn are_valid(sums: &str, size: u64) -> bool {
     let are_hex = sums.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     are_hex && (sums.is_empty() || sums.len() as u64 == size.div_ceil(PIECE_BYTES) * DIGITS as u64)
 }
 
-/// Whether `piece` is what was written as the piece with this number; true if there are no `sums`.
-pub(crate) fn is_sound(sums: &str, number: u64, piece: &[u8]) -> bool {
+/// Returns whether `piece` matches its checksum, or there are no checksums.
+pub(crate) fn is_intact(sums: &str, number: u64, piece: &[u8]) -> bool {
     let at = usize::try_from(number).ok().and_then(|number| number.checked_mul(DIGITS));
     let sum = at.and_then(|at| u32::from_str_radix(sums.get(at..at + DIGITS)?, 16).ok());
     sums.is_empty() || sum == Some(crc32fast::hash(piece))
@@ -75,12 +75,12 @@ mod tests {
         let all = sums(1_000);
         assert!(all == sums(299_999) && are_valid(&all, 300_000) && !are_valid(&all, 10));
         for (number, piece) in bytes.chunks(PIECE_BYTES as usize).enumerate() {
-            assert!(is_sound(&all, number as u64, piece) && is_sound("", number as u64, piece));
+            assert!(is_intact(&all, number as u64, piece) && is_intact("", number as u64, piece));
             let mut flipped = piece.to_vec();
             flipped[piece.len() / 2] ^= 1;
-            assert!(!is_sound(&all, number as u64, &flipped));
+            assert!(!is_intact(&all, number as u64, &flipped));
         }
-        assert!(!is_sound(&all, 3, b""), "there is no such piece");
+        assert!(!is_intact(&all, 3, b""), "there is no such piece");
         assert_eq!(Sums::default().finish(), "", "an empty content");
     }
 }

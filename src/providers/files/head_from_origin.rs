@@ -1,8 +1,6 @@
-//! The head of an object that no node holds yet: what the source reports about it, without its
-//! content.
+//! Responds to HEAD for an uncached object from the source's metadata.
 //!
-//! It has to match the head that a holder of the object sends. Fields that follow only from the
-//! content, such as a tag where the source has no strong one, are left out.
+//! The response must agree with a holder's, so it omits headers that depend on the content, such as a generated `ETag`.
 
 use headers::{AcceptRanges, ContentLength, HeaderMapExt, LastModified};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
@@ -16,16 +14,16 @@ use super::{
 use crate::{
     key::Key,
     provider::{Body, UpdateError, empty},
-    providers::parts::{Answer, decide},
+    providers::parts::{Outcome, decide},
 };
 
-/// Preconditions, which may need a tag.
+/// Preconditions, which may need an `ETag`.
 const CONDITIONS: [HeaderName; 4] =
     [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE];
 
 impl Files {
-    /// Answers a HEAD from what the source reports. `None`: only a holder of the object can answer.
-    pub(super) async fn preview_object(
+    /// Responds to HEAD, or returns `None` if the object must be fetched first.
+    pub(super) async fn head_from_source(
         &self,
         key: &Key,
         request: &Parts,
@@ -47,7 +45,7 @@ fn head_of(key: &Key, metadata: Metadata, representation: Representation, reques
     if is_conditional && (!is_tagged || size.is_none()) {
         return None;
     }
-    // The hash matters only where the source has no tag.
+    // The hash is a placeholder: it is only used if the source has no strong `ETag`.
     let sha256 = "0".repeat(64);
     let known = Object {
         size: size.unwrap_or(0),
@@ -60,9 +58,9 @@ fn head_of(key: &Key, metadata: Metadata, representation: Representation, reques
     };
     let validators = known.validators();
     let status = match decide(&request.method, &request.headers, &validators) {
-        Answer::NotModified => StatusCode::NOT_MODIFIED,
-        Answer::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
-        Answer::Whole | Answer::Part(_) | Answer::RangeNotSatisfiable => StatusCode::OK,
+        Outcome::NotModified => StatusCode::NOT_MODIFIED,
+        Outcome::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
+        Outcome::Whole | Outcome::Part(_) | Outcome::RangeNotSatisfiable => StatusCode::OK,
     };
     let mut response = Response::new(empty());
     *response.status_mut() = status;
