@@ -6,7 +6,7 @@
 use http::{Method, StatusCode, request::Parts};
 
 use super::{
-    lfs::{OBJECTS, Pointer},
+    lfs::pointer::{OBJECTS, Pointer},
     origin::templates::Origins,
 };
 use crate::key::{Key, KeyError};

@@ -98,7 +98,6 @@ async fn a_repository_is_mirrored_by_ssh_with_the_keys_and_known_hosts_of_a_file
         let node = &cluster.nodes[0];
         Checkout::clone(node.http, "/some/repo", &[]).await.unwrap();
         upstream.commit(REPO, &[("README", new.as_bytes())]).await;
-        node.ask(&["update", REPO, "--wait"]).await.unwrap();
         let clone = Checkout::clone(node.http, "/some/repo", &[]).await.unwrap();
         assert_eq!(clone.git(&["rev-parse", "HEAD"]).await.unwrap(), upstream.head(REPO).await);
         let missing = get(node.http, "/some/other/info/refs?service=git-upload-pack").await.unwrap();

@@ -22,10 +22,10 @@ mod batch_cache;
 mod messages;
 mod object;
 mod origin;
-mod pointer;
+pub(super) mod pointer;
 
 pub(super) use self::{
     messages::{is_upload, refusal},
     object::LfsObjects,
-    pointer::{OBJECTS, Pointer},
+    pointer::Pointer,
 };
