@@ -335,8 +335,13 @@ async fn web(root: &Path) -> (String, Arc<Mutex<Vec<String>>>, Arc<AtomicUsize>)
             let (log, gets, root) = (Arc::clone(&asked), Arc::clone(&counted), root.clone());
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 log.lock().unwrap().push(format!("{} {}", request.method(), request.uri().path()));
-                gets.fetch_add(usize::from(request.method() == Method::GET), Ordering::Relaxed);
-                let response = page(&root, request.uri().path(), request.method() == Method::HEAD);
+                let mut response = page(&root, request.uri().path(), request.method() == Method::HEAD);
+                let held = request.headers().get(header::IF_NONE_MATCH);
+                if held.is_some() && held == response.headers().get(header::ETAG) {
+                    response = Response::builder().status(304).body(empty()).unwrap();
+                } else {
+                    gets.fetch_add(usize::from(request.method() == Method::GET), Ordering::Relaxed);
+                }
                 async move { Ok::<_, std::convert::Infallible>(response) }
             });
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
