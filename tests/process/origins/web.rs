@@ -125,3 +125,23 @@ async fn one_setting_trusts_a_private_ca_for_every_kind_of_origin() {
         assert_eq!(missing.status, 404, "only the LFS server knows that");
     }
 }
+
+#[tokio::test]
+async fn a_webdav_listing_follows_redirects_and_its_errors_are_not_quoted() {
+    let listing = "<multistatus><response><href>/dir/file</href><propstat><prop>\
+        <getlastmodified>Thu, 01 Jan 2026 00:00:00 GMT</getlastmodified><getcontentlength>4</getcontentlength>\
+        <resourcetype/></prop><status>HTTP/1.1 200 OK</status></propstat></response></multistatus>";
+    let origin = Mock::start(None, move |request| match (request.head.method.as_str(), request.path()) {
+        ("PROPFIND", "/dir") => Some(response(301, &[("location", "/dir/")], "")),
+        ("PROPFIND", "/dir/") => Some(response(207, &[], listing)),
+        ("PROPFIND", "/broken") => Some(response(400, &[], "canary")),
+        ("GET", "/dir/file") => Some(response(200, &[], "file")),
+        _ => None,
+    })
+    .await;
+    let cluster = Cluster::start(1, QUICK, &["--files", &origin.url, "--key-depth", "1"]).await;
+    for (path, status) in [("/dir/file", 200), ("/none/file", 404), ("/broken/file", 502)] {
+        let response = get(cluster.nodes[0].http, path).await.unwrap();
+        assert!(response.status == status && !response.text().contains("canary"), "{path}: {response:?}");
+    }
+}
