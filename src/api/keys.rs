@@ -1,4 +1,4 @@
-//! Where a key is, and the results of pins and updates.
+//! Key locations, and the results of pins and updates.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,18 @@ use crate::{
     provider::Description,
 };
 
-/// `/-/locate/KEY`.
+/// The response of `GET /-/locate/KEY`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Location {
     /// The key.
     pub key: Key,
-    /// Members that should keep it, best first.
+    /// The members that should hold it, in order of preference.
     pub owners: Vec<NodeName>,
-    /// Live members that are owners or holders of it, by name.
+    /// The live members that hold it or have tried to fetch it, sorted by name.
     pub holders: Vec<Holding>,
-    /// Whether a pin keeps it always.
+    /// Whether the key is pinned.
     pub pinned: bool,
     /// The keys that belong to this one, such as the LFS objects of a repository. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,14 +64,14 @@ impl From<crate::client::Location> for Location {
     }
 }
 
-/// The relation of a node to a key.
+/// The state of a key on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Holding {
     /// The node.
     pub node: NodeName,
-    /// `fetching`, `ready` or `failed`.
+    /// `fetching`, `ready`, `stale` or `failed`.
     pub state: Text,
 }
 
@@ -91,25 +91,25 @@ fn holding_name(state: HoldingState) -> Text {
     .into()
 }
 
-/// `/-/locate/KEY?explain=true`.
+/// The response of `GET /-/locate/KEY?explain=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Explanation {
     /// The key.
     pub key: Key,
-    /// How many nodes should keep it.
+    /// The target number of replicas.
     pub replicas: usize,
-    /// The rule for that: `pinned`, `prefix` or `default`.
+    /// The source of that number: `pinned`, `prefix` or `default`.
     pub replicas_from: Text,
-    /// How many of them there are only because it is hot.
+    /// How many of those replicas were added because the key is hot.
     #[serde(default)]
     pub extra: usize,
-    /// The walk around the ring until there are enough owners.
+    /// The preference list: the nodes in ring order, up to the last owner.
     pub places: Vec<RingStep>,
-    /// The reports of the nodes concerned, by name.
+    /// The reports of the owners and holders, sorted by name.
     pub nodes: Vec<NodeReport>,
-    /// Live nodes that did not answer.
+    /// Live nodes that did not respond.
     pub silent: Vec<Unanswered>,
 }
 
@@ -128,7 +128,7 @@ impl From<explain::Explanation> for Explanation {
     }
 }
 
-/// A node on the key's walk around the ring.
+/// An entry of a key's preference list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -137,7 +137,7 @@ pub struct RingStep {
     pub node: NodeName,
     /// Whether it is an owner; otherwise it is skipped.
     pub owner: bool,
-    /// The reason.
+    /// Why it was chosen or skipped.
     pub why: String,
 }
 
@@ -148,23 +148,23 @@ impl From<explain::RingStep> for RingStep {
     }
 }
 
-/// What one node reports about itself and a key.
+/// One node's report on a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct NodeReport {
     /// The node.
     pub node: NodeName,
-    /// What it claims: a state as in [`Holding`].
+    /// The state that it claims; see [`Holding`].
     pub state: Option<Text>,
-    /// What is on its disk, if it has the key and its provider reports it.
+    /// Its stored copy, if it has one and the provider describes it.
     pub data: Option<Data>,
-    /// Milliseconds until it asks the origin for news, if a policy requires that.
+    /// Milliseconds until the next scheduled refresh, if there is one.
     #[serde(default)]
     pub refresh_in_ms: Option<u64>,
-    /// What it is about to do.
+    /// Its next action for this key.
     pub intention: PlannedAction,
-    /// The ring that this follows from; nodes with different ones know of different members.
+    /// A fingerprint of the node's hash ring. Nodes with different values disagree about the membership.
     pub ring: u64,
 }
 
@@ -176,17 +176,16 @@ impl From<explain::NodeReport> for NodeReport {
     }
 }
 
-/// What a node has of a key.
+/// A node's stored copy of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Data {
-    /// A short text that is the same for replicas with the same data.
+    /// A short identifier that is equal for replicas with the same data.
     pub version: Option<String>,
-    /// The approximate number of bytes that it takes there.
+    /// The approximate size on disk, in bytes.
     pub bytes: Option<u64>,
-    /// When it was last brought up to date: milliseconds since the Unix epoch, by that machine's
-    /// clock.
+    /// The Unix time of its last update in milliseconds, by that node's clock.
     pub updated_ms: Option<u64>,
 }
 
@@ -197,14 +196,14 @@ impl From<Description> for Data {
     }
 }
 
-/// What a node is about to do with a key.
+/// A node's next action for a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct PlannedAction {
     /// `nothing`, `copy`, `fetch` or `release`.
     pub action: Text,
-    /// What it waits for before it does that, if anything.
+    /// The condition that blocks the action, if any.
     pub waits_for: Option<String>,
 }
 
@@ -220,7 +219,7 @@ impl From<balancer::PlannedAction> for PlannedAction {
     }
 }
 
-/// A live node that did not answer.
+/// A live node that did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -245,7 +244,7 @@ impl From<explain::Unanswered> for Unanswered {
 pub struct Pin {
     /// The key or pattern.
     pub key: Key,
-    /// How many nodes keep it.
+    /// The target number of replicas.
     pub replicas: usize,
 }
 
@@ -256,7 +255,7 @@ impl From<crate::core::catalog::Pin> for Pin {
     }
 }
 
-/// Which members have recorded a pin, an unpin or a forget.
+/// The members' acknowledgments of a pin, unpin or forget.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -288,14 +287,14 @@ impl From<crate::core::catalog::IntentAck> for IntentAck {
     }
 }
 
-/// A member that has not confirmed a record.
+/// A member that has not acknowledged a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Unconfirmed {
     /// The member.
     pub node: NodeName,
-    /// The reason, as far as it is known.
+    /// The reason, if known.
     pub reason: String,
 }
 
@@ -306,7 +305,7 @@ impl From<PendingMember> for Unconfirmed {
     }
 }
 
-/// An update was started, or there was nothing to do: `POST /-/update/KEY` and `POST /-/webhook`.
+/// The response of `POST /-/update/KEY` and `POST /-/webhook`: whether a background update was started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -325,25 +324,25 @@ pub struct Started {
 }
 
 impl Started {
-    /// An update of `key` was started.
+    /// Reports that an update of `key` was started.
     pub(crate) fn of(key: Key) -> Self {
         Self { key: Some(key), reason: None, started: true, keys: None }
     }
 
-    /// Nothing was started, for this reason.
+    /// Reports why no update was started.
     pub(crate) fn nothing(key: Option<Key>, reason: &'static str) -> Self {
         Self { key, reason: Some(reason.into()), started: false, keys: None }
     }
 }
 
-/// An update has ended: `POST /-/update/KEY?wait=true`.
+/// The response of `POST /-/update/KEY?wait=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct UpdatedKey {
     /// The key.
     pub key: Key,
-    /// The result on each node that has it.
+    /// The result for each replica.
     pub replicas: Vec<UpdatedReplica>,
 }
 
@@ -371,14 +370,14 @@ pub struct UpdateResult {
     pub error: Option<String>,
 }
 
-/// The result of the update of one replica.
+/// The result of updating one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct UpdatedReplica {
     /// The node.
     pub node: NodeName,
-    /// The reason why it is not up to date, if it is not.
+    /// The error, if the update failed.
     pub error: Option<String>,
 }
 
@@ -389,14 +388,14 @@ impl From<crate::operations::update::UpdatedReplica> for UpdatedReplica {
     }
 }
 
-/// `/-/history/KEY`: what the live members remember of a key.
+/// The response of `GET /-/history/KEY`: the key's recent events on all live members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct History {
     /// The events about the key, oldest first.
     pub events: Vec<crate::Event>,
-    /// Members that did not answer.
+    /// Members that did not respond.
     pub unanswered: Vec<NodeName>,
 }
 
@@ -407,7 +406,7 @@ impl From<crate::History> for History {
     }
 }
 
-/// A key that is in a certain state somewhere: an entry of `/-/keys?state=failed` and similar.
+/// An entry of `GET /-/keys?state=STATE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -416,9 +415,9 @@ pub struct Listed {
     pub key: Key,
     /// The live nodes that have a claim on it.
     pub holders: Vec<Holding>,
-    /// What the nodes concerned say about it.
+    /// Why the key is in this state, according to its holders.
     pub reason: Option<String>,
-    /// How many bytes it takes, with `sizes=true`.
+    /// Its size in bytes, with `sizes=true`.
     pub bytes: Option<u64>,
 }
 

@@ -1,5 +1,4 @@
-//! The JSON documents of a node's gateway under `/-/`: the gateway writes them, and the command
-//! line reads them.
+//! The JSON types of the admin API under `/-/`, shared by the gateway and the command line.
 //!
 //! They are separate types: programs rely on the names here, and the public types of the library
 //! may change without them. What must hold, for nodes and command lines of different versions:
@@ -18,7 +17,7 @@
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
 //! | `problem` | everything that goes wrong (RFC 9457) |
 //!
-//! `schema` has what serde does not know of them, for `/-/openapi.json`.
+//! The `schema` module adds the constraints that `/-/openapi.json` cannot derive.
 
 mod keys;
 mod members;
@@ -50,7 +49,7 @@ pub use self::{
 /// Text that is usually known at compile time.
 pub type Text = Cow<'static, str>;
 
-/// Each item as a document.
+/// Converts each item to its API type.
 pub(crate) fn documents<T, D: From<T>>(items: Vec<T>) -> Vec<D> {
     items.into_iter().map(D::from).collect()
 }
