@@ -13,8 +13,8 @@ use bytes::{Bytes, BytesMut};
 use datad_gossip::{
     key::Key,
     provider::{
-        Body, BoxError, Capacity, DataVersion, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext,
-        UpdateError, VERSION, empty, full,
+        Body, BoxError, Capacity, DataVersion, Freshness, Provider, ProviderError, ScrubThrottle, ServeError,
+        StalePolicy, UpdateContext, UpdateError, VERSION, Validation, empty, full,
     },
     providers::Memory,
 };
@@ -95,6 +95,11 @@ pub const NUMBER: HeaderName = HeaderName::from_static("x-number");
 
 /// The field of a request for a path that the provider refuses, with the status of that answer.
 pub const WRONG_PATH: HeaderName = HeaderName::from_static("x-wrong-path");
+
+/// The header with which a simulated client chooses its maximum age: a number of milliseconds, or [`ANY_AGE`].
+pub(crate) const MAX_AGE: HeaderName = HeaderName::from_static("x-max-age-ms");
+/// Turns validation off. The properties of plain reads assume that they never wait for the upstream.
+pub(crate) const ANY_AGE: &str = "any";
 
 /// How often providers have acted on each request with a number.
 type Acted = Arc<Mutex<BTreeMap<u64, usize>>>;
@@ -185,6 +190,12 @@ impl Data for Builtin {
             habits: self.habits,
             acted: self.acted.clone(),
         }))
+    }
+
+    /// A caller of the library names the key separately, so all its requests have the same path.
+    fn request(&self, key: &Key, over_http: bool) -> Request<Bytes> {
+        let path = if over_http { format!("/{key}") } else { "/".to_owned() };
+        Request::get(path).body(Bytes::new()).expect("a valid request")
     }
 
     fn newest_part(&self, key: &Key) -> Option<String> {
@@ -351,6 +362,20 @@ impl Provider for Shelf {
         self.shelf.version(key).await
     }
 
+    fn freshness(&self, _key: &Key, request: &http::request::Parts, _body: &[u8]) -> Freshness {
+        let ms = request.headers.get(MAX_AGE).and_then(|ms| ms.to_str().ok()?.parse().ok());
+        ms.map_or(Freshness::Any, |ms| Freshness::MaxAge(Duration::from_millis(ms), StalePolicy::Serve))
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        let theirs = DataVersion::of_unknown_age(self.upstream.fetch(key).await?);
+        Ok(match version_on(&self.shelf, key) {
+            Some(ours) if ours.is_same_data(theirs) => Validation::Unchanged(ours),
+            // Only one of the two hosts names the new version.
+            _ => Validation::Changed((self.origin_of(key) == LONG).then_some(theirs)),
+        })
+    }
+
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         if !self.habits.vouches {
             return Ok(None);
@@ -383,7 +408,7 @@ impl Provider for Shelf {
         self.shelf.remove(key).await
     }
 
-    fn is_shared(&self, _request: &http::request::Parts) -> bool {
+    fn is_cacheable(&self, _request: &http::request::Parts) -> bool {
         true
     }
 

@@ -53,6 +53,7 @@ pub mod s31_claims_spread;
 pub mod s32_hot_keys;
 pub mod s33_deaths;
 pub mod s34_refreshes;
+pub mod s35_max_age;
 
 use std::time::Duration;
 
@@ -61,7 +62,7 @@ use std::time::Duration;
 pub const CALM: Duration = Duration::from_secs(12);
 
 /// The properties with their statements.
-pub const ALL: [(u8, &str); 33] = [
+pub const ALL: [(u8, &str); 34] = [
     (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
     (2, "a key is claimed as ready only while it is durably there"),
     (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
@@ -126,4 +127,5 @@ pub const ALL: [(u8, &str); 33] = [
     (32, "a key that is requested very often gets more replicas, within their limit"),
     (33, "nodes soon notice that a member has died, and take no healthy one for dead"),
     (34, "keys are refreshed as often as their policy says, and those that the upstream has deleted go when it says"),
+    (35, "a response is no older than its maximum age, or is marked as stale because its validation failed"),
 ];

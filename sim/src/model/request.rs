@@ -58,6 +58,10 @@ pub enum RequestKind {
     Unpin,
     /// Drop the key everywhere.
     Forget,
+    /// Get the data with a maximum age of zero.
+    GetFresh,
+    /// Get the data with a maximum age of five seconds.
+    GetRecent,
 }
 
 impl RequestKind {
@@ -95,6 +99,17 @@ impl RequestKind {
     #[must_use]
     pub fn is_update(self) -> bool {
         matches!(self, Self::Update | Self::HttpPush | Self::HttpAtLeast | Self::HttpNewest | Self::HttpAwaited)
+            || self.max_age().is_some()
+    }
+
+    /// Returns the maximum age that it demands.
+    #[must_use]
+    pub fn max_age(self) -> Option<Duration> {
+        match self {
+            Self::GetFresh => Some(Duration::ZERO),
+            Self::GetRecent => Some(Duration::from_secs(5)),
+            _ => None,
+        }
     }
 
     /// Whether the program of a node answers it.

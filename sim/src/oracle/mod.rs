@@ -99,6 +99,8 @@ pub struct Truth {
     pub evicting: BTreeSet<usize>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
     updates: BTreeMap<Key, VecDeque<Duration>>,
+    /// Validations that have failed, were cancelled, or are still running.
+    pub(crate) failed_validations: usize,
     /// The keys on the disks.
     held: BTreeSet<(usize, Key)>,
     /// All keys that were ever on the disks.
@@ -209,6 +211,7 @@ impl Oracle {
             copy_failed: BTreeMap::new(),
             evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
+            failed_validations: 0,
             held: BTreeSet::new(),
             ever: BTreeSet::new(),
             lost: BTreeMap::new(),

@@ -16,6 +16,7 @@ use http::{Request, Response, request::Parts};
 
 use super::Oracle;
 use crate::{
+    data::builtin::{ANY_AGE, MAX_AGE},
     machine::trap::Trap,
     model::{Moment, Violation},
 };
@@ -152,11 +153,18 @@ impl Provider for Watched {
     }
 
     fn freshness(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
+        if request.headers.get(MAX_AGE).is_some_and(|age| age == ANY_AGE) {
+            return Freshness::Any;
+        }
         self.inner.freshness(key, request, body)
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        self.inner.validate(key).await
+        // It counts as failed until it succeeds, because a timeout drops this future.
+        self.oracle.truth().failed_validations += 1;
+        let validation = self.inner.validate(key).await?;
+        self.oracle.truth().failed_validations -= 1;
+        Ok(validation)
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use datad_gossip::{key::Key, provider::VERSION};
+use datad_gossip::{
+    key::Key,
+    provider::{VALIDATION, VERSION},
+};
 use futures::StreamExt;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -34,6 +37,8 @@ use crate::{
 pub(super) struct Received {
     /// What the head says of the version of the data, once it is there.
     pub(super) version: OnceLock<Option<HeaderValue>>,
+    /// The validation header, if the response has one.
+    pub(super) validation: OnceLock<String>,
     /// When the client is to ask again.
     pub(super) retry_after: OnceLock<Duration>,
     /// Whether the head or a piece has arrived since the last check.
@@ -184,6 +189,7 @@ pub(super) async fn ready(front: &Front) -> Answer {
 /// Notes that the head of a response is there.
 pub(super) fn note(received: &Received, fields: &HeaderMap) {
     let _ = received.version.set(fields.get(VERSION).cloned());
+    let _ = fields.get(VALIDATION).map(|mark| received.validation.set(mark.to_str().unwrap_or_default().to_owned()));
     let _ = retry_after(fields).map(|after| received.retry_after.set(after));
     received.has_moved.store(true, Ordering::Relaxed);
 }

@@ -21,6 +21,7 @@ mod front;
 pub mod history;
 mod lasting;
 mod liveness;
+mod max_age;
 mod options;
 pub mod own;
 mod policies;
@@ -252,6 +253,8 @@ impl Run {
         };
         let mut requests = Requests::default();
         requests.may_be_misordered = script.may_misorder_versions();
+        requests.has_wrong_clocks =
+            script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
         requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);

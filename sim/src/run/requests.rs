@@ -19,6 +19,7 @@ use super::{
     caller::{answer, patience},
     counters::Counters,
     history::Operation,
+    max_age,
     pushes::Pushes,
     waiting,
     way::{Pace, all_have, known, steady_holder, way},
@@ -63,6 +64,8 @@ pub type Demand = fn(&str, &Key, &Answer, bool) -> Result<(), Violation>;
 pub struct Requests {
     /// Whether older data may count as newer.
     pub(super) may_be_misordered: bool,
+    /// Whether the script changes a wall clock.
+    pub(super) has_wrong_clocks: bool,
     /// Whether only the death of its sender can break a download, and not so often that the node gives up.
     pub(super) must_resume: bool,
     under_way: BTreeMap<u64, Asked>,
@@ -147,6 +150,7 @@ impl Requests {
                 request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-"));
             }
         }
+        max_age::state(cluster, kind, request.headers_mut());
         if kind == K::Once {
             *request.method_mut() = Method::POST;
             request.headers_mut().insert(NUMBER, self.next.into());
@@ -414,6 +418,7 @@ impl Requests {
     ) -> Result<(), Violation> {
         let Asked { machine, key, began, .. } = asked;
         let Some(now) = cluster.data.version_in(key, bytes) else { return Ok(()) };
+        max_age::judge(cluster, asked, now, self.has_wrong_clocks)?;
         if let Some(demanded) = asked.demanded.filter(|_| asked.kind != K::HttpAtLeast || !self.may_be_misordered) {
             s20_updated::check_demand(cluster.machines[*machine].name.as_ref(), key, demanded, now)?;
             if asked.kind == K::HttpNewest

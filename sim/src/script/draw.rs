@@ -17,6 +17,7 @@ pub(super) mod staged;
 mod subjects;
 mod surroundings;
 mod upstream;
+mod validations;
 
 use std::time::Duration;
 
@@ -93,6 +94,9 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
         faults::vary(seed, &mut script);
     }
     surroundings::add(seed, &mut script, surroundings);
+    if matches!(surroundings, Surroundings::One | Surroundings::Several) && BROAD.contains(&subject) {
+        validations::add(seed, &mut script);
+    }
     let goes_on = shape.dense && !shape.git && surroundings != Surroundings::Nothing;
     let episodes = if goes_on { episodes::add(seed, &mut script) } else { None };
     if shape.etcd {
