@@ -109,6 +109,33 @@ impl Crate {
         imports
     }
 
+    /// As [`Crate::imports`], but without resolving re-exports: an import points at the module that its path names, and that
+    /// module points at what it re-exports.
+    pub(crate) fn imports_as_written(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (at, module) in &self.modules {
+            let reexported = module.reexports.iter().map(|name| &module.names[name]);
+            let named = module.paths.iter().chain(reexported).map(|path| self.module_of(at, path).file.clone());
+            imports.entry(module.file.clone()).or_default().extend(named);
+        }
+        imports
+    }
+
+    /// Returns the last module on `path`, starting from the module `at`.
+    fn module_of(&self, at: &Segments, path: &[String]) -> &Module {
+        let mut here = at.clone();
+        for segment in path {
+            match segment.as_str() {
+                "crate" => here.clear(),
+                "self" => {}
+                "super" => _ = here.pop(),
+                child if self.modules[&here].children.contains(child) => here.push(segment.clone()),
+                _ => break,
+            }
+        }
+        &self.modules[&here]
+    }
+
     /// Whether any code of `file` names an item of this external crate.
     pub(crate) fn names_crate(&self, file: &str, name: &str) -> bool {
         let of_file = self.modules.values().filter(|module| module.file == file);

@@ -126,6 +126,23 @@ fn no_file_and_no_room_of_the_library_is_in_an_import_circle() {
 }
 
 #[test]
+fn no_re_export_closes_an_import_circle() {
+    for root in ["lib.rs", "main.rs"] {
+        let imports = Crate::read(&sources("src"), root).imports_as_written();
+        assert_eq!(circles_of_files(&imports), Vec::<Vec<&str>>::new());
+    }
+    let files = [
+        ("lib.rs", "mod ensure; mod send;"),
+        ("ensure.rs", "use super::send::connected; pub fn ensure() {}"),
+        ("send/mod.rs", "mod relay; mod run; pub use self::{relay::connected, run::run};"),
+        ("send/relay.rs", "pub fn connected() {}"),
+        ("send/run.rs", "pub fn run() { crate::ensure::ensure() }"),
+    ];
+    let tied = Crate::read(&files.map(|(name, text)| (name.to_owned(), text.to_owned())).into(), "lib.rs");
+    assert_eq!(circles_of_files(&tied.imports_as_written()), [["ensure.rs", "send/mod.rs", "send/run.rs"]]);
+}
+
+#[test]
 fn no_file_of_the_program_is_in_an_import_circle() {
     let imports = Crate::read(&sources("src"), "main.rs").imports();
     assert!(imports.len() >= 20, "{imports:?}");
