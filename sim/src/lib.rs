@@ -40,7 +40,7 @@ pub mod timeline;
 pub mod trace;
 
 pub use custom::{Simulation, sweep};
-pub use run::{Options, Outcome, run};
+pub use run::{Options, Outcome, run, warm_up};
 pub use script::Script;
 
 /// Former paths of items in [`crate::invariants`].

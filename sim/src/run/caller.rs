@@ -145,7 +145,7 @@ async fn get(
 
 /// How long any request may take.
 #[must_use]
-pub(super) fn longest(cluster: &Cluster) -> Duration {
+pub fn longest(cluster: &Cluster) -> Duration {
     let kinds = [RequestKind::Update, RequestKind::HttpSteady];
     kinds.map(|kind| patience(cluster, kind)).into_iter().max().unwrap_or_default() + Duration::from_secs(1)
 }

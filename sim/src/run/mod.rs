@@ -62,8 +62,9 @@ use self::{
     states::States,
     thread::{on_fresh_thread, patience},
 };
+pub use crate::{cluster, oracle::probes};
 use crate::{
-    cluster::{self, Cluster, Parts, rng},
+    cluster::{Cluster, Parts, rng},
     data::{Data, custom::Custom},
     invariants::{
         CALM, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners, s04_few_move::FewMove,
@@ -98,14 +99,19 @@ static WARM: OnceLock<()> = OnceLock::new();
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "the real duration is for people, and decides nothing")]
 pub fn run(options: &Options) -> Outcome {
-    WARM.get_or_init(warm_up);
+    warm_up();
     let began = RealInstant::now();
     let mut outcome = on_own_thread(options);
     outcome.wall_time = began.elapsed();
     outcome
 }
 
-fn warm_up() {
+/// Initializes the process-wide state of libraries, so that it cannot affect a run. [`run`] does this itself.
+pub fn warm_up() {
+    WARM.get_or_init(warm_up_libraries);
+}
+
+fn warm_up_libraries() {
     // Each kind of data and of coordination has libraries of its own.
     for (git, etcd) in [(false, false), (true, false), (false, true)] {
         let lasts = Duration::from_millis(500);

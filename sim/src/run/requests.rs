@@ -14,6 +14,7 @@ use datad_gossip::{
 use http::{HeaderValue, Method, header::RANGE};
 use tokio::time::Instant;
 
+pub use super::caller::longest;
 use super::{
     asked::Asked,
     caller::{answer, patience},
@@ -25,6 +26,7 @@ use super::{
     way::{Pace, all_have, known, steady_holder, way},
     wishes,
 };
+pub use crate::model::{Answer, Intended};
 use crate::{
     cluster::{CLIENT_PATIENCE, Cluster},
     data::builtin::{NUMBER, WRONG_PATH},
@@ -34,7 +36,7 @@ use crate::{
         s22_honest, s23_not_older, s27_once,
         s32_hot_keys::Heat,
     },
-    model::{Answer, CoreSeen, Intended, RequestKind, RequestKind as K, Violation, What, covers},
+    model::{CoreSeen, RequestKind, RequestKind as K, Violation, What, covers},
 };
 
 /// The most requests in progress; further ones are left out.

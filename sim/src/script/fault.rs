@@ -269,6 +269,13 @@ pub enum Actor {
 }
 
 impl FaultKind {
+    /// The former name of [`FaultKind::name`].
+    #[deprecated(note = "renamed to `name`")]
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        self.name()
+    }
+
     /// Nothing that `node` sends reaches the other `machines`. Unless `one_way`, it gets nothing either.
     pub(super) fn cut_off(node: &Name, mut machines: Vec<Name>, one_way: bool) -> Self {
         machines.retain(|other| other != node);
