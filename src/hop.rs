@@ -1,9 +1,8 @@
-//! Header fields that belong to one hop of a message and stay there (RFC 9110, section 7.6.1).
-//! Pure.
+//! Hop-by-hop headers (RFC 9110, section 7.6.1). Pure.
 
 use http::{HeaderMap, HeaderName, header};
 
-/// Fields of one hop, whether or not `Connection` names them.
+/// Headers that are hop-by-hop even if `Connection` does not name them.
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("proxy-connection"),
@@ -15,11 +14,10 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::PROXY_AUTHORIZATION,
 ];
 
-/// Fields that `Connection` must not name; a request that does so anyway is meant to confuse a
-/// later recipient.
+/// Headers that `Connection` must not name. Removing them could confuse a later recipient.
 const END_TO_END: [HeaderName; 3] = [header::HOST, header::CONTENT_LENGTH, header::AUTHORIZATION];
 
-/// Removes what belongs to the hop that a message came over.
+/// Removes the hop-by-hop headers.
 pub(crate) fn strip(fields: &mut HeaderMap) {
     let nominated: Vec<HeaderName> = fields
         .get_all(header::CONNECTION)

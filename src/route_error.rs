@@ -1,4 +1,4 @@
-//! Why a request has no response: the answer of each node that was asked.
+//! The errors of routing a request.
 //!
 //! This module is separate from the router, because a node also passes these errors to a provider
 //! that begins a response before the key is there.
@@ -9,7 +9,7 @@ use http::StatusCode;
 
 use crate::key::{Key, NodeName};
 
-/// The answer of one node.
+/// A failed attempt at one node.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Attempt {
@@ -29,27 +29,27 @@ pub enum AttemptError {
     /// The node has dropped the key since it last claimed it.
     #[error("it does not hold the key")]
     NotHeld,
-    /// The node reported that it cannot answer.
+    /// The node refused the request.
     #[error("{0}")]
     Refused(String),
-    /// The node has more work than it can do.
+    /// The node is overloaded.
     #[error("it is overloaded")]
     Overloaded,
-    /// Nothing is wrong with the key, but the node's queue is full, or the origin requires a pause.
+    /// The node's queue is full, a rate limit applies, or a stale copy was refused.
     #[error("{reason}")]
     Later {
-        /// Which of the two, and the reason.
+        /// The cause.
         reason: String,
         /// Time until a retry makes sense.
         after: Duration,
     },
-    /// The node did not answer by the deadline.
+    /// The node did not respond by the deadline.
     #[error("no answer in time")]
     Timeout,
     /// The origin has deleted the key, and the node keeps its copy.
     #[error("its origin has deleted it; the copy is kept")]
     Deleted,
-    /// The fetch that the node was to do failed.
+    /// The node's fetch from the origin failed.
     #[error("fetching failed: {0}")]
     FetchFailed(String),
 }
@@ -61,7 +61,7 @@ impl AttemptError {
     }
 }
 
-/// Time until a retry makes sense after these failures: the shortest that one of them names.
+/// Returns the shortest retry delay that one of these failures names.
 pub(crate) fn retry_after(attempts: &[Attempt]) -> Duration {
     let said = attempts.iter().filter_map(|attempt| match &attempt.error {
         AttemptError::Later { after, .. } => Some(*after),
@@ -87,7 +87,7 @@ pub enum RouteError {
         /// The key.
         key: Key,
     },
-    /// Neither the copies of the key nor its origin have what the caller needs at least.
+    /// Neither a copy nor the origin has the version or part that the caller demands.
     #[error("neither the copies of {key} nor its origin have {wanted}")]
     Lacking {
         /// The key.
@@ -103,12 +103,12 @@ pub enum RouteError {
         /// The rule.
         reason: String,
     },
-    /// Every node that could answer failed. A retry may help.
+    /// All attempts failed. A retry may help.
     #[error("no node could answer for {key}: {}", list(attempts))]
     Failed {
         /// The key.
         key: Key,
-        /// The answer of each of these nodes.
+        /// The failure at each node.
         attempts: Vec<Attempt>,
         /// Time until a retry makes sense.
         retry_after: Duration,
@@ -127,7 +127,7 @@ pub enum RouteError {
 }
 
 impl RouteError {
-    /// The status with which a gateway answers its client.
+    /// Returns the HTTP status for this error.
     #[must_use]
     pub fn status(&self) -> StatusCode {
         match self {

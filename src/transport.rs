@@ -56,9 +56,8 @@ impl KeyTransport {
         self.shared.lookup.ready_holders(&self.key)
     }
 
-    /// Requests from every live member what it has published so far, and returns the nodes that
-    /// then hold the key. For callers that cannot wait until a change on another node arrives by
-    /// itself. Cancel safe.
+    /// Pulls the latest claims from every live member, and returns the holders of the key. Use it to see another node's
+    /// change without waiting for replication. Cancel safe.
     pub async fn sync_with_registry(&self) -> Names {
         crate::operations::pull::sync(&self.shared).await;
         self.nodes()
@@ -118,7 +117,7 @@ pub enum PathError {
 }
 
 impl PathError {
-    /// The status with which a gateway answers its client.
+    /// Returns the HTTP status for this error.
     #[must_use]
     pub fn status(&self) -> StatusCode {
         match self {

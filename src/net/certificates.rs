@@ -17,7 +17,7 @@ use rustls::{
 use super::credentials::{ClusterKey, IdentityError, KEY_BYTES};
 use crate::key::NodeName;
 
-/// What a URI in a certificate begins with that names a cluster; the name follows.
+/// The prefix of the certificate URI that names a cluster.
 const CLUSTER_SCHEME: &str = "datad-gossip:";
 
 /// Certificates and key before they become TLS configurations.

@@ -11,9 +11,8 @@ use std::{any::Any, sync::Arc, time::Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// The least window, and that of a new connection: more than gossip and calls to one peer send
-/// until a connection over a cut link ends; little enough that all peers together do not congest
-/// the network of a data centre.
+/// The minimum and initial window. It exceeds what gossip and calls send to one peer before a cut connection times out,
+/// and is too small to congest a data centre's network.
 const WINDOW_MIN_BYTES: u64 = 64 << 10;
 
 /// Makes the controllers of connections.

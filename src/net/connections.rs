@@ -23,8 +23,8 @@ use super::{
 };
 use crate::{key::NodeName, util::codec};
 
-/// First and longest pause after a failed dial of one address. Together with the limit on silence,
-/// they let a node use a link within a second after it is back.
+/// The minimum and maximum backoff after a failed dial. With the handshake timeout, they let a node use a restored link
+/// within a second.
 const REDIAL_MIN: Duration = Duration::from_millis(100);
 const REDIAL_MAX: Duration = Duration::from_millis(200);
 /// The number of addresses that are remembered. Only gossip about more members than this would fill

@@ -1,5 +1,4 @@
-//! How a node proves who it is: the secret of the cluster, or files of the operator's own
-//! authority.
+//! A node's credentials: the cluster's shared secret, or certificates from the operator's PKI.
 //!
 //! A [`ClusterKey`] is 32 random bytes. Every node derives the same certificate authority from it
 //! (HKDF-SHA256, RFC 5869, to an Ed25519 seed) and signs itself a certificate that carries its own
@@ -19,8 +18,8 @@ pub(super) const KEY_BYTES: usize = 32;
 /// The secret that makes a machine a member. Its text form is 64 hexadecimal digits; `Debug` does
 /// not show it.
 ///
-/// While a cluster changes its secret, it consists of several, one a line: a node proves its membership with the
-/// first, and accepts the members that prove it with any.
+/// During key rotation it holds several secrets, one per line. A node authenticates with the first, and accepts peers
+/// that use any.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey {
     secret: [u8; KEY_BYTES],
@@ -82,7 +81,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// How a node proves who it is. `Debug` shows no secrets.
+/// How a node authenticates. `Debug` shows no secrets.
 #[derive(Clone)]
 pub enum Credentials {
     /// A certificate that the node makes at start from the shared secret.
@@ -122,7 +121,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Why credentials do not make an identity.
+/// Why credentials are unusable.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {

@@ -33,8 +33,7 @@ use crate::{
     world::{Sessions, World},
 };
 
-/// The shortest time without a turn that counts as a pause of this process, whatever the profile:
-/// below it, the process may just be busy.
+/// The shortest scheduling gap that counts as a suspension of this process. A shorter one may be mere load.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A peer that is dialled and sends nothing at all is dialled again after this number of assumed
 /// round trips, but not before this time. QUIC repeats its first packet after 3, 9, 21 and 45 of
@@ -67,17 +66,17 @@ pub(crate) struct Net {
     pub(super) gossip_bytes: AtomicU64,
     pub(super) gossip_largest: AtomicU64,
     pub(super) handshakes: Arc<Semaphore>,
-    /// How much of them each address has had.
+    /// The handshake rate limiter, by source address.
     pub(super) handshakes_had: Mutex<KeyedRateLimiter<IpAddr>>,
     pub(super) refused: watch::Sender<Option<HelloRefusal>>,
-    /// How this node proves its membership, now: to those that dial it, and in its own dials.
+    /// This node's current TLS identity.
     proof: ArcSwap<Proof>,
     transport: Arc<TransportConfig>,
     /// What a simulated world puts in the place of TLS.
     insecure: Option<Sessions>,
     /// The revision of the messages that this node uses.
     pub(super) revision: u16,
-    /// How long a peer that is dialled may send nothing at all.
+    /// The timeout for the first packet from a dialled peer.
     pub(super) silence_max: Duration,
     /// After a pause longer than this, peers may have given up their connections with us.
     pub(super) pause_max: Duration,
@@ -85,13 +84,13 @@ pub(crate) struct Net {
     pub(super) paused: watch::Sender<()>,
 }
 
-/// What QUIC knows of the connection to a peer. Counts begin anew with each connection.
+/// QUIC's statistics of the connection to a peer. They restart with each connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Link {
     pub(crate) round_trip: Duration,
     pub(crate) packets_sent: u64,
     pub(crate) packets_lost: u64,
-    /// How often the kernel was handed packets: several at once where it cuts them apart.
+    /// Send calls to the kernel. With segmentation offload, each carries several packets.
     pub(crate) batches_sent: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
@@ -111,7 +110,7 @@ impl Link {
     }
 }
 
-/// What a node shows to those that it dials.
+/// The client side of a node's TLS identity.
 struct Proof {
     client: ClientConfig,
     shown: ShownCertificate,
@@ -193,7 +192,7 @@ impl Net {
         self.proof.load().shown.rejection(unix_ms)
     }
 
-    /// Proves the membership with this identity from now on. Connections that are up go on.
+    /// Replaces the TLS identity. Established connections continue.
     pub(crate) fn replace_identity(&self, identity: Identity) {
         let (server, proof) = proof(identity, self.insecure.clone(), &self.transport);
         self.endpoint.set_server_config(Some(server));

@@ -1,4 +1,4 @@
-//! Why there is no connection, or no answer.
+//! The errors of dials and calls.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -18,7 +18,7 @@ pub(crate) mod code {
     pub(crate) const PAUSED: VarInt = VarInt::from_u32(6);
 }
 
-/// Why there is no connection to a peer. All may pass with time, except `WrongName`.
+/// Why a dial failed. All causes but `WrongName` may be temporary.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum DialError {

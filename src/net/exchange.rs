@@ -158,7 +158,7 @@ fn response(
     Ok(response)
 }
 
-/// The answering side of one exchange.
+/// Serves one exchange.
 pub(super) async fn answer(
     inbound: Arc<dyn PeerService>,
     from: &Peer,
@@ -268,7 +268,7 @@ struct ReceivedBody {
     remaining: Option<u64>,
     started: bool,
     ended: bool,
-    /// The place of this answer among those of its connection.
+    /// This response's permit on its connection.
     _room: Option<StreamPermit>,
 }
 

@@ -1,4 +1,4 @@
-//! Header fields as they travel between nodes.
+//! The wire form of HTTP headers.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};

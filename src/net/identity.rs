@@ -1,4 +1,4 @@
-//! Who a node is, cryptographically: mutual TLS with certificates of one authority.
+//! A node's cryptographic identity: mutual TLS with certificates of one authority.
 //!
 //! A seed is dialled before its name is known. So the chain is verified during the handshake and
 //! the name after it, from the certificate itself ([`names_of`]); the name that a peer claims later

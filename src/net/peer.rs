@@ -27,9 +27,8 @@ use crate::{
     },
 };
 
-/// How many of the streams to one peer client requests and copies of keys may use, each until its
-/// answer has ended. The rest are left for calls and feeds, so that stalled readers of data do not
-/// stop the traffic that holds the cluster together. No client has all of those for requests.
+/// The streams to one peer that client requests and copies may use. The rest are reserved for calls and feeds, so that
+/// stalled downloads cannot block the control traffic.
 const CLIENT_STREAMS_MAX: usize = 512;
 const EXPORT_STREAMS_MAX: usize = 160;
 /// Likewise for requests that are answered from a part of a key: they last as long as the origin
@@ -54,7 +53,7 @@ pub(crate) struct Peer {
     probed_ms: AtomicU64,
 }
 
-/// Places for streams of data on one connection.
+/// The semaphores for the data streams of one connection.
 #[derive(Debug)]
 pub(super) struct StreamLimits {
     pub(super) clients: FairSemaphore<Option<HeaderValue>>,
@@ -62,7 +61,7 @@ pub(super) struct StreamLimits {
     pub(super) parts: FairSemaphore<Option<HeaderValue>>,
 }
 
-/// A place on a connection, by the [`CLIENT`](crate::provider::CLIENT) whose request it is for.
+/// A permit for a stream, held on behalf of a [`CLIENT`](crate::provider::CLIENT).
 pub(super) type StreamPermit = Permit<Option<HeaderValue>>;
 
 impl Default for StreamLimits {
@@ -91,7 +90,7 @@ impl Peer {
         self.incarnation > other.incarnation || (self.incarnation == other.incarnation && may_have_crossed)
     }
 
-    /// The peer has answered something on this connection.
+    /// Records a reply on this connection.
     pub(super) fn note_answer(&self) {
         self.answered_ms.store(self.age_ms(), Ordering::Relaxed);
     }
@@ -103,8 +102,7 @@ impl Peer {
         answered > 0 && self.since.elapsed() <= Duration::from_millis(answered) + time
     }
 
-    /// Whether the caller is to probe the peer: nothing has done so for `pause`. Of several callers
-    /// at the same moment, one is.
+    /// Returns true to one caller per `pause`, which then probes the peer.
     pub(crate) fn begin_probe(&self, pause: Duration) -> bool {
         let (last, now) = (self.probed_ms.load(Ordering::Relaxed), self.age_ms());
         Duration::from_millis(now.saturating_sub(last)) >= pause

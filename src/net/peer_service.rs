@@ -1,4 +1,4 @@
-//! What the rest of the node answers to its peers, as the network sees it.
+//! The interface through which the network calls the rest of the node.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{key::NodeName, provider::Body};
 
-/// What the rest of the node answers to its peers.
+/// Handles the calls and requests of peers.
 #[async_trait]
 pub(crate) trait PeerService: Send + Sync + 'static {
     /// Whether a peer that proved its name is accepted. `connected` is the address of another start
@@ -23,7 +23,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// A gossip message came in. Must not block.
     fn gossip(&self, from: SocketAddr, message: Bytes);
 
-    /// Answers a call. Dropped when the caller gives up.
+    /// Handles a call. The future is dropped when the caller cancels.
     async fn call(&self, from: &Peer, call: Call) -> Reply;
 
     /// This node's own ledger from `position` on, live.
@@ -32,7 +32,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// The members, live, for an observer; `None` if there are too many observers.
     fn watch(&self, from: &NodeName) -> Option<BoxStream<'static, MemberNews>>;
 
-    /// Answers a request for data. Dropped when the peer gives up.
+    /// Handles a request for data. The future is dropped when the peer cancels.
     async fn exchange(
         &self,
         from: &NodeName,

@@ -1,4 +1,4 @@
-//! Why a handshake failed, in words for the operator, who has to fix it.
+//! Explains a failed handshake to the operator.
 //!
 //! TLS states the reason as the number of an alert (RFC 8446, section 6.2), which QUIC carries in
 //! its own error codes (RFC 9001, section 4.8). An alert that this side raises is about the peer's
@@ -15,7 +15,7 @@ const DECRYPT_ERROR: u8 = 51;
 const CERTIFICATE_REQUIRED: u8 = 116;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// The reason why there is no connection, for people.
+/// Describes why a connection failed.
 pub(super) fn in_words(error: &ConnectionError) -> String {
     let (code, whose) = match error {
         ConnectionError::TransportError(local) => (local.code, "its"),

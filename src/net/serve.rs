@@ -1,9 +1,8 @@
 //! The accepting side: handshakes, hellos, and one task for each stream that a peer opens.
 //!
-//! What must hold against a peer that is broken, slow or not a member: a handshake and a hello have
-//! a deadline and a bounded number run at once, half of them only for addresses that answer; a
-//! stream that stays silent is reset after a deadline; the number of streams is limited by QUIC
-//! itself; no frame is read beyond its limit; nothing that arrives can end the accept loop.
+//! Invariants against a broken, slow or foreign peer: handshakes and hellos have a timeout and a concurrency limit,
+//! half of which is reserved for validated addresses. A silent stream is reset after a timeout. QUIC limits the number
+//! of streams. No frame is read beyond its limit. No input can end the accept loop.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,8 +37,7 @@ use crate::util::{
 const PAUSE_LOOKS: u32 = 4;
 
 impl Net {
-    /// Starts to accept, answering through `inbound`. Connections that this side dials are answered
-    /// too.
+    /// Starts accepting connections. `inbound` handles their streams, and those of dialled connections.
     pub(crate) fn serve(self: &Arc<Self>, inbound: &Arc<dyn PeerService>) {
         if self.inbound.set(Arc::downgrade(inbound)).is_err() {
             return;
@@ -75,19 +73,20 @@ impl Net {
         });
     }
 
-    /// Lets a handshake begin, unless there are too many at once or of its address.
+    /// Admits a handshake, within the concurrency limit and the rate limit of its address.
     fn admit(&self, incoming: quinn::Incoming) -> Option<(quinn::Incoming, OwnedSemaphorePermit)> {
         let (from, now) = (subscriber(incoming.remote_address().ip()), Instant::now());
         let mut had = self.handshakes_had.lock().expect("no panic under this lock");
         let ahead = had.delay(&from, now);
         let busy = self.handshakes.available_permits() <= HANDSHAKES_MAX / 2 || ahead > HANDSHAKES_AHEAD / 2;
-        // A sender of forged addresses never receives the retry, and so cannot take all places, nor those of another.
+        // A spoofed address never receives the retry packet, so it cannot exhaust the permits or another address's
+        // rate.
         if busy && !incoming.remote_address_validated() && incoming.may_retry() {
             let _ = incoming.retry();
             return None;
         }
         if ahead > HANDSHAKES_AHEAD {
-            // It asks again after a while, which costs both sides less than a refusal and the next handshake.
+            // The peer retransmits later, which is cheaper for both sides than a refusal and a new handshake.
             incoming.ignore();
             return None;
         }
@@ -99,10 +98,8 @@ impl Net {
         Some((incoming, permit))
     }
 
-    /// Ends all connections after this process was stopped for longer than `limit`. The peers have
-    /// given them up meanwhile. A connection that is left would measure the pause as a round trip,
-    /// and QUIC would pace and retransmit by it: for a minute, it would look alive and be of no
-    /// use.
+    /// Closes all connections after this process was suspended for longer than `limit`, because the peers have dropped
+    /// them. A surviving connection would measure the suspension as a round trip, and be paced by it for a minute.
     async fn watch_for_pauses(self: Arc<Self>, limit: Duration) {
         loop {
             let looked = Instant::now();
@@ -213,7 +210,7 @@ impl Net {
     }
 }
 
-/// The next gossip message of a peer, which is left to QUIC while the peer is ahead of its rate.
+/// Accepts a peer's next gossip message. While the peer exceeds its rate, messages stay queued in QUIC.
 async fn next_gossip(peer: &Peer, paid: Instant) -> Result<quinn::RecvStream, quinn::ConnectionError> {
     if paid > Instant::now() + GOSSIP_AHEAD {
         tokio::time::sleep_until(paid - GOSSIP_AHEAD).await;

@@ -1,4 +1,4 @@
-//! How long QUIC waits, and how much data it lets be in flight.
+//! QUIC's timeouts and flow control windows.
 
 use std::{sync::Arc, time::Duration};
 

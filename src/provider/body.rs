@@ -9,14 +9,14 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A streamed body. Make one with [`body`], [`empty`] or [`full`].
 pub type Body = UnsyncBoxBody<Bytes, BodyError>;
 
-/// A body broke off. The type exists because the compiler cannot see through a bare [`BoxError`]
-/// when it checks that a future which holds a body may be sent to another thread.
+/// The error of a body. It wraps [`BoxError`] because, with the bare type, the compiler cannot prove that a future
+/// holding a body is `Send`.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct BodyError(pub BoxError);
 
 impl BodyError {
-    /// An error with this reason.
+    /// Wraps an error or a message.
     pub fn new(reason: impl Into<BoxError>) -> Self {
         Self(reason.into())
     }
@@ -37,7 +37,7 @@ pub fn empty() -> Body {
     body(http_body_util::Empty::new())
 }
 
-/// A body that is already complete.
+/// Creates a body from bytes in memory.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     body(http_body_util::Full::new(bytes.into()))
 }

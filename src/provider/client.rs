@@ -1,8 +1,7 @@
-//! Who sends a request.
+//! The identity of a request's client.
 
 use http::HeaderName;
 
-/// The field of a request that tells clients apart, for providers that share their work among them.
-/// The value is the same for all requests of a client, at whichever node they arrive; it is not its name. Requests of
-/// the program itself and of nodes that copy have none.
+/// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
+/// same at every node. Requests of the application itself and of copying peers have none.
 pub const CLIENT: HeaderName = HeaderName::from_static("x-datad-client");

@@ -1,4 +1,4 @@
-//! Why a provider does not do what the node requested, and how the node reacts.
+//! The errors of a provider, and how the node reacts to them.
 
 use super::body::BoxError;
 
@@ -8,7 +8,7 @@ use super::body::BoxError;
 pub struct ProviderError(pub BoxError);
 
 impl ProviderError {
-    /// An error with this reason.
+    /// Wraps an error or a message.
     pub fn new(reason: impl Into<BoxError>) -> Self {
         Self(reason.into())
     }
@@ -20,7 +20,7 @@ impl From<std::io::Error> for ProviderError {
     }
 }
 
-/// Why a node cannot answer for a key.
+/// Why a node cannot serve a key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
@@ -30,35 +30,34 @@ pub enum ServeError {
     /// The data cannot be read. The node marks its claim as failed and repairs it later.
     #[error("the data source failed: {0}")]
     Failed(BoxError),
-    /// The data may be damaged, or the request may be at fault. The node asks another holder, and has the key
-    /// [checked](super::Provider::verify) at once.
+    /// The data may be damaged, or the request may be at fault. The node tries another holder, and
+    /// [verifies](super::Provider::verify) the key immediately.
     #[error("the data may be damaged: {0}")]
     Suspect(String),
-    /// This machine has no descriptors, processes, memory or turns to spare. The error implies
-    /// nothing about the key: the node that routes the request asks another holder, and the claim
-    /// stands. Clients get 503.
+    /// This machine is out of file descriptors, processes, memory or permits. The claim stays, and the request goes to
+    /// another holder. If there is none, the client gets 503.
     #[error("overloaded: {reason}")]
     Overloaded {
-        /// The resource that is lacking.
+        /// The exhausted resource.
         reason: String,
-        /// When to ask again.
+        /// When to retry.
         retry_after: std::time::Duration,
     },
 }
 
-/// The error of a response's body that ends because the copy on this machine is damaged. The node marks its
-/// claim as failed, so that other holders answer, and has the copy made anew.
+/// A body error that reports a damaged local copy. The node marks its claim as failed, so that other holders serve the
+/// key, and replaces the copy.
 #[derive(Debug, thiserror::Error)]
 #[error("the copy is damaged: {0}")]
 pub struct Damaged(pub String);
 
-/// An extension of a response whose provider cannot tell while it reads whether the data is damaged. The
-/// node has the key [checked](super::Provider::verify) soon after, unless it was lately.
+/// A response extension for data that was sent without an integrity check. The node [verifies](super::Provider::verify)
+/// the key soon afterwards, unless it did so recently.
 #[derive(Debug, Clone, Copy)]
 pub struct Unchecked;
 
 impl ServeError {
-    /// This machine lacks something for the moment.
+    /// Reports a temporary shortage of resources.
     pub(crate) fn shortage(reason: impl ToString) -> Self {
         Self::Overloaded { reason: reason.to_string(), retry_after: std::time::Duration::from_secs(1) }
     }
@@ -70,15 +69,14 @@ impl From<std::io::Error> for ServeError {
     }
 }
 
-/// Whether this machine lacks open files, processes or memory. Such a lack passes, and implies
-/// nothing about the operation that failed.
+/// Returns whether `error` is a temporary shortage of file descriptors, processes or memory.
 pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::NOBUFS];
     error.raw_os_error().is_some_and(|number| shortages.iter().any(|shortage| shortage.raw_os_error() == number))
 }
 
-/// Why an update did not happen. Whatever the variant, the previous state of the key still stands.
+/// Why an update failed. The previous state of the key is unchanged.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateError {
@@ -90,9 +88,8 @@ pub enum UpdateError {
     /// help.
     #[error("this key may not be fetched: {0}")]
     Forbidden(String),
-    /// The origin is overloaded, or this caller has sent too many requests, and the origin names a
-    /// time for the next one. Clients get 503 with that time. The node does not request the key
-    /// from the origin before then, for at most an hour.
+    /// The origin is rate limiting or overloaded. Clients get 503 with `Retry-After`, and the node backs off for that
+    /// time, up to an hour.
     #[error("{reason}; to be asked again after {after:?}")]
     #[doc(alias = "RateLimited")]
     Later {
@@ -101,8 +98,8 @@ pub enum UpdateError {
         /// Time until the next request to it.
         after: std::time::Duration,
     },
-    /// The origin or peer could not be reached or broke off. Clients get 502; the node retries with
-    /// back-off.
+    /// The origin or peer was unreachable, or the transfer was interrupted. Clients get 502; the node retries with
+    /// backoff.
     #[error("{0}")]
     Unavailable(String),
     /// This machine has no free disk space for the key. Clients get 502; the node retries with

@@ -1,11 +1,11 @@
-//! Messages to keys: typed requests that code of the program answers where the data is.
+//! Messages to keys: typed calls that the application handles on a node that holds the data.
 //!
 //! ```text
 //!   POST /NAME/VERSION  {"word":"x"}  ->  a line for each reply: {"Ok":7}, or {"Err":"the reason"} at the end
 //! ```
 //!
-//! They travel as requests for data do, marked as what they are: no client of the HTTP interface can send one.
-//! JSON, because a new field with a default does not make a message another one.
+//! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON, so that
+//! adding a field with a default is compatible.
 
 use std::{
     collections::BTreeMap,
@@ -38,17 +38,15 @@ const REPLY_BYTES_MAX: u64 = 4 << 20;
 
 const PANICKED: &str = "the handler panicked";
 
-/// A request to the code that a program runs next to the data of a key; see [`Handlers`].
+/// A call to application code that runs on a holder of a key; see [`Handlers`].
 pub trait Message: Serialize + DeserializeOwned + Send + 'static {
-    /// What the handler replies: at most 4 MiB as JSON. More belongs into a response to a request, or into several replies.
+    /// The handler's reply, at most 4 MiB as JSON. Stream larger results as several replies or as an HTTP response.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The name, the same at all nodes: letters, digits, `.`, `-` and `_`.
     const NAME: &'static str;
-    /// Grows with each change that the handlers of another version of the program would not understand. New fields with
-    /// `#[serde(default)]` need no new version.
+    /// The message's version. Increase it for incompatible changes; new fields with `#[serde(default)]` are compatible.
     const VERSION: u16 = 1;
-    /// Whether two nodes may handle the same message, or one of them twice. Then another holder takes over from one that
-    /// fails or is slow.
+    /// Whether the message is idempotent. If so, it is retried or hedged when a holder fails or is slow.
     const REPEATABLE: bool = false;
 }
 
@@ -69,24 +67,24 @@ const fn is_name(name: &[u8]) -> bool {
     !name.is_empty()
 }
 
-/// Marks a request as a message; an extension of it at the node that sends it.
+/// The request extension that marks a message at the sending node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ToHandler {
     pub(crate) may_repeat: bool,
 }
 
-/// The lines of replies to the text of a message.
+/// Maps an encoded message to its encoded replies, one per line.
 type Answer = dyn Fn(Key, &[u8]) -> serde_json::Result<BoxStream<'static, Bytes>> + Send + Sync;
 
-/// What answers one type of messages.
+/// The handler of one message type.
 #[derive(Clone)]
 struct Handler {
     answer: Arc<Answer>,
-    /// Whether only a node with the data of the key answers.
+    /// Whether it runs only on holders of the key.
     needs_data: bool,
 }
 
-/// The code of a program that answers [messages](Message) to keys, at each node that has the key.
+/// The application's handlers for [messages](Message). They run on the holders of a key.
 ///
 /// ```
 /// use datad_gossip::provider::{Handlers, Message};
@@ -105,20 +103,20 @@ struct Handler {
 ///     .on(|_key, Add { a, b }| async move { a.checked_add(b).ok_or_else(|| "too large".into()) });
 /// ```
 ///
-/// Give them to [`NodeBuilder::handlers`](crate::NodeBuilder::handlers), and call them with
-/// [`Client::call`](crate::Client::call). A handler that needs the data gets a clone of the `Arc` of its provider. It is
-/// dropped when its caller goes away.
+/// Register them with [`NodeBuilder::handlers`](crate::NodeBuilder::handlers), and call them with
+/// [`Client::call`](crate::Client::call). To read the data, a handler captures an `Arc` of the provider. Its future is
+/// dropped when the caller disconnects.
 #[derive(Clone, Default)]
 pub struct Handlers(BTreeMap<String, Handler>);
 
 impl Handlers {
-    /// No handlers.
+    /// Creates an empty set of handlers.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Answers messages of this type with one reply. The caller gets the text of an error.
+    /// Registers a handler that returns one reply. The caller receives an error as text.
     ///
     /// # Panics
     /// There is a handler for the type already.
@@ -131,7 +129,7 @@ impl Handlers {
         self.on_stream(move |key, message| stream::once(handle(key, message)))
     }
 
-    /// Answers messages of this type with any number of replies, which the caller gets as they come. An error ends them.
+    /// Registers a handler that streams any number of replies. An error ends the stream.
     ///
     /// # Panics
     /// There is a handler for the type already.
@@ -164,12 +162,12 @@ impl Handlers {
         handlers
     }
 
-    /// Whether only a node with the data of the key answers the message with this path. Any node may say that it has no handler.
+    /// Returns whether the handler for this path runs only on holders. Any node can report a missing handler.
     pub(crate) fn needs_data(&self, path: &str) -> bool {
         self.0.get(path).is_some_and(|handler| handler.needs_data)
     }
 
-    /// The response to a message. It begins with the first reply, so that a node that dies before has not answered.
+    /// Runs the handler. The response starts with the first reply, so a crash before that is a failed attempt.
     pub(crate) async fn answer(&self, key: &Key, request: Request<Bytes>) -> Response<Body> {
         let Some(handler) = self.0.get(request.uri().path()) else {
             let known: Vec<&str> = self.0.keys().map(String::as_str).collect();
@@ -178,7 +176,7 @@ impl Handlers {
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
             return response;
         };
-        // Reading the message is code of the program, too.
+        // Deserialization is application code too, and may panic.
         match catch_unwind(AssertUnwindSafe(|| (handler.answer)(key.clone(), request.body()))) {
             Err(_) => refusal(StatusCode::INTERNAL_SERVER_ERROR, PANICKED.to_owned()),
             Ok(Ok(mut replies)) => {
@@ -204,7 +202,7 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
     response
 }
 
-/// The line for what a handler returned.
+/// Encodes a handler's result as one line.
 fn line<R: Serialize>(reply: Result<R, BoxError>) -> Vec<u8> {
     match serde_json::to_vec(&reply.map_err(|error| error.to_string())) {
         Ok(line) if line.len() as u64 >= REPLY_BYTES_MAX => {
@@ -222,10 +220,10 @@ fn failure(reason: &str) -> Vec<u8> {
     format!("{}\n", serde_json::json!({ "Err": reason })).into()
 }
 
-/// The replies in a response: what the handler returned.
+/// Decodes the replies in a response.
 ///
 /// # Errors
-/// The response broke off, or is not one to such a message.
+/// The response was interrupted or is malformed.
 pub(crate) fn replies<R: DeserializeOwned>(body: Body) -> impl Stream<Item = Result<Result<R, String>, BoxError>> {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     stream::try_unfold(reader, |mut reader| async move {

@@ -1,14 +1,14 @@
-//! The numbers that a provider adds to the metrics of its node.
+//! The metrics that a provider adds to those of its node.
 
-/// One number that a provider tells about itself.
+/// One sample of a provider's metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metric {
     /// Its name in the metrics, after `datad_`: lower case, words joined by `_`, the unit last, such as `cache_bytes`.
     pub name: &'static str,
-    /// What it counts, in one sentence without a full stop.
+    /// The help text, without a final period.
     pub help: &'static str,
-    /// Its value now.
+    /// The current value.
     pub value: u64,
-    /// Whether it only grows while the process runs. Its name in the metrics then ends with `_total`.
+    /// Whether it is a counter, whose name gets the suffix `_total`, instead of a gauge.
     pub is_total: bool,
 }

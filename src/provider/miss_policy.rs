@@ -1,4 +1,4 @@
-//! What a provider may do for a request while a node still fetches its key.
+//! How a request is handled while its key is being fetched.
 //!
 //! ```text
 //!   Wait    no response before a node holds the key; after `request_patience` the client gets 504
@@ -7,9 +7,8 @@
 //!   Begin   the response begins now, and continues when a node holds the key (`Provider::begin`)
 //! ```
 //!
-//! What must hold: a client gets the response that a holder would have given, or is informed that
-//! it does not. A response that has begun and cannot continue either reports that in its own format
-//! or breaks off; it never ends as if it were complete.
+//! Invariant: a client gets the response that a holder would have sent, or an error. A response that cannot continue
+//! reports that in its own format or is aborted. It never ends as if it were complete.
 
 use std::fmt;
 
@@ -19,17 +18,16 @@ use http::Response;
 use super::body::Body;
 use crate::route_error::RouteError;
 
-/// What a node can do about a request while its key is fetched.
+/// How a request is handled while its key is being fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MissPolicy {
     /// Wait until a node has the key, for at most
     /// [`request_patience`](crate::config::NodeConfig::request_patience).
     Wait,
-    /// Wait for as long as the fetch makes progress: the client is patient, and nothing can be sent
-    /// to it before.
+    /// Wait for as long as the fetch makes progress. For clients without a timeout.
     WaitOn,
-    /// Request what the fetching node has so far.
+    /// Serve the request from the data that the fetching node has received.
     Part {
         /// Whether to wait for that as with [`MissPolicy::WaitOn`]; otherwise as with
         /// [`MissPolicy::Wait`].
@@ -39,11 +37,10 @@ pub enum MissPolicy {
     Begin,
 }
 
-/// How many bytes an update has brought so far, if a node reports that it runs one.
+/// Queries the bytes that the running update has received.
 type ProgressOf = Box<dyn Fn() -> BoxFuture<'static, Option<u64>> + Send>;
 
-/// The response of a node that will hold the key. Dropping it gives up the request, but not the
-/// fetch.
+/// The response that a holder will send after the fetch. Dropping it cancels the request, but not the fetch.
 pub struct PendingResponse {
     response: BoxFuture<'static, Result<Response<Body>, RouteError>>,
     progress: ProgressOf,
@@ -66,8 +63,7 @@ impl PendingResponse {
         (&mut self.response).await
     }
 
-    /// How many bytes the fetch has brought so far. `None` if it has not begun, or no node knows.
-    /// Takes about a second at most.
+    /// Returns the bytes that the fetch has received, or `None` if that is unknown. Times out after about a second.
     pub fn progress(&self) -> BoxFuture<'static, Option<u64>> {
         (self.progress)()
     }

@@ -23,5 +23,6 @@ impl Ownership {
     }
 }
 
-/// Begins to tell of the keys with a prefix; see [`Provider::follow_ownership`](super::Provider::follow_ownership).
+/// Starts watching the ownership of keys with a prefix; see
+/// [`Provider::follow_ownership`](super::Provider::follow_ownership).
 pub type WatchOwnership<'a> = &'a dyn Fn(&str) -> BoxStream<'static, Ownership>;

@@ -1,18 +1,18 @@
-//! How fast a provider reads data that it checks for damage.
+//! The rate limit for reading data during a scrub.
 
 use std::{fmt, sync::Arc, time::Duration};
 
-/// The pace of a [check](super::Provider::verify). Cheap to clone.
+/// Throttles the reads of [`Provider::verify`](super::Provider::verify). Cheap to clone.
 #[derive(Clone)]
 pub struct ScrubThrottle(Arc<dyn Fn(usize) -> Duration + Send + Sync>);
 
 impl ScrubThrottle {
-    /// A pace for which `take` returns how long to wait after this number of bytes.
+    /// Creates a throttle. `take` returns the delay after a number of bytes.
     pub(crate) fn new(take: impl Fn(usize) -> Duration + Send + Sync + 'static) -> Self {
         Self(Arc::new(take))
     }
 
-    /// As fast as the machine can.
+    /// Creates a throttle without a limit.
     #[must_use]
     pub fn unlimited() -> Self {
         Self::new(|_| Duration::ZERO)

@@ -1,9 +1,8 @@
-//! The version of a key's data: when its origin was asked for it, and a digest of what it gave.
+//! The version of a key's data: the time of its fetch from the origin, and a digest of its content.
 //!
-//! Nodes compare versions to learn which copies are old. Copies keep the time of the request to the
-//! origin. It is later than that of any version that the asking node knew, however wrong its clock is
-//! (as in a hybrid logical clock, see `core/catalog/hlc.rs`).
-//! Equal digests mean equal data, whatever the times.
+//! Nodes compare versions to find stale copies. A copy keeps the time of the original fetch. That time is later than
+//! any version that the fetching node knew, even if its clock is wrong (a hybrid logical clock; see
+//! `core/catalog/hlc.rs`). Equal digests mean equal data, regardless of time.
 
 use std::{fmt, hash::Hasher, str::FromStr};
 
@@ -23,7 +22,7 @@ pub struct DataVersion {
 }
 
 impl DataVersion {
-    /// Bytes of a version as it travels.
+    /// The size of a version on the wire.
     pub(crate) const BYTES: usize = 12;
     /// The version of data of which nothing is known. It is neither older nor newer than others.
     pub const UNKNOWN: Self = Self { time: [0; 2], digest: 0 };
@@ -109,7 +108,7 @@ impl DataVersion {
         differ && self.rank() < other.rank()
     }
 
-    /// Higher for newer data. Two nodes may ask within one moment: all nodes choose the same data then.
+    /// Returns a sort key that is higher for newer data. The digest breaks ties, so all nodes agree.
     pub(crate) fn rank(self) -> (AskedAt, u32) {
         (self.asked_at(), if self.has_age() { self.digest } else { 0 })
     }

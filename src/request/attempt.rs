@@ -1,4 +1,4 @@
-//! One attempt at one node, and the statistics that it yields about the node.
+//! Sends one attempt to one node, and records the node's latency and failures.
 
 use std::sync::{
     Arc,
@@ -62,7 +62,7 @@ pub(super) async fn attempt_at(
                 probing(shared, key, node, answer).await.map_err(Failure::from)
             }
             Err(error) if may_repeat => {
-                // Whatever the relay brings: holders that this node reaches itself come first from now on.
+                // Even if the relay succeeds, prefer directly reachable holders from now on.
                 health.failed(shared.context.uptime());
                 relayed.store(true, Ordering::Relaxed);
                 relay(shared, node, key, &purpose, request, &error).await
@@ -70,11 +70,11 @@ pub(super) async fn attempt_at(
             Err(error) => Err(Failure::NotSent(request.into_body(), error.to_string())),
         }
     };
-    // Others may reach a node that seems dead from here, and have named it.
+    // A node that looks dead from here may be reachable for the peer that named it.
     let seems_alive = shared.lookup.view.load().is_alive(node);
     let outcome = tokio::select! {
         outcome = asked => outcome,
-        // The connection itself would break only later.
+        // The connection would time out much later.
         _ = shared.lookup.view.wait_for(|view| !view.is_alive(node)), if may_repeat && seems_alive => {
             let why = "it died".to_owned();
             if reached.load(Ordering::Relaxed) {
@@ -98,8 +98,7 @@ pub(super) async fn attempt_at(
     outcome
 }
 
-/// An attempt that is dropped, because another holder was faster or the client went away, counts
-/// against a slow holder.
+/// Counts a cancelled attempt against the holder if it was unusually slow.
 struct Unanswered<'a> {
     shared: &'a Shared,
     health: &'a PeerHealth,

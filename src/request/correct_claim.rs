@@ -1,4 +1,4 @@
-//! Correcting this node's own claims when the provider turns out not to have what the node claims.
+//! Corrects this node's claim when the provider reports that the data is missing or damaged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,12 +16,12 @@ use crate::{
     runtime::Shared,
 };
 
-/// How long a key whose data could not be read stays failed before it is repaired.
+/// The delay before an unreadable copy is repaired.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The provider refused although this node claims the key: corrects the ledger.
+/// Corrects the ledger after the provider rejected a request for a claimed key.
 ///
-/// Cancel safe: a copy that counts as damaged is also claimed so.
+/// Cancel safe: a copy that is marked as damaged is always claimed as failed, too.
 pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rejection) {
     if !shared.lookup.own_claim(key).is_some_and(HolderState::is_there) {
         return;
@@ -32,7 +32,8 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
         Rejection::NotHeld => shared.ports.registry.note_release(key.clone(), Why::Missing),
         Rejection::Failed(why) => {
             warn!(%key, %why, "held but unreadable; others answer until it is repaired");
-            // In a task of its own. If the request ended while the disk writes, the node would refuse a copy that it claims.
+            // Spawned, because a request cancelled during the disk write would leave a claim on a copy that is not
+            // served.
             let (done, ended) = oneshot::channel();
             shared.context.spawn(give_up(shared.clone(), key.clone(), why.clone(), done));
             let _ = ended.await;
@@ -41,7 +42,7 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
     }
 }
 
-/// Records that the copy of `key` is damaged, and then claims so. Sees to it that the cluster does not lose its version.
+/// Marks the copy of `key` as damaged, claims it as failed, and makes sure that its version is not lost.
 async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Sender<()>) {
     let claimed = shared.ports.registry.versions(key.clone(), vec![shared.context.name.clone()]);
     let (is_news, claimed) = tokio::join!(shared.disk.integrity.note_damage(&shared.context, &key), claimed);

@@ -1,14 +1,12 @@
-//! The response to a request whose key is still being fetched, where its provider can do better
-//! than wait ([`MissPolicy`]).
+//! Responds to a request while its key is still being fetched, if the provider's [`MissPolicy`] allows it.
 //!
 //! ```text
 //!   the request waits --a moment--> Part:  the node that fetches is asked, again and again, until it can answer
 //!                                   Begin: the response begins here; its rest is what the request waits for
 //! ```
 //!
-//! The moment is for keys that are fetched quickly: nothing changes for them, and an error keeps
-//! its status. What must hold: the request itself goes on unchanged, and the first response from
-//! either is the answer.
+//! The initial delay lets a quick fetch respond normally, and a quick error keep its status. Routing continues
+//! throughout, and the first response wins.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,19 +32,17 @@ use crate::{
     runtime::{Shared, peers::Peers},
 };
 
-/// How long a request waits before anything else is tried.
+/// The delay before an early response is attempted.
 const EARLY_DELAY: Duration = Duration::from_millis(500);
-/// Pause before the request asks the fetching node again, if that node had no answer or cannot be
-/// reached. The pause doubles each time, up to the longest.
+/// The exponential backoff between requests to a fetching node that is unreachable or has no data yet.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// How long a node has to report how far its update is.
+/// The timeout of a query for an update's progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Routed = Result<Response<Body>, RouteError>;
 
-/// The response of `routing`, a request for `key`, or an earlier one. `waits` gets a message when
-/// the request waits for a fetch.
+/// Returns the result of `routing`, or an early response. `waits` fires when the request starts to wait for a fetch.
 pub(super) async fn respond(
     shared: &Arc<Shared>,
     key: &Key,
@@ -74,7 +70,7 @@ pub(super) async fn respond(
     }
 }
 
-/// The provider's beginning of a response, which continues with that of `routing`.
+/// Lets the provider start a response that continues with the result of `routing`.
 async fn begin(
     shared: &Arc<Shared>,
     key: &Key,
@@ -97,7 +93,7 @@ async fn begin(
     }
 }
 
-/// Asks the node that fetches the key until it answers.
+/// Polls the fetching node until it responds.
 async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Response<Body> {
     let mut pauses = pauses();
     loop {
@@ -106,8 +102,8 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
         {
             debug!(%key, %node, "answered from what an update has received so far");
             let refetch = refetch(shared.clone(), key.clone(), node.clone());
-            // No other node has it, so the sender is not watched: on a cut link, the response ends
-            // after the idle timeout.
+            // A stall probe would be useless, because no other node has the key. A cut link ends the response at the
+            // idle timeout.
             let mut response = Resumable::wrap(parts_of(request), response, refetch, None);
             response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
             return response;
@@ -139,8 +135,7 @@ fn parts_of(request: &Request<Bytes>) -> http::request::Parts {
     request.clone().into_parts().0
 }
 
-/// How many bytes the update of `key` on `node` has received so far, if one runs there and `node`
-/// answers.
+/// Returns the bytes that the update of `key` on `node` has received, if one is running.
 async fn progress_at(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option<u64> {
     if *node == shared.context.name {
         return shared.routing.running_updates.progress(key);
@@ -148,7 +143,7 @@ async fn progress_at(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option
     progress_at_peer(&shared.peers, key, node).await
 }
 
-/// The same of a peer.
+/// Queries a peer for the progress of its update of `key`.
 pub(crate) async fn progress_at_peer(peers: &Peers, key: &Key, node: &NodeName) -> Option<u64> {
     let asked = async {
         let peer = peers.peer(node).await.ok()?;

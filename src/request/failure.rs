@@ -1,4 +1,4 @@
-//! Why one attempt at one node has no response.
+//! The ways in which an attempt can fail.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::{
 
 /// Why one attempt has no response.
 pub(super) enum Failure {
-    /// The request never left this node; here is its body again.
+    /// The request never left this node, so its body can be reused.
     NotSent(Body, String),
     /// The node gave no response.
     Node(AttemptError),
-    /// The request's own body broke off, so no node can answer it.
+    /// The request body failed, so a retry cannot help.
     Request(String),
 }
 
@@ -27,7 +27,7 @@ impl From<Rejection> for AttemptError {
                 let after = Duration::from_millis(retry_after_ms.into());
                 Self::Later { reason: refusal.to_string(), after }
             }
-            // The node is back soon, or is not a holder any more.
+            // The node will be back soon, or will stop being a holder.
             Rejection::Stopping | Rejection::Unreachable(_) => Self::Unreachable(refusal.to_string()),
             other => Self::Refused(other.to_string()),
         }
@@ -48,7 +48,7 @@ impl From<ExchangeError> for Failure {
         match error {
             ExchangeError::Refused(refusal) => refusal.into(),
             ExchangeError::Request(reason) => Self::Request(reason),
-            // It was not sent, and the node works.
+            // The request was not sent, and the node is healthy.
             ExchangeError::Call(CallError::Unknown) => {
                 Self::Node(AttemptError::Refused(CallError::Unknown.to_string()))
             }

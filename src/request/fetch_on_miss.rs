@@ -1,4 +1,4 @@
-//! Makes a key exist somewhere: the path of a request for a key that no node holds.
+//! Fetches a key that no node holds, once for the whole cluster.
 //!
 //! ```text
 //!   X (asked)                     L (first live owner)                  origin
@@ -8,11 +8,9 @@
 //!    |<-- Ready[L] ------------------|   claim Ready, then answer all
 //! ```
 //!
-//! Nodes may disagree about the leader while a membership change spreads. So a node that is asked
-//! but does not lead asks the one it takes for the leader, at most as often as `hops` allows, and a
-//! node that sees a live node fetching asks that one. A leader whose disk is full asks the next
-//! one. A leader that dies strands no caller: the wait ends when the view shows the death, and the
-//! caller asks the next leader.
+//! Nodes may disagree about the leader while a membership change spreads. A node that does not lead therefore forwards
+//! the call, at most `hops` times: to a node that is already fetching, or else to its own leader. A full leader
+//! forwards to the next one. If the leader dies, its callers notice in the member view and call the next one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,56 +29,53 @@ use crate::{
     runtime::Shared,
 };
 
-/// How often a request to ensure a key may be passed on: to the leader, and from there to the node
-/// that *it* takes for the leader.
+/// The hops of an `Ensure` call: to the leader, and from there to the node that *it* considers the leader.
 pub(crate) const HOPS: u8 = 2;
-/// Pause before asking again after no node could be asked.
+/// The retry interval while no node can be asked.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
 
-/// If a node gives up on a key after at least this long, it counts as having worked on the key
-/// until then.
+/// A node that gives up after at least this long counts as having worked on the key.
 const SEEN_TO_MIN: Duration = Duration::from_secs(5);
-/// How long a request waits for space while all nodes are full: they may be about to free some.
+/// How long a request waits for an eviction while all nodes are full.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(10);
-/// When a client may ask again for a key that no node has space for.
+/// `Retry-After` for a key that no node has space for.
 const NO_ROOM_RETRY_MS: u32 = 5_000;
 
-/// The key to ensure, and the limits for it.
+/// The key to fetch, and the limits of the search.
 #[derive(Debug, Clone)]
 pub(crate) struct Wanted<'a> {
     pub(crate) key: &'a Key,
-    /// The time until which the caller waits.
+    /// The caller's deadline.
     pub(crate) deadline: Instant,
-    /// How often the call may still be passed on.
+    /// How often the call may still be forwarded.
     pub(crate) hops: u8,
     /// Nodes that do not count as holders, until they have withdrawn their claim and made a new one.
     pub(crate) apart_from: &'a [NodeName],
-    /// Whether the leader uses what it remembers of the origin.
+    /// Whether the leader may use cached failures of the origin.
     pub(crate) origin: OriginAccess,
 }
 
 impl<'a> Wanted<'a> {
-    /// Asks that a node holds `key` within `patience_ms`, because a client has asked for it.
+    /// Describes the fetch for a client's request, with a timeout in milliseconds.
     pub(crate) fn for_request(key: &'a Key, patience_ms: u32) -> Self {
         let deadline = Instant::now() + Duration::from_millis(patience_ms.into());
         Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached }
     }
 }
 
-/// How it came that nodes hold a key.
+/// Whether a key was already held or had to be fetched.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// These have it already.
+    /// These nodes hold it.
     Held(Vec<NodeName>),
-    /// It was fetched, or could not be.
+    /// The outcome of the fetch.
     Fetched(Ensured),
 }
 
-/// Makes sure that a node holds the key, and waits for that until the deadline. While no node that
-/// could hold it can be reached, it waits no longer than requests do.
+/// Waits until a node holds the key, or until the deadline. If no node works on it, the request timeout applies.
 ///
 /// # Errors
-/// The hops are used up, so no further node may be asked.
+/// The hop limit is reached.
 pub(crate) async fn ensure(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Ensured, Rejection> {
     Ok(match find_or_fetch(shared, wanted).await? {
         Found::Held(nodes) => Ensured::Ready(nodes),
@@ -88,7 +83,7 @@ pub(crate) async fn ensure(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<
     })
 }
 
-/// The same, and tells whether the key had to be fetched.
+/// As [`ensure`], and reports whether the key had to be fetched.
 pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> Result<Found, Rejection> {
     let fetched = |ensured| Ok(Found::Fetched(ensured));
     let Wanted { key, deadline, hops, .. } = *wanted;
@@ -107,8 +102,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
             Some(name) if name == shared.context.name => {
                 match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
-                    // This node is full or drains. In a moment all nodes know that, and another node
-                    // leads.
+                    // This node is full or draining. Another one leads as soon as gossip has spread that.
                     Some(Ensured::Failed { reason, .. })
                         if !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
                     {
@@ -123,7 +117,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
             Some(name) => {
                 tokio::select! {
                     answer = ask_somehow(shared, wanted, &name, &mut seen_to) => answer,
-                    // Claims arrive on another path than the answer.
+                    // A claim may arrive before the reply.
                     () = until_ready(shared, key, apart_from), if wanted.origin != OriginAccess::Bypass => continue,
                 }
             }
@@ -147,14 +141,13 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
     }
 }
 
-/// When a node was last known to work on a key, if it was asked at `asked_at` and gives up at
-/// `now`. A node that refuses at once has not worked on it: if that counted, a caller that is
-/// refused again and again would wait for ever.
+/// Returns when a node last worked on a key, given that it was asked at `asked_at` and gave up at `now`. An immediate
+/// refusal does not count, or repeated refusals would extend the wait forever.
 fn seen_to_until(before: Instant, asked_at: Instant, now: Instant) -> Instant {
     if now.saturating_duration_since(asked_at) >= SEEN_TO_MIN { now } else { before }
 }
 
-/// The holders that count. Takes those out of `apart_from` that have withdrawn their claim.
+/// Returns the holders that are not excluded. A node that withdraws its claim stops being excluded.
 fn ready_holders(shared: &Shared, key: &Key, apart_from: &mut Vec<NodeName>) -> Vec<NodeName> {
     apart_from.retain(|name| shared.lookup.index.state(key, name).is_some_and(HolderState::is_there));
     let holders = shared.lookup.live_holders(key).into_iter();
@@ -178,7 +171,7 @@ fn elsewhere(shared: &Shared) -> Rejection {
     Rejection::Elsewhere { ring: shared.lookup.view.load().ring().fingerprint() }
 }
 
-/// Why no live member would take the key, if that is so.
+/// Returns the failure to report if no live member accepts keys.
 fn no_taker(shared: &Shared) -> Option<Ensured> {
     let why = if no_node_keeps_keys(shared) {
         "no live member keeps keys: each is an observer or has weight 0"
@@ -191,14 +184,13 @@ fn no_taker(shared: &Shared) -> Option<Ensured> {
     Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS })
 }
 
-/// Whether there are live members that keep keys, and all of them are full.
+/// Returns whether all live members on the ring are full.
 fn all_are_full(shared: &Shared) -> bool {
     let view = shared.lookup.view.load();
     view.accepting().next().is_none() && view.ring().nodes().iter().any(|name| view.is_alive(name))
 }
 
-/// Whether no live member would keep a key, however much space it has: all are observers or have no
-/// weight.
+/// Returns whether all live members are observers or have weight 0.
 fn no_node_keeps_keys(shared: &Shared) -> bool {
     shared.lookup.view.load().alive().all(|member| !member.is_eligible())
 }
@@ -214,8 +206,7 @@ pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
     holders.filter(|(_, state)| *state == HolderState::Fetching).map(|(name, _)| name).min()
 }
 
-/// Has this node's updater get the key. `None` if another node had it first: it was faster, or had
-/// the key when this node began to copy it.
+/// Fetches the key on this node. Returns `None` if another holder becomes ready first.
 async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
     let ensured = shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
     let ensured = tokio::select! {
@@ -231,9 +222,8 @@ async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut
     })
 }
 
-/// Asks `name` to fetch the key, through another member if this node cannot reach it. `None` if it
-/// does not fetch the key, or cannot be asked. Notes in `seen_to` when a node was last known to work on
-/// it.
+/// Asks `name` to fetch the key, through another member if necessary, and updates `seen_to`. Returns `None` if it
+/// refuses or is unreachable.
 async fn ask_somehow(
     shared: &Arc<Shared>,
     wanted: &Wanted<'_>,
@@ -258,8 +248,7 @@ async fn ask_somehow(
     }
 }
 
-/// Has a member that this node is connected to ask `leader`, which this node cannot reach because
-/// of `error`.
+/// Asks a connected member to forward the call to `leader`, if `error` shows that it is unreachable from here.
 async fn ask_through_another(
     shared: &Arc<Shared>,
     wanted: &Wanted<'_>,
@@ -279,8 +268,7 @@ async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Resu
     let (key, hops, ring) = (wanted.key.clone(), wanted.hops - 1, shared.lookup.view.load().ring().fingerprint());
     let answer = async {
         let peer = shared.peers.peer(name).await?;
-        // The peer waits as long as this node; its answer "pending" should arrive before this node
-        // gives up.
+        // Leave time for the peer's "pending" reply, which it sends at the same deadline.
         let patience = patience + RETRY;
         match wanted.origin {
             OriginAccess::Bypass => peer.call(calls::Create { key, patience_ms, hops, ring }, patience).await,

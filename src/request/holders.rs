@@ -1,4 +1,4 @@
-//! The holders of a key, and which of them can be reached again.
+//! Selects and orders the holders that a request tries.
 
 use std::time::Duration;
 
@@ -8,18 +8,18 @@ use crate::{
     runtime::Shared,
 };
 
-/// Pause before looking again whether a holder can be reached.
+/// How often a request checks whether a holder has become reachable.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a request waits for a node with the newest version before it takes an old one.
 const NEWEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Live nodes that have `key`, or are presumed to.
+/// Returns the live nodes that have `key`, or are presumed to.
 pub(super) fn holders(shared: &Shared, key: &Key) -> Vec<NodeName> {
     shared.lookup.live_holders(key).into_iter().filter(|(_, state)| state.has_it()).map(|(name, _)| name).collect()
 }
 
-/// The nodes to ask now: those that have an old version of `key` only when no other one is left that was
-/// not asked. While others have not answered for the time `waited`, that one is not left either.
+/// Returns the holders to try next. Stale ones are used only when all current ones have failed, or have been silent for
+/// `waited` of at least [`NEWEST_TIMEOUT`].
 pub(super) fn to_ask(shared: &Shared, key: &Key, attempts: &Attempts, waited: Duration) -> Vec<NodeName> {
     let holders = shared.lookup.live_holders(key).into_iter().filter(|(_, state)| state.has_it());
     let (stale, fresh): (Vec<_>, Vec<_>) = holders.partition(|(_, state)| *state == HolderState::Stale);
@@ -30,13 +30,13 @@ pub(super) fn to_ask(shared: &Shared, key: &Key, attempts: &Attempts, waited: Du
     if untried.is_empty() && !may_come { names(stale) } else { untried }
 }
 
-/// Whether the nodes that have not answered for the time `waited` have given up their copies of `key` meanwhile. A node whose
-/// disk hangs does so, but answers the requests that it has got before only at their deadline.
+/// Returns whether all nodes that have been silent for `waited` have withdrawn their copies. A node with a hanging disk
+/// does that, but fails its pending requests only at their deadline.
 pub(super) fn waits_in_vain(shared: &Shared, key: &Key, attempts: &Attempts, waited: Duration) -> bool {
     waited >= NEWEST_TIMEOUT && attempts.awaits_only_those_without(&shared.lookup.live_holders(key))
 }
 
-/// Sorts nodes into the order in which to ask them: this node first.
+/// Orders nodes by health and latency, with this node first.
 pub(super) fn ranked(shared: &Shared, mut names: Vec<NodeName>) -> Vec<NodeName> {
     let here = names.iter().position(|name| *name == shared.context.name).map(|at| names.remove(at));
     let others = shared.routing.peer_stats.load().ranked(names, shared.context.uptime());

@@ -1,5 +1,4 @@
-//! Answering from the local provider, with its errors and panics contained, and correcting this
-//! node's own claims when the provider turns out not to have what it claims.
+//! Calls the local provider, and turns its errors and panics into rejections.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -29,12 +28,12 @@ use crate::{
     util::{body::GuardedBody, trace},
 };
 
-/// A request counts as this many at most.
+/// The most clients that one coalesced request can stand for.
 const USES_MAX: usize = 10_000;
-/// When a client may ask again for data that may be damaged, if no other node has it.
+/// `Retry-After` for data that may be damaged.
 const SUSPECT_PAUSE_MS: u32 = 5_000;
 
-/// The provider's answer, or why there is none.
+/// Serves a request from the local provider.
 pub(crate) async fn serve_local(
     shared: &Arc<Shared>,
     key: &Key,
@@ -42,9 +41,8 @@ pub(crate) async fn serve_local(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
     let Some(provider) = &shared.context.provider else { return Err(Rejection::NotHeld) };
-    // A key to be forgotten goes as soon as the work in progress for it ends. Until then clients
-    // still get it, because they would get errors otherwise; but no node makes another copy.
-    // The same holds for a damaged copy, which may be a sound one of an older version: a disk lost a write.
+    // A forgotten key is served until its removal, to spare clients an error, but must not be copied. Neither must a
+    // damaged copy, which may be an intact older version after a lost write.
     let stays_here = || shared.lookup.policy.standing(key).pending || shared.disk.integrity.is_damaged(key);
     if matches!(purpose, Purpose::Export) && stays_here() {
         return Err(Rejection::NotHeld);
@@ -79,7 +77,7 @@ pub(crate) async fn serve_local(
             shared.disk.integrity.suspect(shared.context.uptime(), key, Why::Failed);
             Err(Rejection::Busy { retry_after_ms: SUSPECT_PAUSE_MS })
         }
-        // A request that broke off gets no answer, whatever the provider returned.
+        // A failed request body is not the provider's fault.
         Ok(Err(failed)) if reading.has_broken() => Err(Rejection::Malformed(failed.to_string())),
         Ok(Err(failed)) => Err(Rejection::Failed(failed.to_string())),
         Err(_) => {
@@ -89,7 +87,7 @@ pub(crate) async fn serve_local(
     }
 }
 
-/// The provider's answer to a client, if its copy has what the client demands.
+/// Serves a client, if the local copy has the version or part that it demands.
 async fn answer(
     shared: &Shared,
     provider: &dyn Provider,
@@ -111,8 +109,8 @@ async fn answer(
     provider.serve(key, request).await
 }
 
-/// The answer of the program's handler to a message, if the key is here. A handler that is slow or fails says nothing about the
-/// data, so that is an answer, too.
+/// Passes a message to its handler if the key is here. A handler's failure says nothing about the data, so it becomes a
+/// response.
 async fn handle(
     shared: &Shared,
     provider: &dyn Provider,
@@ -138,15 +136,14 @@ async fn handled(shared: &Shared, key: &Key, request: Request<Body>) -> Response
     answer.unwrap_or_else(late)
 }
 
-/// The provider's answer to a node that copies the key. What is older than this node claims does not spread: a disk may
-/// have lost a write without an error.
+/// Serves a peer that copies the key. Data older than the claim is refused: the disk may have silently lost a write.
 async fn export(
     shared: &Shared,
     provider: &dyn Provider,
     key: &Key,
     request: Request<Body>,
 ) -> Result<Response<Body>, ServeError> {
-    // It is read before the data, which may become newer meanwhile.
+    // Read the claim first, because the data may become newer in between.
     let here = vec![shared.context.name.clone()];
     let claimed = shared.ports.registry.versions(key.clone(), here).await.unwrap_or_default().copied;
     let response = provider.export(key, request).await?;
@@ -158,9 +155,8 @@ async fn export(
     }
 }
 
-/// What the provider can answer from what its update of the key has brought so far. Waits until
-/// that is enough, or the update has ended. A client that reads the answer counts as waiting for
-/// the update, so the update is not cancelled.
+/// Serves a request from a running update, waiting until it has enough data or ends. The client counts as a waiter
+/// while it reads, so the update is not cancelled.
 pub(crate) async fn serve_part(
     shared: &Arc<Shared>,
     key: &Key,
@@ -196,8 +192,7 @@ fn wait_for(shared: &Shared, key: &Key) -> oneshot::Receiver<Ensured> {
     shared.ports.updater.join(key.clone(), OriginAccess::Cached, UpdateReason::Request)
 }
 
-/// The request with a body that is watched, so that a failure of its sender does not count as one
-/// of the provider.
+/// Wraps the request body to detect its failure, which must not count against the provider.
 fn watched(request: Request<Body>) -> (Request<Body>, Reading) {
     let reading = Reading(Arc::new(AtomicBool::new(false)));
     let noted = reading.0.clone();
@@ -210,7 +205,7 @@ fn watched(request: Request<Body>) -> (Request<Body>, Reading) {
     (watched, reading)
 }
 
-/// The state of reading a request's body.
+/// Records whether a request body has failed.
 struct Reading(Arc<AtomicBool>);
 
 impl Reading {

@@ -11,14 +11,14 @@ use crate::{
     runtime::Shared,
 };
 
-/// The pause before the first attempt. Within it, other holders withdraw claims for copies that have failed at the same moment.
+/// The initial backoff, during which other holders withdraw copies that failed at the same time.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause doubles with each attempt. The node gives up when it exceeds this.
+/// The node gives up when the exponential backoff exceeds this.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Makes sure that a holder of `key` has the version `lost`, or a newer one. The other holders then copy it by themselves.
 ///
-/// The origin is asked only if no holder has that version. A key that was forgotten meanwhile does not come back.
+/// The origin is asked only if no holder has that version. A forgotten key is not fetched again.
 pub(super) async fn refetch_lost_version(shared: Arc<Shared>, key: Key, lost: DataVersion) {
     let (wanted, mut pause) = (AtLeast::Version(lost), PAUSE_MIN);
     while pause <= PAUSE_MAX {

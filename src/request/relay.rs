@@ -1,4 +1,4 @@
-//! Reaching a holder through another member, where this node cannot reach it itself.
+//! Relays a request through another member when the holder is not directly reachable.
 //!
 //! ```text
 //!   X --x-- H      the link is cut; gossip takes other links, so X knows that H is alive and has the key
@@ -6,9 +6,8 @@
 //!     - M -        X asks M to pass the request on; M streams the answer back
 //! ```
 //!
-//! A relay passes a request on once and only to the holder that it names, so no request goes in
-//! circles. Only requests that may be repeated are relayed: X cannot tell whether a relay that
-//! breaks off has passed them on.
+//! A relay forwards a request once, and only to the named holder, so there are no loops. Only idempotent requests are
+//! relayed, because X cannot tell whether a failed relay has forwarded them.
 
 use std::sync::Arc;
 
@@ -27,11 +26,11 @@ use crate::{
     runtime::Shared,
 };
 
-/// Members that are asked to pass one attempt on, one after the other.
+/// The relays that one attempt tries in turn.
 const RELAYS_MAX: usize = 2;
 
-/// Has a member pass `request` on to `holder`, which this node could not reach because of `why`.
-/// Its body is short.
+/// Sends `request`, whose body is small, to `holder` through another member. `why` is the error of the direct
+/// connection.
 pub(super) async fn relay(
     shared: &Arc<Shared>,
     holder: &NodeName,
@@ -47,7 +46,7 @@ pub(super) async fn relay(
         let request = Request::from_parts(parts.clone(), provider::full(body.clone()));
         let answer = tokio::select! {
             answer = peer.exchange(key, purpose.through(holder.clone()), request) => answer,
-            // The relay may have died, and the holder is a shorter way anyway.
+            // The direct link is back, and the relay may have died.
             _ = until_reachable(shared, key, std::slice::from_ref(holder)) => break,
         };
         match answer {
@@ -65,8 +64,7 @@ pub(super) async fn relay(
     Err(Failure::NotSent(provider::full(body), why.to_string()))
 }
 
-/// Live members that this node has a connection to, in the order in which to ask them; `holder` is
-/// not among them.
+/// Returns the connected live members other than `holder`, best first.
 pub(crate) fn connected(shared: &Shared, holder: &NodeName) -> Vec<NodeName> {
     let view = shared.lookup.view.load();
     let others =
@@ -75,7 +73,7 @@ pub(crate) fn connected(shared: &Shared, holder: &NodeName) -> Vec<NodeName> {
     shared.routing.peer_stats.load().ranked(names.collect(), shared.context.uptime())
 }
 
-/// Passes `request`, which a peer could not send to `holder` itself, on to it.
+/// Forwards a peer's request to `holder`.
 ///
 /// # Errors
 /// The holder's rejection, or [`Rejection::Unreachable`].

@@ -1,4 +1,4 @@
-//! Request bodies that can be sent twice: those that are short enough to be kept.
+//! Buffers small request bodies, so that requests can be retried and hedged.
 
 use bytes::Bytes;
 use http_body::Body as _;
@@ -8,20 +8,19 @@ use crate::{
     util::body::buffer_prefix,
 };
 
-/// Longest request body that is kept for a second attempt: ample for what a git client sends while
-/// it negotiates.
+/// The largest buffered body: ample for a git client's negotiation.
 const REPLAY_BYTES_MAX: usize = 256 << 10;
 
 /// A request body, for one attempt or several.
 pub(super) enum Replay {
     /// The whole body.
     Kept(Bytes),
-    /// Too long to keep, or not worth it: for one attempt.
+    /// A streamed body, for a single attempt.
     Once(Option<Body>),
 }
 
 impl Replay {
-    /// Keeps `body` if it is short. Waits until it has arrived or proves to be long.
+    /// Buffers `body` if `keep` is set and it is small.
     pub(super) async fn new(body: Body, keep: bool) -> Result<Self, BoxError> {
         if body.is_end_stream() {
             return Ok(Self::Kept(Bytes::new()));
@@ -47,7 +46,7 @@ impl Replay {
         matches!(self, Self::Kept(_) | Self::Once(Some(_)))
     }
 
-    /// Takes a body back that was not sent.
+    /// Takes back a body that was not sent.
     pub(super) fn put_back(&mut self, body: Body) {
         if let Self::Once(gone @ None) = self {
             *gone = Some(body);
@@ -72,10 +71,10 @@ impl Replay {
     }
 }
 
-/// The whole body of a request, which has to be short enough to be kept.
+/// Reads a small request body to its end.
 ///
 /// # Errors
-/// The body breaks off, or is longer.
+/// The body fails or is too large.
 pub(crate) async fn all_of(body: Body) -> Result<Bytes, BodyError> {
     let buffered = buffer_prefix(body, REPLAY_BYTES_MAX).await?;
     buffered.into_bytes().map_err(|_| BodyError::new(format!("its body has more than {REPLAY_BYTES_MAX} bytes")))

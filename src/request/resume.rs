@@ -1,5 +1,5 @@
-//! Responses that survive their holder: one that breaks off continues from another holder if both
-//! have the same bytes, which a strong ETag proves (RFC 9110, sections 8.8.3 and 14.2).
+//! Resumes an interrupted response from another holder, if a strong ETag proves that it has the same bytes (RFC 9110,
+//! sections 8.8.3 and 14.2).
 
 use std::{
     pin::Pin,
@@ -21,7 +21,7 @@ const RESUMES_MAX: u8 = 3;
 /// Asks another holder for the rest of a response.
 pub(super) type Refetch = Box<dyn FnMut(Request<Body>) -> BoxFuture<'static, Result<Response<Body>, BoxError>> + Send>;
 
-/// A response to GET whose rest can be had elsewhere.
+/// A response body that can continue from another holder.
 pub(super) struct Resumable {
     body: Body,
     request: Parts,
@@ -110,8 +110,7 @@ impl http_body::Body for Resumable {
                 let response = ready!(resuming.as_mut().poll(context));
                 self.resuming = None;
                 match response {
-                    // The sender of the rest is not watched: the number of resumptions is limited
-                    // anyway.
+                    // The new sender gets no stall probe.
                     Ok(response) if self.continues(&response) => self.body = response.into_body(),
                     Ok(_) => return Poll::Ready(Some(Err(BodyError::new("no other holder has the same bytes")))),
                     Err(error) => return Poll::Ready(Some(Err(BodyError(error)))),

@@ -1,4 +1,4 @@
-//! The body of an answer from the local data, and what it shows about the data.
+//! Watches a local response body, to record its use and to detect damage.
 
 use std::{
     pin::Pin,
@@ -20,11 +20,10 @@ use crate::{
     runtime::Shared,
 };
 
-/// How often a long answer is recorded as a use.
+/// How often a long response is recorded as a use of its key.
 const USE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A body that counts as a use of its key for as long as it flows, unless a peer copies it. If it breaks off,
-/// the key is checked for damage.
+/// A body that keeps its key recently used while a client reads it. If it fails, the key is checked for damage.
 struct ServedBody {
     body: Body,
     shared: Arc<Shared>,
@@ -33,7 +32,7 @@ struct ServedBody {
     is_unchecked: bool,
 }
 
-/// `response` with a body that is watched. `is_use`: a client gets it.
+/// Wraps the body of `response`. `is_use` is true for a client, and false for a peer that copies.
 pub(super) fn observed(shared: &Arc<Shared>, key: &Key, response: Response<Body>, is_use: bool) -> Response<Body> {
     let is_unchecked = response.extensions().get::<Unchecked>().is_some();
     let noted = is_use.then(|| shared.context.uptime());

@@ -1,29 +1,29 @@
-//! Which node gave a response, and what a client gains from that.
+//! Which node served a response, and with which cache status.
 
 use crate::key::NodeName;
 
-/// A response and the node that gave it, as an extension of the response.
+/// A response extension that names the serving node.
 #[derive(Debug, Clone)]
 pub(crate) struct ServedBy {
     pub(crate) node: NodeName,
     pub(crate) found: Found,
 }
 
-/// What the cluster had for a request.
+/// The cache status of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Found {
     /// The node had the key.
     Held,
-    /// It had a version of the key that may be older than that of another node, which did not answer.
+    /// The copy may be stale: its validation failed, or a holder with a newer version did not respond.
     Old,
     /// The key had to be fetched for this request.
     Fetched,
-    /// An equal request was under way, or had ended a moment ago, and this one got the same response.
+    /// The response was shared with an identical request, or came from the response cache.
     Shared,
 }
 
 impl Found {
-    /// `is_old`: another node may have a newer version; `is_fetched`: the key was fetched for the request.
+    /// Chooses the status. Staleness takes precedence over a fetch.
     pub(super) fn of(is_old: bool, is_fetched: bool) -> Self {
         match (is_old, is_fetched) {
             (true, _) => Self::Old,

@@ -1,14 +1,12 @@
-//! Watches a response that stands still, to find out whether its sender can still be reached.
+//! Probes the sender of a stalled response, to find out whether it is still reachable.
 //!
-//! A connection over a cut link breaks after its idle timeout, which is too long for a request that
-//! another holder can answer. A body that stands still proves nothing by itself, for its origin may
-//! be slow; so its sender gets a short call, soon after the bytes that were held back, and from
-//! time to time after that. What must hold: one late answer changes nothing, and no sender is given
-//! up while no other node has the key.
+//! A connection over a cut link fails only at its idle timeout, which is too late if another holder could respond. A
+//! stall alone proves nothing, because the origin may be slow, so the sender is probed with a short call. One late
+//! reply has no effect, and the only holder of a key is never abandoned.
 //!
-//! The calls have a second use: they are new data. QUIC repeats what was lost after pauses that
-//! double (RFC 9002, section 6.2.1), so after a cut of two seconds a request would wait for up to
-//! two more. New data goes out at once, and its acknowledgement tells QUIC what to repeat.
+//! Probes also speed up recovery. QUIC retransmits with exponential backoff (RFC 9002, section 6.2.1), so a cut of two
+//! seconds could cost two more. A probe is new data, which is sent immediately, and its acknowledgement triggers the
+//! retransmission.
 
 use std::{
     pin::Pin,
@@ -27,27 +25,26 @@ use crate::{
     runtime::Shared,
 };
 
-/// How long no data has to arrive before the first check, and before each further one.
+/// The stall before the first probe, and between further ones.
 const FIRST_LOOK: Duration = Duration::from_millis(100);
 const LOOKS: Duration = Duration::from_millis(500);
-/// Pause between the calls while a response has not begun.
+/// The probe interval while waiting for the response headers.
 const PROBES: Duration = Duration::from_millis(250);
-/// How long the sender has to answer, but at least this number of round trips: QUIC resends a lost
-/// packet after three.
+/// The probe timeout, and its minimum in round trips: QUIC retransmits a lost packet after three.
 const TIMEOUT: Duration = Duration::from_millis(400);
 const ROUND_TRIPS: u32 = 4;
 
-/// Asks whether the sender answers, or no other node has the key.
+/// Resolves to false if the sender should be abandoned.
 type Probe = Box<dyn Fn() -> BoxFuture<'static, bool> + Send>;
 
 /// Watches one response.
 pub(super) struct StallProbe {
     probe: Probe,
     pause: Duration,
-    /// The next check happens then, if no data arrives before.
+    /// The timer of the next probe.
     waiting: Option<Pin<Box<Sleep>>>,
     probing: Option<BoxFuture<'static, bool>>,
-    /// Whether the last check got no answer.
+    /// Whether the last probe timed out.
     missed: bool,
 }
 
@@ -67,12 +64,12 @@ impl StallProbe {
         Self { probe, pause: FIRST_LOOK, waiting: None, probing: None, missed: false }
     }
 
-    /// Data arrived.
+    /// Records that data has arrived.
     pub(super) fn reset(&mut self) {
         (self.waiting, self.probing, self.missed) = (None, None, false);
     }
 
-    /// Ready when no data has arrived for a while and the sender did not answer two checks.
+    /// Completes when the body has stalled and the sender has missed two probes.
     pub(super) fn poll_lost(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             if let Some(probing) = &mut self.probing {
@@ -114,8 +111,7 @@ pub(super) async fn until_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName)
     }
 }
 
-/// The result of `waits`, which waits for a response of `node` about `key`. Meanwhile the node gets
-/// short calls, so that neither the request nor the response stays lost once the link is back.
+/// Awaits `waits`, and probes `node` in the meantime so that lost packets are retransmitted promptly.
 pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName, waits: impl Future<Output = T>) -> T {
     let probes = async {
         loop {
@@ -134,8 +130,7 @@ pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName,
     }
 }
 
-/// Whether `node` answers the shortest call. A node of an older version does not know the call, and
-/// counts as answering.
+/// Returns whether `node` replies to a probe.
 async fn answers(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> bool {
     let patience = TIMEOUT.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
     let asked = async {

@@ -1,32 +1,29 @@
-//! How much this node does for its peers at once. No peer gets all places.
+//! Concurrency limits for the work that peers request. No single peer can exhaust them.
 
 use tokio::sync::Semaphore;
 
 use crate::{key::NodeName, util::fair_semaphore::FairSemaphore};
 
-/// Requests of clients at peers, and copies for peers, that are answered at once; further ones are
-/// refused as overload and go elsewhere.
+/// Concurrent client requests from peers, and concurrent exports. Further ones are refused and go to another holder.
 const PEER_REQUESTS_MAX: usize = 1024;
 const PEER_EXPORTS_MAX: usize = 256;
-/// Requests of clients at peers that are answered from a part of a key, each for as long as its
-/// origin takes.
+/// Concurrent requests that are served from a running fetch. Each lasts as long as the origin takes.
 const PEER_PARTS_MAX: usize = 256;
 /// Intents of peers that wait for the disk; further ones are refused, and pulled later.
 const PEER_INTENTS_MAX: usize = 256;
-/// Keys that the provider describes at once, for all nodes that ask: it may run a program for each.
+/// Concurrent calls of `Provider::describe`, each of which may run a program.
 pub(crate) const DESCRIBING_MAX: usize = 4;
 
-/// Places for requests of peers, each held from the arrival of a request to the end of the body of
-/// its answer.
+/// The semaphores for peers' requests. A permit is held until the response body ends.
 #[derive(Debug)]
 pub(crate) struct Admission {
     pub(crate) requests: FairSemaphore<NodeName>,
-    /// Places for copies.
+    /// For peers that copy a key.
     pub(crate) exports: FairSemaphore<NodeName>,
-    /// Places for answers from a part of a key.
+    /// For requests that are served from a running fetch.
     pub(crate) parts: FairSemaphore<NodeName>,
     pub(crate) describing: Semaphore,
-    /// Intents that are written at once.
+    /// For writes of intents.
     pub(crate) intents: Semaphore,
 }
 
@@ -43,7 +40,7 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Requests of peers that are being answered.
+    /// Returns the number of peers' requests in progress.
     pub(crate) fn taken(&self) -> usize {
         [&self.requests, &self.exports, &self.parts].iter().map(|places| places.taken()).sum()
     }

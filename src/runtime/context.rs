@@ -14,18 +14,18 @@ use crate::{
     world::{World, rng},
 };
 
-/// Name, settings and surroundings of one node.
+/// The name, settings and environment of one node.
 pub(crate) struct Context {
     pub(crate) name: NodeName,
     /// The settings at the start.
     pub(crate) config: NodeConfig,
-    /// Those that can change while the node runs, as they are now.
+    /// The current values of the reloadable settings.
     pub(crate) present: watch::Sender<Changeable>,
     pub(crate) limits: Limits,
     pub(crate) world: Arc<dyn World>,
     /// Absent on an observer.
     pub(crate) provider: Option<Arc<dyn Provider>>,
-    /// What answers messages to keys.
+    /// The application's message handlers.
     pub(crate) handlers: Handlers,
     /// Cancelled when the node ends.
     pub(crate) stop: CancellationToken,

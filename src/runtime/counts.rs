@@ -1,4 +1,4 @@
-//! What a node counts for its metrics as it happens, and no other part of it knows afterwards.
+//! The counters behind a node's metrics.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The origin of `key`: the prefix that has `limits`, so that there are no more names than the operator configured.
+    /// Labels the origin of `key` by its prefix in `limits`, which bounds the metric's cardinality.
     pub(crate) fn origin(limits: &BTreeMap<String, UpstreamLimit>, key: &Key) -> Self {
         let prefix = of_prefix(limits, key).map(|(prefix, _)| prefix).filter(|prefix| !prefix.is_empty());
         Self::Origin(prefix.unwrap_or(OTHER_ORIGINS).to_owned())
@@ -55,7 +55,7 @@ pub(crate) struct Fetches {
 }
 
 impl Default for Counts {
-    /// Counts from zero where it is known what there is to count: a rate needs two values.
+    /// Starts known series at zero, because a rate needs two samples.
     fn default() -> Self {
         use UpdateReason::{Rebalance, Refresh, Repair, Request};
         let copies = [Request, Repair, Refresh, Rebalance].map(Source::Peers);
@@ -66,7 +66,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// A request asks a node.
+    /// Counts an attempt.
     pub(crate) fn began(&self, attempt: Nature) {
         self.attempts[attempt as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -76,7 +76,7 @@ impl Counts {
         self.attempts[nature as usize].load(Ordering::Relaxed)
     }
 
-    /// A fetch from `source` has ended after it had received `bytes`.
+    /// Counts a finished fetch.
     pub(crate) fn fetched(&self, source: Source, bytes: u64, failed: bool) {
         let mut fetches = self.fetches.lock().expect("no panic under this lock");
         let fetches = fetches.entry(source).or_default();

@@ -1,4 +1,4 @@
-//! What happened, as this node remembers it, and the events of all nodes while there are readers.
+//! This node's event log, and a feed of all nodes' events while it has readers.
 
 use std::{
     collections::BTreeMap,
@@ -20,13 +20,12 @@ use crate::{
 
 /// The record with the events: a line of JSON for each.
 const RECORD: &str = "events";
-/// How long an event waits for others, so that they are written together. After each failure all have to be written
-/// anew, so the pause is doubled up to the second value.
+/// The delay that batches writes. After a failure the whole file is rewritten, so it backs off up to the second value.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Bytes that are added to the record before it is written anew; more if it was longer then.
+/// Bytes that are appended before the file is compacted; more if it was larger after the last compaction.
 const ADDED_BYTES_MAX: usize = 4 << 20;
-/// Readers at once. Each costs its connection, and a few bytes here.
+/// Concurrent readers. Each costs a connection and a few bytes.
 const READERS_MAX: usize = 4_096;
 
 /// The events of one node, and of the others while there are readers.
@@ -77,7 +76,7 @@ impl Events {
         }
     }
 
-    /// Remembers what happened, and logs it.
+    /// Records and logs an event.
     pub(crate) fn note(&self, what: &What) {
         let is_alive = |name: &NodeName| self.lookup.view.load().is_alive(name);
         let gone: Vec<NodeName> = match what {
@@ -105,14 +104,14 @@ impl Events {
         self.known().counts.clone()
     }
 
-    /// Remembers what it tells that this node's claim on `key` changes.
+    /// Records the event for a change of this node's claim on `key`.
     pub(crate) fn note_claim(&self, key: &Key, before: Option<HolderState>, after: Option<&ClaimState>, why: Why) {
         if let Some(what) = of_claim(key, before, after, why) {
             self.note(&what);
         }
     }
 
-    /// Shows an event of any node to the readers.
+    /// Publishes any node's event to the readers.
     pub(crate) fn hear(&self, event: Event) {
         if let Some(feed) = &mut *self.feed() {
             feed.push(event);
@@ -136,8 +135,8 @@ impl Events {
         let _ = self.newest.subscribe().wait_for(|newest| *newest > after).await;
     }
 
-    /// A place for a reader, where it begins, and whether it is the first one, so that the events of the other nodes
-    /// have to be asked for. `None` if there are too many.
+    /// Adds a reader. Returns its permit, its position, and whether it is the first, which must start polling the other
+    /// nodes. `None` if there are too many.
     pub(crate) fn join(&self) -> Option<(OwnedSemaphorePermit, u64, bool)> {
         let place = self.places.clone().try_acquire_owned().ok()?;
         let (known, mut feed) = (self.known(), self.feed());
@@ -192,7 +191,7 @@ impl Events {
         *self.written.lock().await = Written { last, added: bytes.len(), whole: 0, is_torn };
     }
 
-    /// Writes events down for as long as it is polled. After a crash, those of the last second are lost.
+    /// Persists events for as long as it is polled. A crash loses those of the last second.
     pub(crate) async fn write_down(&self) {
         let (mut newest, mut pause) = (self.newest.subscribe(), WRITE_PAUSE);
         // There were some before.
@@ -209,8 +208,7 @@ impl Events {
         }
     }
 
-    /// Writes down what is not on disk. Returns whether all of it is there then. Events are worth no failure: those
-    /// that cannot be written now are written later.
+    /// Writes pending events, and returns whether all are on disk. After an error they are written later.
     pub(crate) async fn flush(&self) -> bool {
         let Some(disk) = self.context.world.disk() else { return true };
         let mut written = self.written.lock().await;

@@ -1,4 +1,4 @@
-//! What is known of damage to the data of this node, and how far the check of all data has come.
+//! The damaged copies of this node, and the progress of its scrub.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ const RECORDED_MAX: usize = 2_048;
 /// The state of the checks.
 #[derive(Debug)]
 pub(crate) struct Integrity {
-    /// The damaged keys, and when each is to be made anew from its origin if no other node has it.
+    /// The damaged keys, and when each is fetched from its origin if no peer has it.
     damaged: Mutex<ExpiryMap>,
     /// How many damaged copies were found since the start.
     found: AtomicU64,
@@ -85,7 +85,7 @@ impl Integrity {
         }
     }
 
-    /// Writes the damaged keys down. One write is enough for all changes before it.
+    /// Persists the damaged keys. One write covers all earlier changes.
     async fn write(&self, context: &Context) {
         let change = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         let mut written = self.written.lock().await;
@@ -103,7 +103,7 @@ impl Integrity {
         self.damaged().get(key).is_some()
     }
 
-    /// The damaged keys that are to be made anew now. They are due again after `pause`.
+    /// Returns the damaged keys that are due for repair, and schedules them again after `pause`.
     pub(crate) fn to_heal(&self, now: Duration, pause: Duration) -> Vec<Key> {
         let mut damaged = self.damaged();
         let due = damaged.take_due(now, usize::MAX);
@@ -116,14 +116,14 @@ impl Integrity {
         (self.damaged().len(), self.found.load(Ordering::Relaxed))
     }
 
-    /// Has `key` checked before its turn.
+    /// Schedules an early check of `key`.
     pub(crate) fn suspect(&self, now: Duration, key: &Key, why: Why) {
         if self.suspects().add(now, key, why) {
             self.wakes.notify_one();
         }
     }
 
-    /// Waits for a key to check before its turn. Cancel safe.
+    /// Waits for a key that needs an early check. Cancel safe.
     pub(crate) async fn next_suspect(&self) -> (Key, Why) {
         loop {
             let woken = self.wakes.notified();

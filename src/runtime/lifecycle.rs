@@ -1,4 +1,4 @@
-//! The stage of this node's life: whether it has joined, why it is degraded, whether it is leaving.
+//! This node's lifecycle: joined, degraded, leaving.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,13 +53,13 @@ pub(crate) struct Lifecycle {
     joined: watch::Sender<bool>,
     /// Whether this node leaves for good: it takes no keys and drops none.
     pub(crate) draining: AtomicBool,
-    /// How far that has come.
+    /// The progress of the drain.
     pub(crate) handover: Published<Option<Handover>>,
-    /// Whether it is about to stop, and to be back soon: likewise.
+    /// Whether it is stopping for a restart. It then takes no keys and drops none either.
     pub(crate) leaving: AtomicBool,
     /// An incarnation of this node that others know, if its own is older.
     pub(crate) known_incarnation: AtomicU64,
-    /// For each actor, what keeps it from its work for longer than a restart takes, in words.
+    /// For each actor, the reason why it is degraded.
     degraded: Mutex<BTreeMap<ActorKind, String>>,
     /// How often each actor failed and was started again.
     restarts: Mutex<BTreeMap<ActorKind, u64>>,
@@ -99,7 +99,7 @@ impl Lifecycle {
         (!distinct.is_empty()).then(|| distinct.into_iter().collect::<Vec<_>>().join("; "))
     }
 
-    /// Sets what keeps this actor from its work, or `None`. Returns whether that is a change.
+    /// Sets or clears the reason why this actor is degraded. Returns whether that is a change.
     pub(crate) fn set_degraded(&self, actor: ActorKind, reason: Option<String>) -> bool {
         let mut degraded = self.degraded.lock().expect("no panic under this lock");
         match reason {
@@ -123,7 +123,7 @@ impl Lifecycle {
         self.joined.subscribe()
     }
 
-    /// What this node lacks to join its cluster as `view` shows it, in words.
+    /// Explains why this node has not joined its cluster, according to `view`.
     pub(crate) fn lacking(&self, view: &View) -> Vec<String> {
         let rejection = self.peers.net.certificate_rejection(self.context.world.unix_ms());
         let (seeds, alive, expected) = (&self.seeds.load(), view.alive().count(), self.context.config.expect_members);

@@ -113,14 +113,14 @@ impl<R: 'static> Mailbox<R> {
         mailbox
     }
 
-    /// From now on `actor` gets the requests.
+    /// Directs further requests to `actor`.
     pub(crate) fn fill<M: Message + From<Envelope<R>>>(&self, actor: &ActorRef<M>) {
         let actor = actor.clone();
         let deliver = move |envelope: Envelope<R>| actor.send_message(envelope.into()).map_err(|_| Gone);
         self.actor.store(Some(Arc::new(Box::new(deliver))));
     }
 
-    /// From now on sending fails.
+    /// Makes further sends fail.
     pub(crate) fn empty(&self) {
         self.actor.store(None);
     }

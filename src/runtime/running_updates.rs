@@ -48,8 +48,7 @@ impl RunningUpdates {
         self.lock().contains_key(key)
     }
 
-    /// How far the update of `key` has come, if one runs: a number that grows for as long as it does anything, and is
-    /// about the number of bytes that it has received.
+    /// Returns a counter that grows while the update of `key` makes progress: roughly the bytes received.
     pub(crate) fn progress(&self, key: &Key) -> Option<u64> {
         self.lock().get(key).map(|entry| entry.progress.mark())
     }
@@ -71,7 +70,7 @@ impl RunningUpdates {
         self.lock().get(key).map(|entry| entry.ended.clone())
     }
 
-    /// An update of `key` begins at `now`, the node's uptime, in this task.
+    /// Registers the task of an update that starts at the uptime `now`.
     pub(crate) fn begin(&self, key: &Key, progress: Progress, now: Duration, task: AbortOnDropHandle<()>) {
         let ended = CancellationToken::new();
         let entry = Entry { progress, began: now, _ends: ended.clone().drop_guard(), ended, _task: task };

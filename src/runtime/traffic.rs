@@ -65,7 +65,7 @@ impl Traffic {
         (uses - before) * 60 / seconds
     }
 
-    /// Decides anew which keys are hot here. Returns whether that has changed.
+    /// Recomputes the hot keys, and returns whether they have changed.
     pub(crate) fn judge_heat(&self) -> bool {
         self.heat().step(self.context.uptime())
     }

@@ -1,7 +1,7 @@
-//! Readers that are told which keys have changed: their holders, or how many nodes should keep them.
+//! Notifies watchers of changes to a key's holders or replica count.
 //!
-//! A key that changes often is told once, and the reader looks up what it is then. So a slow reader misses no latest state, and
-//! costs this node a few bytes for each key that has changed since it came last.
+//! Changes to one key are coalesced, and the watcher looks up the current state. A slow watcher therefore never misses
+//! the latest state, and costs a few bytes per changed key.
 
 use std::{
     collections::BTreeSet,
@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 
 use crate::{core::registry::Changes, key::Key};
 
-/// Readers at once: each change of a key is compared with what each of them watches.
+/// Concurrent watchers. Each change is matched against all of them.
 const WATCHES_MAX: usize = 1_024;
-/// Changed keys that a reader may be behind.
+/// The largest backlog of one watcher, in keys.
 const BEHIND_MAX: usize = 65_536;
 
 /// All readers of one node.
@@ -50,7 +50,7 @@ struct Unread {
     is_lost: bool,
 }
 
-/// What a reader is told.
+/// A notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum News {
     /// This key has changed.
@@ -59,7 +59,7 @@ pub(crate) enum News {
     Lost,
 }
 
-/// The end of a reader. Dropping it ends the watch.
+/// A watcher's handle. Dropping it ends the watch.
 #[derive(Debug)]
 pub(crate) struct Watch {
     reader: Arc<Reader>,
@@ -111,7 +111,7 @@ impl Reader {
 }
 
 impl Watch {
-    /// What has changed. Waits until something has. Cancel safe.
+    /// Waits for the next change. Cancel safe.
     pub(crate) async fn next(&self) -> News {
         loop {
             if let Some(news) = self.take() {

@@ -1,4 +1,4 @@
-//! The only place that knows how values become bytes: bincode behind a length prefix.
+//! Serialization and framing: bincode with a length prefix.
 //!
 //! bincode is no longer maintained, so nothing outside this file may name it. What must hold: a
 //! length is checked before anything is allocated for it, and garbage is an error and never a panic.
@@ -11,15 +11,14 @@ use serde::{Serialize, de::DeserializeOwned};
 /// attack or a bug.
 pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// The largest opening message of a stream: heads and calls are small, and the sender is hardly
-/// known yet.
+/// The largest first frame of a stream. Headers and calls are small, and the sender may not have identified itself yet.
 pub(crate) const OPENING_BYTES_MAX: usize = 256 << 10;
 
 const PREFIX_BYTES: usize = 4;
 const CONFIG: Configuration<LittleEndian, Varint, Limit<FRAME_BYTES_MAX>> =
     bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
 
-/// Why bytes are not a value, or a value not bytes.
+/// An encoding or decoding error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum CodecError {
@@ -72,10 +71,8 @@ pub(crate) async fn write_frame<T: Serialize>(stream: &mut quinn::SendStream, va
     write(stream, bytes.into()).await.map_err(|error| CodecError::Broken(error.to_string()))
 }
 
-/// Writes all of `bytes`, unless the reader gives up. Every write goes through here: one that waits
-/// for space on the connection is not always woken when its own stream is stopped, and would then
-/// wait for ever (quinn 0.11 passes a stopped stream over if it has used up its own window as
-/// well).
+/// Writes all of `bytes`, unless the reader stops the stream. All writes must use this: quinn 0.11 does not wake a
+/// writer that is blocked by connection flow control when its stream is stopped and its own window is used up too.
 ///
 /// Cancellation leaves part of them written: reset the stream then.
 pub(crate) async fn write(stream: &mut quinn::SendStream, bytes: Bytes) -> Result<(), quinn::WriteError> {

@@ -1,5 +1,4 @@
-//! One time for each key, also in order of time: a caller with a million waiting keys must not
-//! search all of them to find those that are due. Pure.
+//! A deadline for each key, indexed by time, so that finding the due keys needs no scan. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +15,7 @@ pub(crate) struct ExpiryMap {
 }
 
 impl ExpiryMap {
-    /// Sets the time of `key`, instead of what was set before.
+    /// Sets or replaces the deadline of `key`.
     pub(crate) fn set(&mut self, key: &Key, at: Duration) {
         if let Some(old) = self.times.insert(key.clone(), at) {
             self.order.remove(&(old, key.clone()));
@@ -40,7 +39,7 @@ impl ExpiryMap {
         self.order.iter().take_while(move |(at, _)| now >= *at).map(|(_, key)| key)
     }
 
-    /// Takes out the first `limit` keys that are due.
+    /// Removes and returns the first `limit` keys that are due.
     pub(crate) fn take_due(&mut self, now: Duration, limit: usize) -> Vec<Key> {
         let due: Vec<Key> = self.due(now).take(limit).cloned().collect();
         for key in &due {
@@ -49,7 +48,7 @@ impl ExpiryMap {
         due
     }
 
-    /// Takes out the key with the earliest time.
+    /// Removes and returns the key with the earliest deadline.
     pub(crate) fn take_first(&mut self) -> Option<Key> {
         let (_, key) = self.order.pop_first()?;
         self.times.remove(&key);

@@ -1,13 +1,11 @@
-//! Places for requests, shared so that no caller takes all of them.
+//! A semaphore that no single caller can exhaust.
 //!
 //! ```text
-//!   free places   |#### 3/4 ####|# 1/4 #|
+//!   free permits  |#### 3/4 ####|# 1/4 #|
 //!                  any caller     only callers that hold less than a sixteenth of all
 //! ```
 //!
-//! One caller may use most of a node that has nothing else to do, and still the next caller finds a
-//! place. What must hold: no more places are given out than there are; each comes back when its
-//! [`Permit`] is dropped.
+//! One caller may use most of an idle node, and the next caller still gets a permit. Callers are refused, never queued.
 
 use std::{
     collections::BTreeMap,
@@ -15,20 +13,20 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-/// The part of all places that is kept for callers with few of them.
+/// One in this many permits is reserved for small callers.
 const KEPT_SHARE: usize = 4;
-/// How many parts a caller's own places may be at most to get one of those.
+/// A caller is small while it holds less than one in this many permits.
 const SMALL_SHARE: usize = 16;
 
-/// Places for requests of callers that `K` distinguishes.
+/// A semaphore whose callers are identified by `K`.
 pub(crate) struct FairSemaphore<K>(Arc<Mutex<Held<K>>>);
 
-/// Why a caller gets no place.
+/// Why a caller gets no permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Full {
-    /// It has as many as it may have.
+    /// It has reached its own limit.
     ForCaller,
-    /// There are none, or only some that are kept for others.
+    /// No permits are left, or only reserved ones.
     ForAll,
 }
 
@@ -39,17 +37,17 @@ struct Held<K> {
 }
 
 impl<K: Ord + Clone> FairSemaphore<K> {
-    /// This many places, none of them taken.
+    /// Creates a semaphore with this many permits.
     pub(crate) fn new(permits: usize) -> Self {
         Self(Arc::new(Mutex::new(Held { permits, taken: 0, by: BTreeMap::new() })))
     }
 
-    /// A place for a request of `caller`, if it may have one.
+    /// Acquires a permit for `caller`, if it may have one.
     pub(crate) fn try_acquire(&self, caller: &K) -> Option<Permit<K>> {
         self.try_acquire_within(caller, usize::MAX).ok()
     }
 
-    /// A place for a request of `caller`, which may have at most so many.
+    /// As [`try_acquire`](Self::try_acquire), with a limit for this caller.
     pub(crate) fn try_acquire_within(&self, caller: &K, most: usize) -> Result<Permit<K>, Full> {
         let mut held = lock(&self.0);
         let own = held.by.get(caller).copied().unwrap_or(0);
@@ -64,24 +62,24 @@ impl<K: Ord + Clone> FairSemaphore<K> {
         Ok(Permit { permits: self.0.clone(), caller: caller.clone() })
     }
 
-    /// From now on, there are this many. Places that are taken stay so.
+    /// Changes the number of permits. Acquired ones stay valid.
     pub(crate) fn resize(&self, permits: usize) {
         lock(&self.0).permits = permits;
     }
 
-    /// Places that are taken.
+    /// Returns the number of acquired permits.
     pub(crate) fn taken(&self) -> usize {
         lock(&self.0).taken
     }
 
-    /// Whether no caller would get a place.
+    /// Returns whether no caller would get a permit.
     pub(crate) fn is_exhausted(&self) -> bool {
         let held = lock(&self.0);
         held.taken >= held.permits
     }
 }
 
-/// Whether a caller that has `own` of the `taken` places may have one more of all `permits`.
+/// Returns whether a caller that holds `own` of the `taken` permits may acquire another.
 fn may_have(permits: usize, taken: usize, own: usize) -> bool {
     let free = permits.saturating_sub(taken);
     free > permits / KEPT_SHARE || (free > 0 && own < (permits / SMALL_SHARE).max(1))
@@ -98,7 +96,7 @@ impl<K> fmt::Debug for FairSemaphore<K> {
     }
 }
 
-/// A place that is taken. Dropping it gives it back.
+/// An acquired permit. Dropping it releases it.
 pub(crate) struct Permit<K: Ord> {
     permits: Arc<Mutex<Held<K>>>,
     caller: K,
@@ -109,8 +107,7 @@ impl<K: Ord> Drop for Permit<K> {
         let mut held = lock(&self.permits);
         held.taken -= 1;
         let held = &mut *held;
-        // An entry is removed with its last place, so that a caller that came once leaves nothing
-        // behind.
+        // Callers without permits take no memory.
         if let Some(own) = held.by.get_mut(&self.caller) {
             *own -= 1;
             if *own == 0 {

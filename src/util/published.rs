@@ -6,8 +6,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::watch;
 
-/// Publishes snapshots. Reading never blocks and never allocates. Waiting is for callers that are
-/// not in a hurry.
+/// Publishes snapshots. Reading never blocks or allocates.
 #[derive(Debug)]
 pub(crate) struct Published<T> {
     current: ArcSwap<T>,
@@ -19,12 +18,12 @@ impl<T> Published<T> {
         Self { current: ArcSwap::from_pointee(value), changed: watch::Sender::new(()) }
     }
 
-    /// The current snapshot, for a moment: do not hold it over an await.
+    /// Borrows the current snapshot. Do not hold it across an await.
     pub(crate) fn load(&self) -> Guard<Arc<T>> {
         self.current.load()
     }
 
-    /// The current snapshot, to keep.
+    /// Returns an owned reference to the current snapshot.
     pub(crate) fn snapshot(&self) -> Arc<T> {
         self.current.load_full()
     }

@@ -1,5 +1,4 @@
-//! One trace for each request, from its client over the nodes to the origin: each sender names its span in the fields of
-//! W3C Trace Context, and the receiver's span becomes a child of that.
+//! Distributed tracing from the client through the nodes to the origin, propagated in W3C Trace Context headers.
 //!
 //! ```text
 //!   client   gateway > route > exchange ~~~~~> serve > provider            a node has the key
@@ -17,7 +16,7 @@ use tracing::Span;
 /// it builds this crate with the feature `otlp`.
 pub const TRACES: &str = "datad_gossip::traces";
 
-/// The fields that travel with a request.
+/// The headers that carry the trace context.
 pub(crate) const FIELDS: [HeaderName; 2] =
     [HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")];
 
@@ -29,8 +28,7 @@ macro_rules! span {
 }
 pub(crate) use span;
 
-/// A span as [`span`] makes it if this task works for a request that is traced; otherwise none. What nodes do by
-/// themselves all the time would be traces of its own.
+/// As [`span`], but only within a traced request, so that background work starts no traces.
 macro_rules! span_within {
     ($($span:tt)+) => {
         if $crate::util::trace::is_within() { $crate::util::trace::span!($($span)+) } else { tracing::Span::none() }
@@ -43,7 +41,7 @@ pub(crate) fn is_within() -> bool {
     cfg!(feature = "otlp") && Span::current().metadata().is_some_and(|span| span.target() == TRACES)
 }
 
-/// Makes `span` a child of the one that `fields` name, if they do.
+/// Makes `span` a child of the trace context in these headers, if there is one.
 pub(crate) fn continue_from(span: &Span, fields: &HeaderMap) {
     #[cfg(feature = "otlp")]
     if !span.is_disabled() {
@@ -54,7 +52,7 @@ pub(crate) fn continue_from(span: &Span, fields: &HeaderMap) {
     let _ = (span, fields);
 }
 
-/// Names `span` in the fields of a request that belongs to it.
+/// Injects the context of `span` into the headers of an outgoing request.
 pub(crate) fn pass_on(span: &Span, fields: &mut HeaderMap) {
     #[cfg(feature = "otlp")]
     if !span.is_disabled() {

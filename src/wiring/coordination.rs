@@ -1,5 +1,4 @@
-//! The base of membership and registry, chosen once when a node is built. No other file depends on
-//! the choice.
+//! The backend of membership and registry, chosen when a node is built. No other file depends on the choice.
 
 use std::sync::Arc;
 

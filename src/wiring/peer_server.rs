@@ -1,6 +1,6 @@
-//! The answers of this node to its peers. It answers every request from this machine alone and
-//! never passes one on, except that a call to ensure a key may take a bounded number of hops to the
-//! leader, and that a peer may have a request passed on, once, to a node that it cannot reach.
+//! Dispatches the calls and requests of peers. They are handled locally, with three bounded exceptions: `Ensure` is
+//! forwarded to the leader, a relayed request to its holder, and a request that the peer could not validate is routed
+//! from here.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

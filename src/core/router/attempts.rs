@@ -7,11 +7,10 @@
 //!                 -> End     no further step can help
 //! ```
 //!
-//! What must hold: every step asks a node, has a node fetch, lets time pass, or ends the request,
-//! so no sequence of failures repeats without progress. A node is asked twice only if it did not
-//! answer the first time and the request may be repeated. A node that refused is not asked again.
-//! Attempts that reached a node are counted and limited for the whole request; attempts that never
-//! left this node cost nothing and are repeated until the deadline.
+//! Invariants: every step tries a node, causes a fetch, sleeps or ends the request, so failures cannot cause a busy
+//! loop. A node is retried only if it did not respond and the request is idempotent; one that refused is not. Attempts
+//! that reached a node are limited for the whole request. Those that never left this node are retried until the
+//! deadline.
 
 use std::time::Duration;
 
@@ -24,18 +23,15 @@ use crate::{
 /// How often one round may ensure that a node has the key: once for a cold key, once more if that
 /// holder failed.
 const ENSURES_MAX: u8 = 2;
-/// How often a holder may lose the key before it answers, in all rounds together, without counting as a
-/// holder that failed: a client that forgets a key again and again does not make the requests of others fail.
+/// How often holders may report a lost key without that counting as a failure, so that repeated forgets do not fail
+/// other clients' requests.
 const VANISHED_MAX: u8 = 6;
-/// How often attempts of one request may break off after they reached a node, in all rounds
-/// together.
+/// How often attempts may be interrupted after they reached a node, over all rounds.
 const BROKEN_MAX: usize = 8;
-/// Pause before holders that could not be reached are tried again: doubled with each round, from 50
-/// ms to 250 ms. Less than a second, so that a restored link is used at once; long enough that
-/// waiting costs nothing.
+/// The exponential backoff between rounds. It stays well below a second, so that a restored link is used promptly.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Pause after a node has lacked the key twice: the leader that names it has not heard of that yet.
+/// The backoff after a node has lacked the key twice: the leader that names it has an outdated claim.
 const LACKING_PAUSE: Duration = Duration::from_millis(500);
 
 /// What to do next about a request.
@@ -45,7 +41,7 @@ pub(crate) enum Step {
     Try(Vec<NodeName>),
     /// Have a node fetch the key.
     Ensure,
-    /// Let this time pass. Never zero.
+    /// Sleep for this time. Never zero.
     Wait(Duration),
     /// Give up.
     End,
@@ -76,10 +72,10 @@ pub(crate) struct Attempts {
     rounds: u32,
 }
 
-/// Why a request asks a node.
+/// The kind of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nature {
-    /// It has asked no other one.
+    /// The first attempt.
     First,
     /// Another one is slow.
     Hedge,
@@ -90,7 +86,7 @@ pub(crate) enum Nature {
 }
 
 impl Attempts {
-    /// A request that was sent to no node yet, except `broke_off`, which is asked last or never.
+    /// Starts the history of a request. `broke_off` is tried last or never.
     pub(crate) fn new(limit: usize, broke_off: Option<NodeName>) -> Self {
         Self {
             limit,
@@ -135,7 +131,7 @@ impl Attempts {
         nodes.into_iter().filter(|name| !self.tried.contains(name)).collect()
     }
 
-    /// Allows to ask the nodes again that lacked the key, a few times: they may get it while other holders hang.
+    /// Lets nodes that lacked the key be tried again, a few times: they may receive it while other holders hang.
     pub(crate) fn forgive_lacking(&mut self) {
         if self.vanished > VANISHED_MAX {
             return;
@@ -174,7 +170,7 @@ impl Attempts {
             || self.broken > 0
     }
 
-    /// What asking `node` is for the request, while this number of nodes have not answered.
+    /// Classifies an attempt at `node` while `running` others are in flight.
     pub(crate) fn nature(&self, node: &NodeName, running: usize) -> Nature {
         match self.failed.iter().any(|attempt| attempt.node == *node) {
             true => Nature::Retry,
@@ -195,22 +191,21 @@ impl Attempts {
         awaited.peek().is_some() && awaited.all(|(_, state)| !state.has_it())
     }
 
-    /// `node` is being asked.
+    /// Records that an attempt at `node` has started.
     pub(crate) fn started(&mut self, node: NodeName) {
         self.tried.push(node);
     }
 
-    /// `node` was not reached: it cannot have acted on the request.
+    /// Records that the request did not reach `node`.
     pub(crate) fn not_sent(&mut self, node: NodeName, reason: String) {
         self.spent += 1;
         self.unanswered.push(node.clone());
         self.record(node, AttemptError::Unreachable(reason));
     }
 
-    /// `node` gave no response.
+    /// Records that the attempt at `node` has failed.
     pub(crate) fn failed(&mut self, node: NodeName, error: AttemptError) {
-        // A holder that has dropped the key answers that at once, and several may have: a key that
-        // is forgotten while a client requests it is fetched anew.
+        // This failure is cheap, and several holders may report it after a forget. The key is then fetched again.
         if matches!(error, AttemptError::NotHeld) {
             let has_lacked = |attempt: &Attempt| attempt.node == node && matches!(attempt.error, AttemptError::NotHeld);
             self.lacks_again |= self.failed.iter().any(has_lacked);
@@ -246,8 +241,7 @@ impl Attempts {
         &self.unanswered
     }
 
-    /// `nodes`, which gave no answer in this round, can be reached again: the round goes on with
-    /// them.
+    /// Lets `nodes`, which were unreachable, be tried again in this round.
     pub(crate) fn reachable_again(&mut self, nodes: &[NodeName]) {
         let before = self.unanswered.len();
         self.unanswered.retain(|node| !nodes.contains(node));
@@ -255,7 +249,7 @@ impl Attempts {
         self.tried.retain(|node| !nodes.contains(node));
     }
 
-    /// Nodes that the node which ensures the key must not take for holders.
+    /// Returns the nodes that a fetch must not count as holders.
     pub(crate) fn tried(&self) -> &[NodeName] {
         &self.tried
     }
@@ -265,7 +259,7 @@ impl Attempts {
         self.has_ensured
     }
 
-    /// What each node answered; with `timed_out`, also those that have not.
+    /// Returns the failure of each node. With `timed_out`, pending attempts count as timeouts.
     pub(crate) fn into_failures(mut self, timed_out: bool) -> Vec<Attempt> {
         if timed_out {
             for node in std::mem::take(&mut self.tried) {

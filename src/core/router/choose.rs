@@ -7,7 +7,7 @@
 
 use crate::key::NodeName;
 
-/// What is known about one candidate.
+/// The statistics of one candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) name: NodeName,
@@ -16,7 +16,7 @@ pub(crate) struct Candidate {
     /// Usual time to the head of a response, in microseconds; 0 if unknown, which makes it worth a
     /// try.
     pub(crate) latency_us: u32,
-    /// Requests of ours that it has not answered yet.
+    /// This node's requests in flight to it.
     pub(crate) in_flight: u32,
 }
 

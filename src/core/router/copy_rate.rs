@@ -12,7 +12,7 @@ use std::{
 
 use crate::util::rate_limiter::Gcra;
 
-/// How much may arrive at once after a quiet time.
+/// The burst that is allowed after an idle period.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A rate that many copies share.

@@ -1,19 +1,17 @@
-//! The latest latencies of one peer, and the quantile that says which latency is unusual.
+//! The recent latencies of one peer, and their 95th percentile.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
-/// Responses that are remembered of each peer: enough for a quantile of 95 %, and few enough that it
-/// follows a change within a hundred requests.
+/// Samples per peer: enough for a 95th percentile, and few enough to follow a change within a hundred requests.
 const KEPT: usize = 128;
-/// Responses before a quantile means something.
+/// The minimum number of samples for a percentile.
 const FEW: usize = 20;
 
-/// A ring of the last latencies in microseconds; 0 is an empty place. Any number of threads write
-/// and read it without a lock. A reader may see a few samples of a moment later, which changes no
-/// quantile by much.
+/// A lock-free ring buffer of latencies in microseconds; 0 is an empty slot. A reader may see a few newer samples,
+/// which hardly affects a percentile.
 #[derive(Debug)]
 pub(super) struct Latencies {
     places: [AtomicU32; KEPT],
@@ -33,8 +31,7 @@ impl Latencies {
         self.places[at].store(micros.max(1), Ordering::Relaxed);
     }
 
-    /// The latency that 95 of 100 remembered responses do not exceed (nearest rank); `None` while
-    /// there are few of them.
+    /// Returns the 95th percentile (nearest rank), or `None` with too few samples.
     pub(super) fn p95(&self) -> Option<Duration> {
         let read = self.places.iter().map(|place| place.load(Ordering::Relaxed));
         let mut micros: Vec<u32> = read.filter(|micros| *micros > 0).collect();

@@ -1,6 +1,5 @@
-//! How each peer has been doing, as seen from here: latency, requests under way, and a circuit
-//! breaker (Nygard, "Release It!", 2007). Every request writes it and every choice reads it, so a
-//! peer's part is made of atomics. The router actor sums it up from time to time.
+//! The health of each peer as seen from this node: latency, requests in flight, and a circuit breaker (Nygard, "Release
+//! It!", 2007). Every request updates it, so it uses atomics. The router actor aggregates it periodically.
 //!
 //! ```text
 //!            a request fails                the pause is over           the probe succeeds
@@ -34,9 +33,8 @@ const EWMA_SHIFT: u32 = 3;
 /// How long a failed attempt opens a peer's breaker, doubled with every further failure in a row.
 const OPEN_MIN: Duration = Duration::from_millis(500);
 const OPEN_MAX: Duration = Duration::from_secs(10);
-/// The observed latencies shorten a profile's time before a second holder is asked to a tenth at
-/// most: below that, the variation of the network counts. They never lengthen it, because a request
-/// whose holders fall silent one after the other waits that long for each.
+/// Observed latencies can shorten the profile's hedge delay to a tenth; below that, network jitter dominates. They
+/// never lengthen it, because a request pays the delay for each silent holder.
 const HEDGE_MIN_DIVISOR: u32 = 10;
 
 /// The health of one peer.
@@ -65,7 +63,7 @@ impl PeerHealth {
         self.answered();
     }
 
-    /// The peer has answered. How long that took says nothing about its latency.
+    /// Records a response without a latency sample.
     pub(crate) fn answered(&self) {
         self.failures.store(0, Ordering::Relaxed);
         self.open_until_ms.store(0, Ordering::Relaxed);
@@ -85,9 +83,8 @@ impl PeerHealth {
         failing && (probed || now_ms < self.open_until_ms.load(Ordering::Relaxed))
     }
 
-    /// Records that a request stopped waiting for an answer after this time. That counts against
-    /// the peer only if the time was unusually long: a client may go at any moment, and of two
-    /// peers that were asked one is always late.
+    /// Records a cancelled request. It counts against the peer only if it was unusually slow: clients disconnect at any
+    /// time, and one of two hedged attempts always loses.
     pub(crate) fn given_up(&self, now: Duration, waited: Duration, unusual: Duration) {
         if waited >= unusual {
             self.failed(now);
@@ -105,13 +102,13 @@ impl Drop for InFlight {
     }
 }
 
-/// A peer that did not answer the last requests, so that requests try other peers first.
+/// A peer whose circuit breaker is open, so that requests try others first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct AvoidedPeer {
     /// The peer.
     pub node: NodeName,
-    /// Requests in a row that it did not answer.
+    /// Consecutive failed requests.
     pub failures: u32,
 }
 
@@ -132,9 +129,8 @@ impl PeerStats {
         Self { peers, draws, usual_max: self.usual_max }
     }
 
-    /// The same peers, with the latency that is usual at most among them summed up anew: the median
-    /// of the peers' 95 % quantiles, so that a few slow peers do not hold up the requests for which
-    /// a second holder would be quick. `None` if that changes nothing.
+    /// Recomputes the hedge delay as the median of the peers' 95th percentiles, so that a few slow peers do not raise
+    /// it. Returns `None` if it is unchanged.
     pub(crate) fn summed_up(&self) -> Option<Self> {
         let mut p95s: Vec<Duration> = self.peers.values().filter_map(|health| health.latencies.p95()).collect();
         p95s.sort_unstable();
@@ -146,9 +142,8 @@ impl PeerStats {
         })
     }
 
-    /// How long a request waits for one holder before it asks a second one as well: until it has
-    /// waited longer than 95 of 100 requests do (Dean and Barroso, "The tail at scale", 2013), or
-    /// `assumed` while nothing is known.
+    /// Returns the hedge delay: the 95th percentile of the latency (Dean and Barroso, "The tail at scale", 2013), or
+    /// `assumed` without samples.
     pub(crate) fn hedge_after(&self, assumed: Duration) -> Duration {
         self.usual_max.map_or(assumed, |observed| observed.clamp(assumed / HEDGE_MIN_DIVISOR, assumed))
     }
@@ -164,7 +159,7 @@ impl PeerStats {
         self.peers.get(name)
     }
 
-    /// These nodes, in the order in which to try them.
+    /// Sorts nodes into the order in which to try them.
     pub(crate) fn ranked(&self, names: Vec<NodeName>, now: Duration) -> Vec<NodeName> {
         if names.len() < 2 {
             return names;

@@ -1,4 +1,4 @@
-//! The calls that a node makes to another node, and their answers.
+//! The calls between nodes, and their replies.
 //!
 //! Each call is a struct that implements [`NodeRequest`], which names the type of its answer.
 //! [`Call`] and [`Reply`] are their encoding: a caller never sees either, and the node that answers
@@ -27,18 +27,18 @@ use crate::{
     provider::AtLeast,
 };
 
-/// A short question to one node.
+/// A call to one node.
 pub(crate) trait NodeRequest: Into<Call> {
-    /// What the node answers if it does not refuse.
+    /// The reply, unless the node refuses.
     type Answer;
 
-    /// The bytes of an answer.
+    /// Encodes a reply.
     fn reply(answer: Self::Answer) -> Reply;
 
-    /// The answer in `reply`; `reply` itself if it answers another call.
+    /// Decodes a reply, or hands it back if it belongs to another call.
     fn read(reply: Reply) -> Result<Self::Answer, Reply>;
 
-    /// The bytes of a node's response to this call: the answer, or why there is none.
+    /// Encodes a reply or a rejection.
     fn respond(outcome: Result<Self::Answer, Rejection>) -> Reply {
         outcome.map_or_else(Reply::Refused, Self::reply)
     }
@@ -280,7 +280,7 @@ impl Reply {
     }
 }
 
-/// What travels for each request, and for its answer.
+/// Maps each call and its reply to their wire variants.
 macro_rules! requests {
     ($(Call::$call:ident($request:ty) => Reply::$reply:ident($answer:ty),)*) => {
         $(

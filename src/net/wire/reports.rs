@@ -1,4 +1,4 @@
-//! What a node says about itself and a key, as it travels.
+//! The wire form of a node's report about a key.
 //!
 //! The public reports have the same fields, but a field that is added to a public report must not
 //! change the wire form: the encoding is positional, and a node of the version before would misread

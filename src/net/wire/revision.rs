@@ -1,5 +1,4 @@
-//! The version of the messages: the protocol's name changes with incompatible ones, a number with
-//! added ones.
+//! Protocol versions. An incompatible change gets a new ALPN name; added messages get a new revision.
 
 /// The application protocol of a connection (RFC 7301).
 pub(crate) const ALPN: &[u8] = b"datad/1";
