@@ -163,7 +163,9 @@ impl Validator {
 
     async fn ask_origin(&self) -> Checked {
         let Self { shared, provider, key, origin } = self;
-        let (state, limit) = (&shared.routing.validations, shared.context.config.validation_timeout);
+        let (state, config) = (&shared.routing.validations, &shared.context.config);
+        // The request needs time to get the stale copy after a timeout.
+        let limit = config.validation_timeout.min(config.request_patience / 3);
         let origins = &shared.routing.origins;
         if origins.rate_limit(key).is_some() {
             return Err(StaleReason::RateLimited);

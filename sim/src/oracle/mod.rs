@@ -101,6 +101,8 @@ pub struct Truth {
     updates: BTreeMap<Key, VecDeque<Duration>>,
     /// Validations that have failed, were cancelled, or are still running.
     pub(crate) failed_validations: usize,
+    /// When each key or pattern was last pinned.
+    pub(crate) pins_sent: BTreeMap<Key, Duration>,
     /// The keys on the disks.
     held: BTreeSet<(usize, Key)>,
     /// All keys that were ever on the disks.
@@ -212,6 +214,7 @@ impl Oracle {
             evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
             failed_validations: 0,
+            pins_sent: BTreeMap::new(),
             held: BTreeSet::new(),
             ever: BTreeSet::new(),
             lost: BTreeMap::new(),

@@ -207,11 +207,18 @@ impl Truth {
             Some(own) => judged.map_err(|early| early.since(own.told.max(changed)))?,
             None => judged?,
         }
-        let Some(&lacked) = self.lacked.get(&place).filter(|_| fetched) else { return Ok(()) };
+        let Some(&lacked) = self.lacked.get(&place).filter(|at| fetched && !self.pin_expires(key, **at)) else {
+            return Ok(());
+        };
         let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.not_found_ttl)) else { return Ok(()) };
         let first = *self.first.asked_again.entry(key.clone()).or_insert(lacked);
         let remembers = lacked > self.disturbed && self.calm_for(key, lacked) > Some(Duration::ZERO);
         if remembers { Err(early.since(first)) } else { Ok(()) }
+    }
+
+    /// Returns whether a pin may have made a node drop the 404 that it got `at` that time. A pin takes a while to reach it.
+    fn pin_expires(&self, key: &Key, at: Duration) -> bool {
+        self.pins_sent.iter().any(|(pin, sent)| crate::model::covers(pin, key) && *sent + crate::invariants::CALM >= at)
     }
 
     /// Checks that the copies on this machine leave an updater to requests.

@@ -46,6 +46,10 @@ impl Provider for Watched {
         self.inner.key_of_repository(urls, path)
     }
 
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        self.inner.parent_of(key)
+    }
+
     fn kind(&self) -> Option<String> {
         self.inner.kind()
     }

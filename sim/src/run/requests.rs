@@ -262,6 +262,7 @@ impl Requests {
         }
         if kind == RequestKind::Pin {
             truth.ever_pinned.insert(key.clone());
+            truth.pins_sent.insert(key.clone(), cluster.clock.now());
         }
         if key.as_str().contains('*') {
             truth.stays_forgotten.want_all();
