@@ -116,7 +116,8 @@ async fn a_node_that_could_not_join_or_run_learns_why_and_what_to_do() {
         (new("n8").with("--http", taken.local_addr().unwrap()), ["/tcp", "--http"]),
         (new("n11").with("--listen", silent.local_addr().unwrap()), ["/udp", "--listen"]),
         (new("n9").with("--files", no_origin), ["the origin 127.0.0.1", "start it"]),
-        (new("n10").with("--advertise", "192.0.2.7:8400"), ["192.0.2.7", "--advertise"]),
+        // The kernel refuses to send to port 0, so the probe does not leave this machine.
+        (new("n10").with("--advertise", "192.0.2.7:0"), ["192.0.2.7", "--advertise"]),
     ];
     let examined = faults.iter().map(async |(settings, words)| is_named(settings.doctor().await, words));
     futures::future::join_all(examined).await;
