@@ -219,7 +219,8 @@ fn pins_and_their_acknowledgements_name_the_key() {
 
 #[test]
 fn an_update_has_started_or_ended() {
-    let started = |key, reason, started| to_string(&Started { key, reason, started }).unwrap();
+    let started =
+        |key, reason, started| to_string(&Started { key, reason, started, keys: Default::default() }).unwrap();
     assert_eq!(started(Some(key("a")), None, true), r#"{"key":"a","started":true}"#);
     let not_held = started(Some(key("a")), Some("no node holds it".into()), false);
     assert_eq!(not_held, r#"{"key":"a","reason":"no node holds it","started":false}"#);

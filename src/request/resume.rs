@@ -193,7 +193,7 @@ mod tests {
             async move { answer }.boxed()
         });
         let (request, ()) = Request::get("/x").body(()).unwrap().into_parts();
-        (Resumable::wrap(request.clone(), first, refetch, stall_probe).into_body(), asked)
+        (Resumable::wrap(request, first, refetch, stall_probe).into_body(), asked)
     }
 
     fn part(etag: &str, range: &str, body: Body) -> Response<Body> {

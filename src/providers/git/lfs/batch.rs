@@ -146,7 +146,7 @@ impl Batches {
             }
             Ok(Arc::new(batch.iter().cloned().zip(links).collect()))
         };
-        self.requests.join_running(&(repository.clone(), batch.clone()), request).await
+        self.requests.join_running(&(repository.clone(), batch.clone()), Box::pin(request)).await
     }
 
     fn cache(&self) -> MutexGuard<'_, BatchCache> {
