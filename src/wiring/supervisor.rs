@@ -255,7 +255,12 @@ impl State {
             return Ok(());
         }
         let shared = self.shared.as_ref();
-        let arguments = refresher::Arguments::from(shared);
+        let arguments = refresher::Arguments {
+            parts: shared.into(),
+            update: shared.into(),
+            forget: shared.into(),
+            activity: shared.into(),
+        };
         let port = shared.ports.refresher.clone();
         self.start(ActorKind::Refresher, Refresher, arguments, &port, myself).await
     }

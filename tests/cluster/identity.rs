@@ -25,7 +25,7 @@ async fn keys_that_are_requested_with_the_same_path_get_their_own_data() {
     for name in &names {
         cluster.until_replicated(name, 2).await;
     }
-    join_all(names.iter().map(|name| check(name))).await;
+    join_all(names.iter().map(&check)).await;
     for name in &names {
         check(name).await;
     }

@@ -27,3 +27,6 @@ mod process;
 mod proxy;
 mod scale;
 mod trouble;
+
+// The process tests import it from the root of their crate.
+use process::harness;

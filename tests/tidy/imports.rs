@@ -110,19 +110,20 @@ impl Crate {
     }
 
     /// As [`Crate::imports`], but without resolving re-exports: an import points at the module that its path names, and that
-    /// module points at what it re-exports.
+    /// module points at what it re-exports. Imports from enclosing modules are left to [`Crate::imports`].
     pub(crate) fn imports_as_written(&self) -> BTreeMap<String, BTreeSet<String>> {
         let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (at, module) in &self.modules {
             let reexported = module.reexports.iter().map(|name| &module.names[name]);
-            let named = module.paths.iter().chain(reexported).map(|path| self.module_of(at, path).file.clone());
+            let named = module.paths.iter().chain(reexported).map(|path| self.module_of(at, path));
+            let named = named.filter(|to| !at.starts_with(to)).map(|to| self.modules[&to].file.clone());
             imports.entry(module.file.clone()).or_default().extend(named);
         }
         imports
     }
 
     /// Returns the last module on `path`, starting from the module `at`.
-    fn module_of(&self, at: &Segments, path: &[String]) -> &Module {
+    fn module_of(&self, at: &Segments, path: &[String]) -> Segments {
         let mut here = at.clone();
         for segment in path {
             match segment.as_str() {
@@ -133,7 +134,7 @@ impl Crate {
                 _ => break,
             }
         }
-        &self.modules[&here]
+        here
     }
 
     /// Whether any code of `file` names an item of this external crate.

@@ -33,7 +33,6 @@ use crate::{
     },
     route_error::RouteError,
     runtime::{
-        Shared,
         mailbox::{Envelope, receives},
         ports::refresher::Request,
     },
@@ -68,16 +67,10 @@ pub(crate) enum Message {
 receives!(Message: Asked(Request));
 
 pub(crate) struct Arguments {
-    parts: Parts,
-    update: update::Parts,
-    forget: forget::Parts,
-    activity: activity::Parts,
-}
-
-impl From<&Shared> for Arguments {
-    fn from(shared: &Shared) -> Self {
-        Self { parts: shared.into(), update: shared.into(), forget: shared.into(), activity: shared.into() }
-    }
+    pub(crate) parts: Parts,
+    pub(crate) update: update::Parts,
+    pub(crate) forget: forget::Parts,
+    pub(crate) activity: activity::Parts,
 }
 
 pub(crate) struct Refresher;

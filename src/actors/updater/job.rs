@@ -172,9 +172,8 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
                 let why = if matches!(did, Did::Copied(..)) { Why::Copied(reason) } else { Why::Fetched(reason) };
                 let published = publish(parts, provider, key, Some(Updated { changed: None }), why).await;
                 // Another node got the key meanwhile, and may have had it for long.
-                let is_old = origin == OriginAccess::Bypass
-                    && matches!(did, Did::Copied(..))
-                    && matches!(published, Outcome::Held(_));
+                let is_old =
+                    matches!((origin, &did, &published), (OriginAccess::Bypass, Did::Copied(..), Outcome::Held(_)));
                 return if is_old { refresh(parts, provider, task, Vec::new()).await } else { published };
             }
             Step::Stop(stop) => return stopped(parts, key, unreadable, stop, failure).await,

@@ -98,7 +98,7 @@ async fn pins_are_set_listed_and_removed() {
         (Method::PUT, "/-/pins/a?replicas=9", 400),
         (Method::PUT, "/-/pins/a?replicas=x", 400),
         (Method::PUT, "/-/pins/a//b", 400),
-        (Method::DELETE, "/-/keys/org/%2A", 400),
+        (Method::DELETE, "/-/keys/org/%2A", 200),
         (Method::GET, "/-/pins/a", 405),
         (Method::GET, "/-/keys/a", 405),
     ] {

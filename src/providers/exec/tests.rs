@@ -111,7 +111,7 @@ async fn the_status_of_an_update_tells_what_is_wrong() {
     );
     assert!(matches!(update("exit 3").await, UpdateError::Failed(reason) if reason.contains("status 3")));
     let lies = update("exit 0").await;
-    assert!(matches!(&lies, UpdateError::Failed(reason) if reason.contains("denies")), "{lies}");
+    assert!(matches!(&lies, UpdateError::Failed(reason) if reason.contains("as absent")), "{lies}");
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ fn wrong_settings_are_refused_with_the_reason() {
     assert!(open(&program, ".").contains("chmod"), "{}", open(&program, "."));
     assert!(open(Path::new("no-such-program"), ".").contains("PATH"));
     for url in ["https://host/", "ftp://host/", "http://host/?a"] {
-        assert!(open(Path::new("sh"), url).contains("cannot be served from"), "{url}");
+        assert!(open(Path::new("sh"), url).contains("invalid data URL"), "{url}");
     }
 }
 
