@@ -144,7 +144,7 @@ async fn a_machine_without_a_complete_git_is_told_to_install_it() {
     let parts = tempfile::tempdir().unwrap();
     std::fs::write(parts.path().join("git-http-backend"), "").unwrap();
     let old = format!("#!/bin/sh\n[ $1 = --version ] && echo git version 2.20.1 || echo {}\n", parts.path().display());
-    is_named(with_git(&old).await, &["git is 2.20.1", "a newer git"]);
+    is_named(with_git(&old).await, &["git is 2.20", "install git 2.37 or later"]);
 }
 
 #[tokio::test]

@@ -179,6 +179,15 @@ pub struct Truth {
     pub probes: Probes,
 }
 
+/// Returns the lowest replica count that a key can have in this script.
+fn fewest_replicas(script: &Script) -> usize {
+    let node = &script.node;
+    match script.cluster.pin_replicas {
+        0 => node.replicas,
+        count => count.min(node.replicas),
+    }
+}
+
 impl Oracle {
     /// An oracle without keys and updates.
     #[must_use]
@@ -192,10 +201,7 @@ impl Oracle {
             nodes: script.cluster.nodes,
             updaters: node.updaters,
             replicas: node.replicas,
-            fewest_replicas: match script.cluster.pin_replicas {
-                0 => node.replicas,
-                count => count.min(node.replicas),
-            },
+            fewest_replicas: fewest_replicas(script),
             prefix_replicas: node.prefix_replicas.clone(),
             high: node.disk_high,
             low: node.disk_low,

@@ -143,7 +143,7 @@ impl Requests {
             demanded: demand.as_ref().map(|(_, version)| *version),
             received: Arc::default(),
         };
-        let received = asked.received.clone();
+        let (received, patience) = (asked.received.clone(), patience(cluster, kind) + self.transfer);
         let (id, key, ended, clock) = (self.next, key.clone(), self.ended.clone(), cluster.clock.clone());
         let mut request = cluster.data.request(&key, kind.is_over_http());
         if let Some((version, _)) = demand {
@@ -160,7 +160,6 @@ impl Requests {
         if kind == K::GetWrongPath {
             request.headers_mut().insert(WRONG_PATH, if id.is_multiple_of(2) { 404 } else { 500 }.into());
         }
-        let patience = patience(cluster, kind) + self.transfer;
         self.next += 1;
         self.counts.asked += 1;
         self.under_way.insert(id, asked);
