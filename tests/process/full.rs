@@ -190,7 +190,8 @@ async fn files_that_do_not_fit_on_a_disk_go_elsewhere_until_there_is_space() {
 async fn a_repository_that_does_not_fit_on_a_disk_goes_elsewhere_until_there_is_space() {
     let Some(disk) = SmallDisk::mount() else { return };
     let upstream = Upstream::start().await;
-    let cluster = cluster(&disk, &["--git", &upstream.git_template()]).await;
+    // A maximum age lets the test read the mirror after its update has failed. A validated listing would be refused.
+    let cluster = cluster(&disk, &["--git", &upstream.git_template(), "--git-max-age", "1h"]).await;
     let (n1, n2) = (&cluster.nodes[0], &cluster.nodes[1]);
     let large = noise(2, LARGE_BYTES);
     let old = of_n1(&cluster, "old", 1).await.remove(0);

@@ -303,7 +303,7 @@ async fn a_repository_is_found_under_all_paths_of_forges_and_users() {
     let answer = get(cluster.nodes[1].http, "/Our/x/info/refs?service=git-upload-pack").await.unwrap();
     assert_eq!(answer.status, StatusCode::FORBIDDEN, "{}", answer.text());
     let problem = answer.problem();
-    assert!(problem["detail"].as_str().unwrap().contains("capital and small letters"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("case-sensitive"), "{problem}");
 }
 
 #[tokio::test]

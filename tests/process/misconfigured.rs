@@ -128,7 +128,7 @@ async fn a_node_waits_for_the_expected_number_of_members() {
     let ready = get(first.http, "/-/readyz").await.unwrap();
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("1 of 2 expected members"), "{}", ready.text());
-    assert!(first.status().await.unwrap()["waiting_for"][0].as_str().unwrap().contains("1 of the 2"));
+    assert!(first.status().await.unwrap()["waiting_for"][0].as_str().unwrap().contains("1 of 2"));
     assert!(!first.output().contains("ready"));
 
     let mut second = cluster.node("n2");

@@ -43,8 +43,10 @@ async fn an_expired_token_is_reported_at_every_node_and_deletes_nothing() {
         until_problem(node, Some("denied")).await;
         assert_eq!(node.status().await.unwrap()["converged"], false);
         for args in [&["keys", "--failed"][..], &["status"], &["locate", "org/repo", "--explain"]] {
-            let output = node.ask(args).await.unwrap();
-            assert!(output.contains("org/repo") && output.contains("credentials"), "{output}");
+            // While a refresh runs, an explanation shows its progress instead of the last failure.
+            let names_it = |output: String| output.contains("org/repo") && output.contains("credentials");
+            eventually(&format!("{args:?} names the problem"), || async { names_it(node.ask(args).await.unwrap()) })
+                .await;
         }
         let mut doctor = tokio::process::Command::new(super::harness::command());
         let output =
