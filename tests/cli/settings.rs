@@ -152,7 +152,7 @@ fn invalid_settings_are_named_before_anything_is_started() {
         ("client_bytes_per_second = 0", "`client_bytes_per_second` is 0"),
         ("key_depth = 0", "`key_depth` is 0"),
         ("auth = 'all'", "expected one of `none`, `tokens`, `origin`"),
-        ("auth = 'tokens'", "--auth tokens needs --rules F"),
+        ("auth = 'tokens'", "--auth tokens needs --rules, a file"),
         ("auth = 'origin'", "--auth origin needs --git"),
         ("rules = '/r'", "need --auth"),
         ("repairs = 'three'", "repairs"),
