@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use datad_gossip::{Client, MemberState};
 
-use super::{Options, Run, WARM, on_seeded_thread, warm_up};
+use super::{Options, Run, on_seeded_thread, warm_up};
 use crate::{
     model::{Left, RequestKind, Violation},
     script::Script,
@@ -74,7 +74,7 @@ pub fn measure(
     script: impl Into<Arc<Script>>,
     progress: impl Fn(Progress) + Send + 'static,
 ) -> Result<Measured, Violation> {
-    WARM.get_or_init(warm_up);
+    warm_up();
     let measured = on_seeded_thread(&Options::new(seed, script), |run| Measuring { run, progress }.whole());
     measured.unwrap_or_else(|now| Err(Violation::stuck(now)))
 }
