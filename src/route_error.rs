@@ -44,10 +44,10 @@ pub enum AttemptError {
         after: Duration,
     },
     /// The node did not respond by the deadline.
-    #[error("no answer in time")]
+    #[error("timed out")]
     Timeout,
     /// The origin has deleted the key, and the node keeps its copy.
-    #[error("its origin has deleted it; the copy is kept")]
+    #[error("deleted at the origin; the copy is kept")]
     Deleted,
     /// The node's fetch from the origin failed.
     #[error("fetching failed: {0}")]
@@ -104,7 +104,7 @@ pub enum RouteError {
         reason: String,
     },
     /// All attempts failed. A retry may help.
-    #[error("no node could answer for {key}: {}", list(attempts))]
+    #[error("{key} is unavailable: {}", list(attempts))]
     Failed {
         /// The key.
         key: Key,
@@ -150,7 +150,7 @@ fn are_overloaded(attempts: &[Attempt]) -> bool {
 
 fn list(attempts: &[Attempt]) -> String {
     if attempts.is_empty() {
-        return "no live node keeps keys".into();
+        return "no live node stores keys".into();
     }
     let each = attempts.iter().map(|attempt| format!("{}: {}", attempt.node, attempt.error));
     each.collect::<Vec<_>>().join("; ")

@@ -267,7 +267,7 @@ fn a_problem_has_more_than_a_status_and_may_come_from_any_server() {
     };
     let text = concat!(
         r#"{"type":"urn:datad-gossip:problem:no-answer","title":"No node could answer","status":502,"#,
-        r#""detail":"n1 did not","key":"a","attempts":[{"node":"n1","error":"no answer in time"}]}"#,
+        r#""detail":"n1 did not","key":"a","attempts":[{"node":"n1","error":"timed out"}]}"#,
     );
     assert_eq!(to_string(&problem).unwrap(), text);
     let foreign = json!({ "title": "Forbidden", "detail": "not from here", "instance": "/x" });

@@ -283,7 +283,7 @@ mod tests {
         let document = document(Problem::from(error).into_response()).await;
         assert_eq!(document["type"], "urn:datad-gossip:problem:no-answer");
         assert_eq!((&document["status"], &document["key"]), (&502.into(), &"a/b".into()));
-        assert_eq!(document["attempts"], serde_json::json!([{ "node": "n1", "error": "no answer in time" }]));
+        assert_eq!(document["attempts"], serde_json::json!([{ "node": "n1", "error": "timed out" }]));
         assert!(document["detail"].as_str().unwrap().contains("n1"));
     }
 }

@@ -104,7 +104,7 @@ impl Pem {
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.text).collect();
         let found = found.map_err(|error| self.wrong(error))?;
-        if found.is_empty() { Err(self.wrong("it holds no certificate")) } else { Ok(found) }
+        if found.is_empty() { Err(self.wrong("it contains no certificate")) } else { Ok(found) }
     }
 }
 

@@ -149,7 +149,7 @@ impl Net {
             .connect_with(self.client(), address, "datad")
             .map_err(|error| unreachable(error.to_string()))?;
         if tokio::time::timeout(self.silence_max, connecting.handshake_data()).await.is_err() {
-            return Err(unreachable(format!("no answer: nothing arrived from it within {:?}", self.silence_max)));
+            return Err(unreachable(format!("no answer: nothing received for {:?}", self.silence_max)));
         }
         let connection = connecting.await.map_err(|error| unreachable(refusal::in_words(&error)))?;
         let hello = self.hello();

@@ -26,7 +26,7 @@ pub(crate) enum DialError {
     Unreachable { address: SocketAddr, reason: String },
     #[error("{address} refuses this node: {refusal}")]
     Refused { address: SocketAddr, refusal: HelloRefusal },
-    #[error("{address} should be {expected} but proves to be {found:?}")]
+    #[error("{address} should be {expected} but has a certificate for {found:?}")]
     WrongName { address: SocketAddr, expected: NodeName, found: Vec<String> },
     #[error("the node is stopping")]
     Stopping,
@@ -46,7 +46,7 @@ pub(crate) enum CallError {
     #[error(transparent)]
     Refused(Rejection),
     /// The peer's version does not know the call, so the call was not sent.
-    #[error("its version is too old to be asked")]
+    #[error("its version does not support this request")]
     Unknown,
     /// The answer is to another call than this one.
     #[error("unexpected answer")]

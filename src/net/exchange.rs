@@ -114,7 +114,9 @@ impl Peer {
         if head.len() > OPENING_BYTES_MAX {
             // Any peer would reject it, and this one would look broken.
             let _ = send.reset(code::BROKEN);
-            return Err(Rejection::Malformed(format!("the head of the request takes {} bytes", head.len())).into());
+            return Err(
+                Rejection::Malformed(format!("the request headers are too large ({} bytes)", head.len())).into()
+            );
         }
         codec::write(&mut send, head.into()).await.map_err(|error| CallError::Broken(error.to_string()))?;
         let head = if body.is_end_stream() {
@@ -141,7 +143,7 @@ impl Peer {
                 response(status, headers, recv, room).map_err(|error| CallError::Broken(error).into())
             }
             Some(ResponseHead::Refused(refusal)) => Err(refusal.into()),
-            None => Err(CallError::Broken("the peer ended the stream without an answer".into()).into()),
+            None => Err(CallError::Broken("the peer ended the stream without a response".into()).into()),
         }
     }
 }
@@ -217,9 +219,9 @@ impl Drop for Unfinished {
 /// Why a body was not sent to its end.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
-    #[error("the body broke off: {0}")]
+    #[error("the body was interrupted: {0}")]
     Body(String),
-    #[error("the stream broke off: {0}")]
+    #[error("the stream was interrupted: {0}")]
     Stream(String),
 }
 

@@ -330,7 +330,7 @@ pub(super) mod tests {
             Identity::new(&name("other"), None, &credentials).err().map(|error| error.to_string())
         };
         assert_eq!(in_memory(&text, &key), None);
-        assert_eq!(in_memory(&nothing, &key).unwrap(), "cannot read the certificate: it holds no certificate");
+        assert_eq!(in_memory(&nothing, &key).unwrap(), "cannot read the certificate: it contains no certificate");
         let error = Identity::new(&name("other"), Some("a"), &credentials).err().unwrap();
         let wanted = "the certificate names no cluster, but needs the URI datad-gossip:a as a name";
         assert_eq!(error.to_string(), wanted);

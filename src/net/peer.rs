@@ -146,7 +146,7 @@ impl Peer {
             let _ = send.finish();
             codec::read_frame(&mut recv, codec::FRAME_BYTES_MAX)
                 .await?
-                .ok_or_else(|| CallError::Broken("the peer closed the stream without an answer".into()))
+                .ok_or_else(|| CallError::Broken("the peer closed the stream without a response".into()))
         };
         let reply = tokio::time::timeout(patience, exchange.instrument(span))
             .await

@@ -30,9 +30,9 @@ pub(super) fn in_words(error: &ConnectionError) -> String {
     } else if is(&[CERTIFICATE_EXPIRED]) {
         format!("refused: {whose} certificate has expired or is not valid yet, or a clock is wrong")
     } else if is(&[UNKNOWN_CA, DECRYPT_ERROR, BAD_CERTIFICATE]) {
-        format!("refused: {whose} certificate is of another cluster key or another authority")
+        format!("refused: {whose} certificate is from another cluster key or another authority")
     } else if is(&[ACCESS_DENIED]) {
-        format!("refused: {whose} certificate is of a cluster with another name")
+        format!("refused: {whose} certificate is for a cluster with another name")
     } else if is(&[CERTIFICATE_REVOKED, CERTIFICATE_REQUIRED]) {
         format!("refused: {whose} certificate is revoked or missing")
     } else if is(&[NO_APPLICATION_PROTOCOL]) {

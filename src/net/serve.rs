@@ -63,7 +63,7 @@ impl Net {
                                 accepting.spawn_streams(peer.advertise, peer);
                             }
                             Ok(Err(reason)) => warn!(%remote, %reason, "refused a connection"),
-                            Err(_) => warn!(%remote, "refused a connection: no hello in time"),
+                            Err(_) => warn!(%remote, "refused a connection: the handshake timed out"),
                         },
                         () = accepting.stop.cancelled() => {}
                     }
@@ -109,7 +109,7 @@ impl Net {
             }
             let away = looked.elapsed();
             if away > limit {
-                warn!(?away, "this process was stopped, or kept from running; connecting anew");
+                warn!(?away, "this process was suspended or starved of CPU; reconnecting");
                 self.paused.send_replace(());
             }
         }
@@ -125,7 +125,7 @@ impl Net {
         let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| error.to_string())?;
         let hello = match codec::read_frame::<StreamHeader>(&mut recv, OPENING_BYTES_MAX).await {
             Ok(Some(StreamHeader::Hello(hello))) => hello,
-            Ok(_) => return Err(refuse("a connection begins with a hello".into())),
+            Ok(_) => return Err(refuse("the first message must be a hello".into())),
             Err(error) => return Err(refuse(error.to_string())),
         };
         hello.check_revision().map_err(refuse)?;
@@ -201,7 +201,7 @@ impl Net {
         self.tasks.spawn(
             async move {
                 tokio::select! {
-                    ended = work => if let Err(error) = ended { debug!(%error, "stream given up") },
+                    ended = work => if let Err(error) = ended { debug!(%error, "stream aborted") },
                     () = stop.cancelled() => {}
                 }
             }
@@ -226,7 +226,7 @@ async fn recv_gossip(
 ) -> Result<(), CodecError> {
     let read = tokio::time::timeout(OPENING_TIMEOUT, recv.read_to_end(GOSSIP_BYTES_MAX)).await;
     let message = read
-        .map_err(|_| CodecError::Broken("nothing arrived in time".into()))?
+        .map_err(|_| CodecError::Broken("read timed out".into()))?
         .map_err(|error| CodecError::Broken(error.to_string()))?;
     inbound.gossip(peer.advertise, message.into());
     Ok(())
@@ -245,7 +245,7 @@ async fn answer(
     );
     let known = opening.await.map(|opening| match opening? {
         Some((opening, _)) if opening.since() > peer.revision => {
-            Err(CodecError::Malformed("a revision that the two do not share has this message".into()))
+            Err(CodecError::Malformed("the negotiated protocol revision lacks this message".into()))
         }
         opening => Ok(opening),
     });
@@ -261,7 +261,7 @@ async fn answer(
         }
         Err(_) => {
             let _ = send.reset(code::OVERLOADED);
-            return Err(CodecError::Broken("nothing arrived in time".into()));
+            return Err(CodecError::Broken("read timed out".into()));
         }
     };
     match opening {

@@ -90,7 +90,7 @@ pub enum UpdateError {
     Forbidden(String),
     /// The origin is rate limiting or overloaded. Clients get 503 with `Retry-After`, and the node backs off for that
     /// time, up to an hour.
-    #[error("{reason}; to be asked again after {after:?}")]
+    #[error("{reason}; retry after {after:?}")]
     #[doc(alias = "RateLimited")]
     Later {
         /// The origin's reason.

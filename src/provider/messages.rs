@@ -206,7 +206,7 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
 fn line<R: Serialize>(reply: Result<R, BoxError>) -> Vec<u8> {
     match serde_json::to_vec(&reply.map_err(|error| error.to_string())) {
         Ok(line) if line.len() as u64 >= REPLY_BYTES_MAX => {
-            failure(&format!("the reply has {} bytes, and {REPLY_BYTES_MAX} are allowed", line.len()))
+            failure(&format!("the reply has {} bytes; the limit is {REPLY_BYTES_MAX}", line.len()))
         }
         Ok(mut line) => {
             line.push(b'\n');
@@ -232,7 +232,7 @@ pub(crate) fn replies<R: DeserializeOwned>(body: Body) -> impl Stream<Item = Res
         match line.pop() {
             None => Ok(None),
             Some(b'\n') => Ok(Some((serde_json::from_slice(&line)?, reader))),
-            Some(_) => Err(format!("a reply of {} bytes does not end", line.len() + 1).into()),
+            Some(_) => Err(format!("a reply of {} bytes is truncated", line.len() + 1).into()),
         }
     })
 }

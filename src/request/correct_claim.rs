@@ -31,7 +31,7 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
         Rejection::NotHeld if provider.has(key).await.unwrap_or(false) => {}
         Rejection::NotHeld => shared.ports.registry.note_release(key.clone(), Why::Missing),
         Rejection::Failed(why) => {
-            warn!(%key, %why, "held but unreadable; others answer until it is repaired");
+            warn!(%key, %why, "the copy is unreadable; other holders serve it until it is repaired");
             // Spawned, because a request cancelled during the disk write would leave a claim on a copy that is not
             // served.
             let (done, ended) = oneshot::channel();

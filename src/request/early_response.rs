@@ -85,7 +85,7 @@ async fn begin(
     });
     match provider.begin_response(key, request, pending) {
         Ok(mut response) => {
-            debug!(%key, "the response begins before the key is here");
+            debug!(%key, "responding before the fetch has finished");
             response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Fetched });
             Ok(response)
         }
@@ -100,7 +100,7 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
         if let Some(node) = fetching(shared, key)
             && let Some(response) = part_of(shared, key, &node, request).await
         {
-            debug!(%key, %node, "answered from what an update has received so far");
+            debug!(%key, %node, "served from a running update");
             let refetch = refetch(shared.clone(), key.clone(), node.clone());
             // A stall probe would be useless, because no other node has the key. A cut link ends the response at the
             // idle timeout.
@@ -125,7 +125,7 @@ async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Req
     match peer.exchange(key, Purpose::Part, request).await {
         Ok(response) => prebuffer(response, &shared.context.limits, std::future::ready(false)).await.ok(),
         Err(error) => {
-            debug!(%key, %node, %error, "no part of it yet");
+            debug!(%key, %node, %error, "no partial data yet");
             None
         }
     }

@@ -117,7 +117,7 @@ pub(crate) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
         Ensured::Later { reason, retry_after_ms, .. } => {
             Some(AttemptError::Later { reason, after: Duration::from_millis(retry_after_ms.into()) })
         }
-        Ensured::Pending => Some(AttemptError::FetchFailed("not done in time; it goes on".to_owned())),
+        Ensured::Pending => Some(AttemptError::FetchFailed("timed out; the fetch continues".to_owned())),
     }
 }
 

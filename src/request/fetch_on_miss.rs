@@ -106,7 +106,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                     Some(Ensured::Failed { reason, .. })
                         if !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
                     {
-                        debug!(%key, %reason, "this node does not take it");
+                        debug!(%key, %reason, "this node declined the fetch");
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());
                         None
                     }
@@ -174,7 +174,7 @@ fn elsewhere(shared: &Shared) -> Rejection {
 /// Returns the failure to report if no live member accepts keys.
 fn no_taker(shared: &Shared) -> Option<Ensured> {
     let why = if no_node_keeps_keys(shared) {
-        "no live member keeps keys: each is an observer or has weight 0"
+        "no live member stores keys: each is an observer or has weight 0"
     } else if all_are_full(shared) {
         "all nodes are full: none takes new keys"
     } else {
@@ -234,12 +234,12 @@ async fn ask_somehow(
     match ask(shared, wanted, name).await {
         Ok(ensured) => Some(ensured),
         Err(error) if error.was_answered() => {
-            debug!(%key, %name, %error, "it does not fetch the key");
+            debug!(%key, %name, %error, "the node declined the fetch");
             *seen_to = seen_to_until(*seen_to, asked_at, Instant::now());
             None
         }
         Err(error) => {
-            debug!(%key, %name, %error, "cannot ask it to fetch the key");
+            debug!(%key, %name, %error, "the fetch request failed");
             if !matches!(error, CallError::Dial(_)) {
                 *seen_to = Instant::now();
             }

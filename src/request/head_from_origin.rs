@@ -25,7 +25,7 @@ pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline:
     match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
         Ok(Ok(Ok(response))) => response,
         Ok(Ok(Err(error))) => {
-            debug!(%key, %error, "the origin does not describe the key");
+            debug!(%key, %error, "HEAD at the origin failed");
             shared.routing.origins.record_failed_head(key, &error);
             None
         }

@@ -81,7 +81,7 @@ pub(crate) async fn serve_local(
         Ok(Err(failed)) if reading.has_broken() => Err(Rejection::Malformed(failed.to_string())),
         Ok(Err(failed)) => Err(Rejection::Failed(failed.to_string())),
         Err(_) => {
-            error!(%key, "the provider panicked while answering");
+            error!(%key, "the provider panicked while serving a request");
             Err(Rejection::Failed("the provider panicked".into()))
         }
     }
@@ -131,8 +131,7 @@ async fn handled(shared: &Shared, key: &Key, request: Request<Body>) -> Response
     };
     let patience = shared.context.config.request_patience;
     let answer = tokio::time::timeout(patience, shared.context.handlers.answer(key, message)).await;
-    let late =
-        |_| provider::refusal(StatusCode::GATEWAY_TIMEOUT, format!("the handler has no reply after {patience:?}"));
+    let late = |_| provider::refusal(StatusCode::GATEWAY_TIMEOUT, format!("the handler timed out after {patience:?}"));
     answer.unwrap_or_else(late)
 }
 
@@ -149,7 +148,7 @@ async fn export(
     let response = provider.export(key, request).await?;
     match version_in(response.headers()) {
         Some(version) if version.is_older_than(claimed) => {
-            Err(ServeError::Suspect(format!("it is {version}, and {claimed} was written")))
+            Err(ServeError::Suspect(format!("found version {version}, expected {claimed}")))
         }
         _ => Ok(response),
     }
@@ -181,7 +180,7 @@ pub(crate) async fn serve_part(
         Ok(Ok(None)) => Err(Rejection::NotHeld),
         Ok(Err(error)) => Err(Rejection::Failed(error.to_string())),
         Err(_) => {
-            error!(%key, "the provider panicked while answering from a part");
+            error!(%key, "the provider panicked while serving partial data");
             Err(Rejection::Failed("the provider panicked".into()))
         }
     }

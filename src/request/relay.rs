@@ -51,7 +51,7 @@ pub(super) async fn relay(
         };
         match answer {
             Ok(response) => {
-                debug!(%key, %holder, relay = %name, "answered through another member");
+                debug!(%key, %holder, relay = %name, "relayed through another member");
                 return Ok(response);
             }
             Err(

@@ -121,11 +121,7 @@ impl http_body::Body for Resumable {
                 let may_resume = this.resumes_left > 0 && this.next < this.end;
                 let Some(stall_probe) = this.stall_probe.as_mut().filter(|_| may_resume) else { return Poll::Pending };
                 ready!(stall_probe.poll_lost(context));
-                tracing::info!(
-                    at = this.next,
-                    of = this.end,
-                    "the sender of a response does not answer; going on from another holder"
-                );
+                tracing::info!(at = this.next, of = this.end, "the response stalled; resuming from another holder");
                 self.resume();
                 continue;
             };
@@ -138,7 +134,7 @@ impl http_body::Body for Resumable {
                     return Poll::Ready(Some(Ok(frame)));
                 }
                 Some(Err(error)) if self.resumes_left > 0 && self.next < self.end => {
-                    tracing::info!(%error, at = self.next, of = self.end, "a response broke off; going on from another holder");
+                    tracing::info!(%error, at = self.next, of = self.end, "the response was interrupted; resuming from another holder");
                     self.resume();
                 }
                 other => return Poll::Ready(other),

@@ -226,7 +226,7 @@ impl Events {
             Ok(()) if anew => *written = Written { last, added: 0, whole: bytes, is_torn: false },
             Ok(()) => *written = Written { last, added: written.added + bytes, whole: written.whole, is_torn: false },
             Err(error) => {
-                debug!(%error, "events cannot be written down");
+                debug!(%error, "cannot save events");
                 return false;
             }
         }

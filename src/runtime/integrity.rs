@@ -95,7 +95,7 @@ impl Integrity {
         let Ok(bytes) = codec::encode(&keys) else { return };
         match disk.replace(RECORD, bytes.into()).await {
             Ok(()) => *written = changes,
-            Err(error) => debug!(%error, "which keys are damaged cannot be written down"),
+            Err(error) => debug!(%error, "cannot save the list of damaged keys"),
         }
     }
 

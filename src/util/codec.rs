@@ -29,7 +29,7 @@ pub(crate) enum CodecError {
     #[error("malformed frame: {0}")]
     Malformed(String),
     /// The stream ended inside a frame or failed.
-    #[error("the stream broke off: {0}")]
+    #[error("the stream was interrupted: {0}")]
     Broken(String),
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     if read == bytes.len() {
         Ok(value)
     } else {
-        Err(CodecError::Malformed(format!("{} bytes too many", bytes.len() - read)))
+        Err(CodecError::Malformed(format!("{} trailing bytes", bytes.len() - read)))
     }
 }
 

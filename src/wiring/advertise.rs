@@ -32,7 +32,7 @@ pub(super) async fn address(world: &dyn World, config: &NodeConfig) -> Result<Op
     }
     let fail = |reason: String| Err(AdvertiseError { address: wanted, reason });
     if config.seeds.is_empty() {
-        return fail("that is every interface, and there is no seed that shows which one they use".to_owned());
+        return fail("it is a wildcard address, and there is no seed to choose an interface by".to_owned());
     }
     let (mut found, mut reasons) = (Vec::new(), Vec::new());
     for seed in &config.seeds {
@@ -51,7 +51,7 @@ pub(super) async fn address(world: &dyn World, config: &NodeConfig) -> Result<Op
             info!(address = %own, "advertising the address that leads to the seeds");
             Ok(Some(SocketAddr::new(*own, wanted.port())))
         }
-        None => fail(format!("that is every interface, and no seed shows which one they use ({})", reasons.join("; "))),
+        None => fail(format!("it is a wildcard address, and there is no route to a seed ({})", reasons.join("; "))),
     }
 }
 

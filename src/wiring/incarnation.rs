@@ -28,7 +28,7 @@ async fn next_after(world: &dyn World, last: u64) -> std::io::Result<u64> {
         // A node has to be able to start on a full disk, and the clock keeps the order while it is
         // ahead of the record.
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) && now > after => {
-            warn!(%error, "cannot write the incarnation down; the clock alone keeps the order");
+            warn!(%error, "cannot save the incarnation number; relying on the clock");
         }
         outcome => outcome?,
     }
@@ -43,7 +43,7 @@ pub(crate) async fn after(shared: &Shared, current: u64) -> u64 {
     match next_after(&*shared.context.world, last).await {
         Ok(next) => next,
         Err(error) => {
-            warn!(%error, "cannot write the incarnation down");
+            warn!(%error, "cannot save the incarnation number");
             shared.context.world.unix_ms().max(last + 1)
         }
     }

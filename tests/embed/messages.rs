@@ -368,7 +368,7 @@ async fn handlers_and_messages_that_misbehave_harm_no_data() {
         assert!(failure(Odd::Fail).await.ends_with(": it is Monday"));
         assert!(failure(Odd::Long).await.contains("the reply has 52428"));
         let error = failure(Odd::Hang).await;
-        assert!(error.contains("no reply after 4s") || error.contains("no answer in time"), "{error}");
+        assert!(error.contains("timed out"), "{error}");
         let error = client.call(&key("k"), Impostor(vec![1, 2])).await.unwrap_err().to_string();
         assert!(error.contains("the message cannot be read: "), "{error}");
         let error = client.call(&key("k"), Impostor("x".repeat(300_000))).await.unwrap_err();

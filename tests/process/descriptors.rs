@@ -43,7 +43,7 @@ async fn is_well(node: &Serve, pin: &str) {
 }
 
 fn was_not_blamed(node: &Serve) {
-    for blame in ["held but unreadable", "will be replaced", "Too many open files"] {
+    for blame in ["the copy is unreadable", "will be replaced", "Too many open files"] {
         assert!(!node.log().contains(blame), "{blame}");
     }
 }

@@ -144,7 +144,7 @@ async fn a_clone_whose_origin_breaks_off_fails_and_a_client_that_leaves_does_not
     upstream.break_off();
     for clone in join_all(clones.into_iter().map(Cloning::end)).await {
         let complaint = clone.err().expect("there is nothing to clone");
-        assert!(complaint.contains("remote: no node could answer for some/repo"), "{complaint}");
+        assert!(complaint.contains("remote: some/repo is unavailable"), "{complaint}");
     }
 
     upstream.let_through(SOME);

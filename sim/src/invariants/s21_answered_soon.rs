@@ -71,8 +71,10 @@ pub fn check_end(
 ) -> Result<(), Violation> {
     let RouteError::Failed { attempts, .. } = error else { return Ok(()) };
     // A node that was reached, and whose answer broke off, is not asked for ever.
-    let never_reached =
-        |error: &AttemptError| matches!(error, AttemptError::Unreachable(why) if !why.contains("broke"));
+    let never_reached = |error: &AttemptError| match error {
+        AttemptError::Unreachable(why) => !why.contains("broke") && !why.contains("was interrupted"),
+        _ => false,
+    };
     let gave_up = !attempts.is_empty() && attempts.iter().all(|attempt| never_reached(&attempt.error));
     if !gave_up || took + EARLY >= patience {
         return Ok(());

@@ -23,7 +23,7 @@ async fn nodes_with_a_copied_key_never_join_a_cluster_of_another_name() {
             continue;
         }
         let error = dialled.unwrap_err().to_string();
-        assert!(error.contains("its certificate is of a cluster with another name"), "{error}");
+        assert!(error.contains("its certificate is for a cluster with another name"), "{error}");
         assert_eq!(b.net.connections(), 0);
     }
 }

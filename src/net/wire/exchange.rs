@@ -15,7 +15,7 @@ pub(crate) enum Purpose {
     /// A client's request, to be passed on to the node `to`, which the sender cannot reach. Once
     /// only.
     Relay { to: NodeName },
-    /// A client's request, to be answered from what an update has received so far: goes to the
+    /// A client's request, to be served from a running update: goes to the
     /// provider's `serve_part`.
     Part,
     /// A message of the program that runs the nodes: goes to its handler for that. `to`: as with `Relay`.

@@ -17,7 +17,7 @@ pub(crate) enum Rejection {
     Malformed(String),
     /// The node neither has the key nor, by the ring it knows, owns it; the caller may have another
     /// ring.
-    #[error("it neither has nor owns the key, by its ring {ring:016x}")]
+    #[error("it neither holds nor owns the key according to its ring {ring:016x}")]
     Elsewhere { ring: u64 },
     /// The node was asked to pass a request on, and cannot reach the target.
     #[error("it cannot reach the node either: {0}")]
