@@ -26,7 +26,7 @@ pub enum RequestKind {
     HttpIfChanged,
     /// Get the data over HTTP/1.1, and demand the newest version that any client has got, or a newer one.
     HttpAtLeast,
-    /// Get the data over HTTP/1.1, and demand what the upstream has at this moment.
+    /// Get the data over HTTP/1.1, and demand what the upstream has at this moment. See also `data.max_age_ms`.
     HttpNewest,
     /// Get the data over HTTP/1.1, and demand the first change of it, which may still have to come.
     HttpAwaited,
@@ -58,10 +58,6 @@ pub enum RequestKind {
     Unpin,
     /// Drop the key everywhere.
     Forget,
-    /// Get the data with a maximum age of zero.
-    GetFresh,
-    /// Get the data with a maximum age of five seconds.
-    GetRecent,
 }
 
 impl RequestKind {
@@ -99,17 +95,6 @@ impl RequestKind {
     #[must_use]
     pub fn is_update(self) -> bool {
         matches!(self, Self::Update | Self::HttpPush | Self::HttpAtLeast | Self::HttpNewest | Self::HttpAwaited)
-            || self.max_age().is_some()
-    }
-
-    /// Returns the maximum age that it demands.
-    #[must_use]
-    pub fn max_age(self) -> Option<Duration> {
-        match self {
-            Self::GetFresh => Some(Duration::ZERO),
-            Self::GetRecent => Some(Duration::from_secs(5)),
-            _ => None,
-        }
     }
 
     /// Whether the program of a node answers it.

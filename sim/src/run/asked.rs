@@ -18,6 +18,8 @@ pub(super) struct Asked {
     pub began: Duration,
     /// The kind of the request.
     pub(super) kind: RequestKind,
+    /// The maximum age that it states.
+    pub(super) max_age: Option<Duration>,
     /// When the process that was asked began.
     pub(super) started: Duration,
     /// How long the asked node had been draining or stopping.

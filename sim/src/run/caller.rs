@@ -50,7 +50,7 @@ pub(super) async fn answer(
         K::HttpReady => front::ready(front).await,
         K::HttpPush => front::push(front, &key).await,
         K::HttpBroken => front::send_broken(front, &key, id).await,
-        K::Get | K::Once | K::GetFresh | K::GetRecent => get(client, key, request, received, 0, Duration::ZERO).await,
+        K::Get | K::Once => get(client, key, request, received, 0, Duration::ZERO).await,
         K::GetWrongPath => match get(client, key, request, received, 0, Duration::ZERO).await {
             Answer::Body(_, bytes) if bytes == WRONG_PATH.as_str() => {
                 Answer::Ended("the provider has no such path".into())

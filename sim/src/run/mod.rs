@@ -259,6 +259,7 @@ impl Run {
         };
         let mut requests = Requests::default();
         requests.may_be_misordered = script.may_misorder_versions();
+        requests.max_age_ms = script.data.max_age_ms.clone();
         requests.has_wrong_clocks =
             script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
         requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();

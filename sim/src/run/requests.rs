@@ -61,11 +61,24 @@ pub struct Counts {
 /// ever published.
 pub type Demand = fn(&str, &Key, &Answer, bool) -> Result<(), Violation>;
 
+/// Adds what tells the simulated provider how to treat request number `id`.
+fn mark<B>(request: &mut http::Request<B>, kind: RequestKind, id: u64) {
+    if kind == K::Once {
+        *request.method_mut() = Method::POST;
+        request.headers_mut().insert(NUMBER, id.into());
+    }
+    if kind == K::GetWrongPath {
+        request.headers_mut().insert(WRONG_PATH, if id.is_multiple_of(2) { 404 } else { 500 }.into());
+    }
+}
+
 /// The requests of a run.
 #[derive(Default)]
 pub struct Requests {
     /// Whether older data may count as newer.
     pub(super) may_be_misordered: bool,
+    /// The script's maximum ages, by key.
+    pub(super) max_age_ms: BTreeMap<String, u64>,
     /// Whether the script changes a wall clock.
     pub(super) has_wrong_clocks: bool,
     /// Whether only the death of its sender can break a download, and not so often that the node gives up.
@@ -111,7 +124,9 @@ impl Requests {
         let (leaving, since) = target.leaving().filter(|_| kind == K::HttpReady).unzip();
         let Some(client) = target.client().filter(|_| target.is_serving()).cloned().or(leaving) else { return };
         let Some(front) = target.front().cloned() else { return };
-        let kind = wishes::possible(cluster, target.is_node, kind);
+        let max_age = max_age::of(cluster, &self.max_age_ms, key, kind);
+        let kind = if max_age.is_some() { kind } else { wishes::possible(cluster, target.is_node, kind) };
+        let sent = if max_age.is_some() { K::Get } else { kind };
         if self.under_way.len() >= UNDER_WAY_MAX {
             return;
         }
@@ -119,7 +134,7 @@ impl Requests {
             let holder = &cluster.machines[cluster.number(name)];
             !holder.is_well() || !cluster.fabric.is_linked(target.address.ip(), holder.address.ip())
         };
-        let demand = wishes::demanded(cluster, key, kind, self.best.get(key));
+        let demand = wishes::demanded(cluster, key, sent, self.best.get(key));
         let holders = client.nodes_for_key(key);
         let others = || cluster.machines.iter().filter(|other| other.is_well());
         let upstream_waits = cluster.oracle.truth().told_to_wait(machine, key);
@@ -127,6 +142,7 @@ impl Requests {
             machine,
             key: key.clone(),
             kind,
+            max_age,
             began: cluster.clock.now(),
             started: target.started().unwrap_or_default(),
             leaves_for: since.map(|since| cluster.clock.now() - since),
@@ -143,23 +159,17 @@ impl Requests {
             demanded: demand.as_ref().map(|(_, version)| *version),
             received: Arc::default(),
         };
-        let (received, patience) = (asked.received.clone(), patience(cluster, kind) + self.transfer);
+        let (received, patience) = (asked.received.clone(), patience(cluster, sent) + self.transfer);
         let (id, key, ended, clock) = (self.next, key.clone(), self.ended.clone(), cluster.clock.clone());
-        let mut request = cluster.data.request(&key, kind.is_over_http());
+        let mut request = cluster.data.request(&key, sent.is_over_http());
         if let Some((version, _)) = demand {
             request.headers_mut().insert(AT_LEAST, version);
             if cluster.ranges {
                 request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-"));
             }
         }
-        max_age::state(cluster, kind, request.headers_mut());
-        if kind == K::Once {
-            *request.method_mut() = Method::POST;
-            request.headers_mut().insert(NUMBER, self.next.into());
-        }
-        if kind == K::GetWrongPath {
-            request.headers_mut().insert(WRONG_PATH, if id.is_multiple_of(2) { 404 } else { 500 }.into());
-        }
+        max_age::state(cluster, max_age, request.headers_mut());
+        mark(&mut request, kind, id);
         self.next += 1;
         self.counts.asked += 1;
         self.under_way.insert(id, asked);
@@ -171,7 +181,7 @@ impl Requests {
         let (counters, replicas) = (self.counters.clone(), cluster.pin_replicas);
         process.spawn(async move {
             let deadline = Instant::now() + patience;
-            let answered = answer(client, (&front, &counters), id, key, (kind, request, replicas), &received);
+            let answered = answer(client, (&front, &counters), id, key, (sent, request, replicas), &received);
             let answer = tokio::time::timeout_at(deadline, answered).await.unwrap_or(Answer::Hangs);
             ended.lock().expect("nothing panics while it holds this lock").push((id, clock.now(), answer));
         });

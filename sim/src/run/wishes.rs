@@ -23,7 +23,6 @@ const ABSENCE: Duration = Duration::from_secs(5);
 pub(super) fn possible(cluster: &Cluster, has_provider: bool, kind: RequestKind) -> RequestKind {
     match kind {
         K::Once | K::GetWrongPath | K::HttpIfChanged if cluster.data.times_done(0).is_none() => K::Get,
-        K::GetFresh | K::GetRecent if cluster.data.upstream().is_none() => K::Get,
         _ if cluster.data.is_named_by_paths() || has_provider => kind,
         K::HttpPush => K::Update,
         _ if kind.is_over_http() => K::Get,

@@ -22,7 +22,7 @@ pub mod recorded;
 pub mod scenarios;
 pub mod shrink;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::{config::NodeConfig, limits::Limits};
 use serde::{Deserialize, Serialize};
@@ -176,6 +176,9 @@ pub struct Data {
     /// What the values of the first keys are like, instead of what is drawn.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub measured: Vec<Measured>,
+    /// Maximum ages by key. For these keys, `http-newest` is a plain read that states the age instead of a version.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub max_age_ms: BTreeMap<String, u64>,
     /// Space for values on each disk, in bytes; unlimited if not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_bytes: Option<u64>,
@@ -220,6 +223,7 @@ impl Default for Data {
             held: None,
             followed: None,
             measured: Vec::new(),
+            max_age_ms: BTreeMap::new(),
             disk_bytes: None,
             fetch_max,
             fetch_long: Duration::ZERO,

@@ -22,6 +22,12 @@ pub(super) fn add(seed: u64, script: &mut Script) {
     let gap = script.data.fetch_max + Duration::from_millis(50);
     for _ in 0..BURSTS {
         let key = format!("key/{}", rng.random_range(0..script.data.keys));
+        // Requests that demand a version keep their meaning.
+        let demands = |request: &Request| request.key == key && request.what == RequestKind::HttpNewest;
+        if !script.data.max_age_ms.contains_key(&key) && script.requests.iter().any(demands) {
+            continue;
+        }
+        script.data.max_age_ms.insert(key.clone(), if rng.random_bool(0.8) { 0 } else { 5_000 });
         let mut at = script.lasts.mul_f64(rng.random());
         for _ in 0..PUSHES {
             at = whole_ms(at + gap.mul_f64(rng.random()));
@@ -32,8 +38,7 @@ pub(super) fn add(seed: u64, script: &mut Script) {
             for _ in 0..REQUESTS {
                 let at = whole_ms(at + gap.mul_f64(rng.random::<f64>().powi(3))) + Duration::from_millis(1);
                 let node = machines.choose(&mut rng).expect("a cluster has machines").clone();
-                let what = if rng.random_bool(0.8) { RequestKind::GetFresh } else { RequestKind::GetRecent };
-                script.requests.push(Request { at, node, key: key.clone(), what });
+                script.requests.push(Request { at, node, key: key.clone(), what: RequestKind::HttpNewest });
             }
         }
     }
