@@ -57,9 +57,9 @@ pub(super) async fn address(world: &dyn World, config: &NodeConfig) -> Result<Op
 
 /// `url` with `own` in place of the address of all interfaces.
 pub(super) fn reachable(url: String, own: IpAddr) -> String {
-    let bound = url.strip_prefix("http://").and_then(|host| host.trim_end_matches('/').parse::<SocketAddr>().ok());
-    match bound {
-        Some(bound) if bound.ip().is_unspecified() => format!("http://{}", SocketAddr::new(own, bound.port())),
+    let Some((scheme, host)) = url.split_once("://") else { return url };
+    match host.trim_end_matches('/').parse::<SocketAddr>() {
+        Ok(bound) if bound.ip().is_unspecified() => format!("{scheme}://{}", SocketAddr::new(own, bound.port())),
         _ => url,
     }
 }
@@ -104,5 +104,10 @@ mod tests {
         for other in ["http://127.0.0.1:8400", "https://node.example/"] {
             assert_eq!(told(other), other);
         }
+    }
+
+    #[test]
+    fn a_wildcard_in_an_https_url_is_replaced() {
+        assert_eq!(reachable("https://0.0.0.0:7".into(), [127, 0, 0, 2].into()), "https://127.0.0.2:7");
     }
 }
