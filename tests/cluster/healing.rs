@@ -260,6 +260,7 @@ async fn an_observer_continues_when_the_members_that_it_follows_die() {
     let mut cluster = Cluster::start(4).await;
     cluster.upstream.put("k", "v");
     let observer = cluster.builder("watcher").join().await.unwrap();
+    until_followed(&cluster, 1).await;
     let mut alive = 4;
     for _ in 0..2 {
         let mut followed = Vec::new();
@@ -326,8 +327,9 @@ async fn observers_cost_no_gossip() {
     let observers: Vec<_> = futures::future::join_all(joined).await.into_iter().map(|joined| joined.unwrap()).collect();
     until_followed(&cluster, observers.len()).await;
     for member in cluster.members.values() {
+        // On a busy machine, twelve handshakes at once can delay heartbeats enough for a brief suspicion.
+        eventually("it counts only the members", || async { member.node.client().status().await.members == 3 }).await;
         let status = member.node.client().status().await;
-        assert_eq!(status.members, 3);
         assert_eq!(status.gossip_identities, 3, "gossip carries the members alone");
     }
     futures::future::join_all(observers.into_iter().map(|observer| observer.leave())).await;

@@ -8,6 +8,7 @@ use super::*;
 const MANY: usize = 215_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "CPU-bound; run by tests/long references"]
 async fn a_repository_with_very_many_references_is_copied_to_another_node() {
     spread(MANY).await;
 }

@@ -72,6 +72,7 @@ async fn a_dropped_update_leaves_nothing_and_kills_what_it_started() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "sends 2 GiB; run by tests/long references"]
 async fn a_list_of_references_without_an_end_is_given_up() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let template = format!("http://{}/{{key}}", listener.local_addr().unwrap());
