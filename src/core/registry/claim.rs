@@ -1,5 +1,5 @@
-//! A claim: "node N, incarnation I, states at its version V that it has key K in state S". Here are
-//! I, V and S.
+//! A claim: "node N, incarnation I, states at its version V that it has key K in state S". This module defines I, V and
+//! S.
 //!
 //! Invariant: whatever its source, the reason of a failure is at most [`REASON_BYTES_MAX`] bytes,
 //! so that a frame holds thousands of claims and no origin's error page spreads over the cluster.
@@ -181,7 +181,7 @@ impl Failure {
     }
 }
 
-/// A failure as it arrives, before its length is known to be allowed.
+/// A deserialized failure whose length has not been checked yet.
 #[derive(Deserialize)]
 struct RawFailure {
     reason: Box<str>,

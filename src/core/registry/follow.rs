@@ -1,4 +1,4 @@
-//! What to do about the ledgers of others, by their gossiped marks and by the copies here. Pure.
+//! Decides which ledgers to follow or pull, from their gossiped positions and the local replicas. Pure.
 //!
 //! - The ledger of every live member that can hold keys is followed ([`to_follow`]).
 //! - A copy that stays behind the gossiped mark, round after round, is pulled from another member: its own node may be
@@ -155,7 +155,7 @@ impl Following {
     }
 }
 
-/// From whom a joining node can learn which keys are held.
+/// Where a joining node can learn which keys are held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Company {
     /// From other members, or from etcd; `told`: everything is known here.

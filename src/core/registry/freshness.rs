@@ -1,7 +1,7 @@
-//! Which copies are old: another live node has a different version, which it got later.
+//! Finds stale copies: those for which another live node has a different, later version.
 //!
-//! Nearly all keys have one version everywhere, so only the others are remembered and judged again
-//! when members come or go.
+//! Nearly all keys have one version everywhere, so only the exceptions are tracked, and reevaluated when the membership
+//! changes.
 //!
 //! Invariant: a holder is [`Stale`](HolderState::Stale) in the index if and only if a live holder has a
 //! newer version; so of the live holders of a key at least one is not.
@@ -17,18 +17,17 @@ use crate::{
     provider::DataVersion,
 };
 
-/// What a node has of a key by its claim: `Ready` or `Presumed`, and the version.
+/// A node's copy of a key according to its claim: `Ready` or `Presumed`, and the version.
 pub(crate) type Copied = (HolderState, DataVersion);
 
 /// What is known of the versions of a key when it is updated.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Versions {
-    /// The newest one of all nodes, dead or alive.
+    /// The newest version on any node, dead or alive.
     pub(crate) known: DataVersion,
-    /// The oldest one of those that it is copied from.
+    /// The oldest version among the sources.
     pub(crate) copied: DataVersion,
-    /// The nodes that it is copied from, those with the newest data first. Nodes of earlier versions tell nothing of
-    /// theirs, which may be older than what is here.
+    /// The sources, newest first. Older releases do not report their version, which may be older than the local one.
     pub(crate) peers: Vec<NodeName>,
 }
 
@@ -50,7 +49,7 @@ impl Versions {
     }
 }
 
-/// Returns whether all copies have the same data, as far as that is known. For nearly all keys they have.
+/// Returns whether all copies with a known version have the same data.
 fn are_the_same<'h>(
     holders: impl ExactSizeIterator<Item = (&'h NodeName, HolderState)>,
     copy_of: impl Fn(&NodeName) -> Option<Copied>,
@@ -70,8 +69,8 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Judges the holders of `key` again, and writes into the index which of them are stale. Returns whether that
-    /// changed. `copy_of` is what a node has of the key by its last known claim.
+    /// Marks the stale holders of `key` in the index, and returns whether anything changed. `copy_of` returns a node's
+    /// last known claim.
     pub(crate) fn judge(
         &mut self,
         index: &mut IndexWriter,
@@ -80,7 +79,7 @@ impl Freshness {
         copy_of: impl Fn(&NodeName) -> Option<Copied>,
     ) -> bool {
         let changed = self.find_stale(index, key, is_alive, copy_of);
-        // Who reads this number afterwards finds the states that belong to it.
+        // A reader that sees the new counter also sees the new states.
         index.index().count_change(key);
         changed
     }
@@ -125,8 +124,7 @@ impl Freshness {
         changed
     }
 
-    /// Returns the claim to make for `claim`, given what this node claims now: that the data is still the same is no
-    /// news, unless another node has different data.
+    /// Returns the claim to publish. Unchanged data keeps its current claim, unless another node has different data.
     pub(crate) fn news(&self, key: &Key, claim: ClaimState, known: Option<&ClaimState>) -> ClaimState {
         let known = known.and_then(ClaimState::version).filter(|_| !self.differing.contains(key));
         let is_same = known.zip(claim.version()).is_some_and(|(known, version)| version.is_same_data(known));

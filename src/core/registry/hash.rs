@@ -19,7 +19,7 @@ use crate::key::Key;
 pub struct KeyHasher(FixedState);
 
 impl KeyHasher {
-    /// A hasher with this seed: random and secret for a node that serves strangers.
+    /// Creates a hasher. The seed must be random and secret if the node serves untrusted clients.
     #[must_use]
     pub const fn seeded(seed: u64) -> Self {
         Self(FixedState::with_seed(seed))

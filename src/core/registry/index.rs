@@ -1,4 +1,4 @@
-//! The sum of all replicas, inverted: from a key to the nodes with a state for it.
+//! The inverted index of all ledgers: from a key to the nodes that have a state for it.
 //!
 //! One actor writes ([`IndexWriter`]); every request reads ([`Index`]), from any thread, without a
 //! lock, a wait or an allocation. The maps are papaya's, concurrent hash tables whose readers only
@@ -40,11 +40,10 @@ const SLOTS_MAX: usize = 1 << 24;
 /// Entries that a write moves while a table grows.
 const MOVED_AT_ONCE: usize = 8;
 
-/// Tables of entries. One that grows gets new memory in one go, which takes tens of milliseconds
-/// for a million keys; so there are many small ones.
+/// Number of shards. Resizing one table of a million keys would take tens of milliseconds.
 const TABLES: usize = 64;
 
-/// Parts of the keys whose changes are counted together.
+/// Number of change counters.
 const MARKS: usize = 4_096;
 
 /// A node's slot and its state, in four bytes.
@@ -76,11 +75,11 @@ type Table = HashMap<Key, Entry, KeyHasher>;
 
 #[derive(Debug)]
 struct Shared {
-    /// Each table has one part of the keys.
+    /// The shards.
     tables: Vec<Table>,
     hasher: KeyHasher,
     names: ArcSwap<Vec<NodeName>>,
-    /// How often keys have changed. Each number is for a part of them.
+    /// Change counters, each for a share of the keys.
     marks: Box<[AtomicU64]>,
 }
 
@@ -185,12 +184,12 @@ pub struct IndexWriter {
     changes: Option<Arc<dyn Changes>>,
     slots: BTreeMap<NodeName, u32>,
     ordered: BTreeSet<Key>,
-    /// Those with a holder that is not ready.
+    /// Keys with a holder that is not ready.
     unready: BTreeSet<Key>,
 }
 
 impl IndexWriter {
-    /// An empty index.
+    /// Creates an empty index.
     #[must_use]
     pub fn new(hasher: KeyHasher) -> Self {
         // While a table grows, each write moves `MOVED_AT_ONCE` entries. A larger number would
@@ -261,8 +260,7 @@ impl IndexWriter {
         slice(&self.unready, after, prefix, limit)
     }
 
-    /// Returns the allocation of `key` that the index already has, if it has one: pass incoming keys through here
-    /// before they are stored, so that a key on three nodes is in memory once.
+    /// Interns `key`, so that a key on three nodes is allocated once.
     #[must_use]
     pub fn interned(&self, key: Key) -> Key {
         match self.shared.table(&key).pin().get_key_value(&key) {

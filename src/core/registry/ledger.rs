@@ -345,7 +345,7 @@ impl Ledger {
         Ok(Applied { outcome, discarded, changed })
     }
 
-    /// Takes from `delta` the versions of data that claims arrived without. Returns the keys of these claims.
+    /// Fills in missing data versions from `delta`, and returns the affected keys.
     pub(crate) fn fill_in(&mut self, delta: &Delta) -> Vec<Key> {
         let is_known = |change: &&Change| delta.incarnation == self.incarnation && change.version <= self.version;
         let fills = |change: &&Change| {
@@ -431,7 +431,7 @@ impl Ledger {
 }
 
 impl Delta {
-    /// Returns the delta as nodes understand it that know no versions of data.
+    /// Strips data versions, for peers that predate them.
     pub(crate) fn without_versions(mut self) -> Self {
         for change in &mut self.changes {
             change.state = change.state.take().map(ClaimState::without_version);
@@ -439,7 +439,7 @@ impl Delta {
         self
     }
 
-    /// Checks the rules that every sender that keeps the protocol follows.
+    /// Checks that the delta is well-formed.
     fn check(&self) -> Result<(), ApplyError> {
         let numbers = [
             (self.incarnation > Incarnation(0), "incarnation 0"),
@@ -458,7 +458,7 @@ impl Delta {
     }
 }
 
-/// Returns the part of one claim in the digest: the same bytes, so the same number, on every node.
+/// Returns a claim's contribution to the digest, which is the same on every node.
 fn claim_hash(key: &Key, version: Version, tag: HolderState) -> u64 {
     let mut state = SipHasher13::new();
     state.write(key.as_str().as_bytes());

@@ -57,9 +57,7 @@ pub(crate) struct LogEntry<'a> {
     pub(crate) state: Option<ClaimState>,
 }
 
-/// The number of tables of positions. A table that grows hashes all of its keys again, which takes
-/// a quarter of a second for a million; so there are many small ones, which grow one after the
-/// other.
+/// Number of shards. Rehashing one table of a million keys would take a quarter of a second.
 const TABLES: usize = 512;
 
 /// The latest entry of every key, by version.
@@ -82,7 +80,7 @@ impl ClaimLog {
         Self { slots: Vec::new(), data: Vec::new(), failures: BTreeMap::new(), positions, live: 0, hasher, dead: 0 }
     }
 
-    /// An empty log that hashes like this one.
+    /// Returns an empty log with the same hasher.
     pub(crate) fn emptied(&mut self) -> Self {
         let hasher = self.hasher.clone();
         std::mem::replace(self, Self::new(hasher))
@@ -133,8 +131,7 @@ impl ClaimLog {
             }
             Entry::Occupied(mut occupied) => {
                 let old = std::mem::replace(occupied.get_mut(), at) as usize;
-                // The allocation of the first mention stays, so that a key that keeps changing is
-                // stored once.
+                // Reuse the first allocation, so that a key that keeps changing is stored once.
                 let key = slots[old].key.take();
                 slots.push(Slot { packed, key });
                 old

@@ -46,7 +46,7 @@ impl Replicas {
         self.of_members.get(name)?.copy(key)
     }
 
-    /// Up to where the ledger of `name` is known.
+    /// Returns the position up to which the ledger of `name` is known.
     pub(crate) fn known(&self, name: &NodeName) -> Known {
         Known::of(self.get(name).map(Replica::ledger))
     }
@@ -54,7 +54,7 @@ impl Replicas {
     /// Applies a part of the ledger of `name`. Returns what changes in the index.
     ///
     /// # Errors
-    /// The part does not fit; nothing is changed.
+    /// The delta does not apply; nothing is changed.
     pub(crate) fn apply(
         &mut self,
         view: &View,
@@ -99,7 +99,7 @@ impl Replicas {
         self.of_members.keys().filter(|name| view.member(name).is_none()).cloned().collect()
     }
 
-    /// Takes out the copy of the ledger of a member.
+    /// Removes the replica of a member's ledger.
     pub(crate) fn remove(&mut self, name: &NodeName) -> Option<Replica> {
         self.of_members.remove(name)
     }
