@@ -125,6 +125,7 @@ fn a_member_and_its_counts_are_one_object() {
         accepting: false,
         observer: false,
         serves_other: false,
+        degraded: None,
         version: None,
     };
     let status = |only_there| crate::client::MemberStatus { member: member.clone(), keys: 4, load: None, only_there };

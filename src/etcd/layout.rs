@@ -190,6 +190,8 @@ struct RawMember {
     state: String,
     weight: u32,
     accepting: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    degraded: Option<String>,
     #[serde(default)]
     observer: bool,
     /// Keys that are hot there, with how many replicas more than usual they should have.
@@ -237,6 +239,7 @@ impl MemberRecord {
             state: state.into(),
             weight: facts.weight,
             accepting: facts.accepting,
+            degraded: facts.degraded.clone(),
             observer: facts.role == Role::Observer,
             hot: facts.hot.clone(),
             http: facts.http.clone(),
@@ -268,6 +271,7 @@ impl MemberRecord {
             role: if raw.observer { Role::Observer } else { Role::Holder },
             weight: raw.weight,
             accepting: raw.accepting,
+            degraded: raw.degraded,
             http: raw.http,
             ledger: LedgerDigest::default(),
             hot: raw.hot,
@@ -350,6 +354,7 @@ mod tests {
             clock: None,
             load: None,
             origin_problems: Vec::new(),
+            degraded: None,
             serves: Some(Serves::everywhere("git")),
             settings: SharedSettings::parse("replicas=2"),
             version: Some("0.1.0".into()),

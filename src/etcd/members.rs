@@ -221,10 +221,10 @@ impl State {
     /// Announces whether this node accepts new keys, and which keys are hot here, if that is news.
     fn note_load(&self) {
         let (accepting, hot) = (self.parts.disk.accepts(), self.parts.traffic.extra_replicas());
-        let settings = self.parts.context.shared_settings();
+        let (settings, degraded) = (self.parts.context.shared_settings(), self.parts.disk.degraded());
         let origin_problems = self.parts.gossip.own_origin_problems.snapshot().to_vec();
         self.facts.send_if_modified(|facts| {
-            let fresh = NodeInfo { accepting, hot, settings, origin_problems, ..facts.clone() };
+            let fresh = NodeInfo { accepting, degraded, hot, settings, origin_problems, ..facts.clone() };
             std::mem::replace(facts, fresh) != *facts
         });
     }

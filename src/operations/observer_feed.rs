@@ -118,6 +118,7 @@ mod tests {
             catalog: Some(1),
             hot: BTreeMap::new(),
             origin_problems: Vec::new(),
+            degraded: None,
             gone: Some(2),
             clock: Some(3),
             load: None,

@@ -68,6 +68,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            degraded: None,
             version: None,
         };
         let members = alive.iter().enumerate().map(|one| (name(one.0), member(one))).collect();

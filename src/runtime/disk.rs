@@ -25,6 +25,8 @@ pub(crate) struct DiskState {
     events: Arc<Events>,
     /// The free space, as last measured.
     watermarks: Mutex<DiskWatermarks>,
+    /// Why writes keep failing, if they do.
+    degraded: Mutex<Option<String>>,
     /// Keys whose claim is withdrawn and whose data is about to be removed, and when the updater is asked
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
@@ -45,6 +47,7 @@ impl DiskState {
     pub(crate) fn new(context: Arc<Context>, events: Arc<Events>) -> Self {
         Self {
             watermarks: Mutex::new(DiskWatermarks::new(&context.config)),
+            degraded: Mutex::default(),
             leftovers: Mutex::default(),
             confirmed: Mutex::default(),
             integrity: Integrity::default(),
@@ -97,8 +100,15 @@ impl DiskState {
         *self.watermarks.lock().expect("no panic under this lock")
     }
 
+    /// Returns why this node cannot write to its disk, if so.
+    pub(crate) fn degraded(&self) -> Option<String> {
+        self.degraded.lock().expect("no panic under this lock").clone()
+    }
+
     /// Whether this node takes new keys. The members learn of a change a moment later.
     pub(crate) fn accepts(&self) -> bool {
-        self.context.provider.is_some() && self.watermarks().pressure() != DiskPressure::Full
+        self.context.provider.is_some()
+            && self.watermarks().pressure() != DiskPressure::Full
+            && self.degraded().is_none()
     }
 }

@@ -301,6 +301,7 @@ impl State {
             catalog: Some(self.shared.gossip.catalog_digest.load(Ordering::Acquire)),
             hot: self.shared.traffic.extra_replicas(),
             origin_problems: Vec::new(),
+            degraded: None,
             gone: None,
             clock: None,
             load: None,

@@ -105,6 +105,7 @@ impl GoneMember {
             catalog: None,
             hot: BTreeMap::new(),
             origin_problems: Vec::new(),
+            degraded: None,
             gone: None,
             clock: None,
             load: None,

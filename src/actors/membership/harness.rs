@@ -195,6 +195,7 @@ fn pairs(version: u64) -> Vec<(String, String)> {
         catalog: Some(7),
         hot: BTreeMap::new(),
         origin_problems: Vec::new(),
+        degraded: None,
         gone: Some(3),
         clock: Some(1_800_000_000_000),
         load: None,

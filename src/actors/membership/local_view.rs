@@ -46,6 +46,7 @@ impl LocalView {
             ledger: self.mark.load(),
             catalog: Some(self.parts.gossip.catalog_digest.load(Ordering::Acquire)),
             accepting: self.parts.disk.accepts(),
+            degraded: self.parts.disk.degraded(),
             hot: self.parts.traffic.extra_replicas(),
             gone: Some(self.roster.gone_digest(self.parts.context.uptime())),
             origin_problems: self.parts.gossip.own_origin_problems.snapshot().to_vec(),

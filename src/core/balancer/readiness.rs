@@ -186,6 +186,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            degraded: None,
             version: None,
         };
         let members: Vec<Member> = states.iter().enumerate().map(member).collect();

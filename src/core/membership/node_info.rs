@@ -12,6 +12,8 @@ pub(crate) struct NodeInfo {
     pub(crate) role: Role,
     pub(crate) weight: u32,
     pub(crate) accepting: bool,
+    /// Why it cannot write to its disk, if so.
+    pub(crate) degraded: Option<String>,
     pub(crate) http: Option<String>,
     pub(crate) ledger: LedgerDigest,
     /// Digest of its catalog; `None` for a version without catalogs.
@@ -88,6 +90,7 @@ impl NodeInfo {
             ("role", role.into()),
             ("weight", self.weight.to_string()),
             ("accepting", self.accepting.to_string()),
+            ("degraded", self.degraded.clone().unwrap_or_default()),
             ("http", self.http.clone().unwrap_or_default()),
             ("ledger", format!("{}:{:016x}", self.ledger.version, self.ledger.digest)),
         ];
@@ -122,6 +125,7 @@ impl NodeInfo {
             role: if read("role")? == "observer" { Role::Observer } else { Role::Holder },
             weight: read("weight")?.parse().ok()?,
             accepting: read("accepting")?.parse().ok()?,
+            degraded: read("degraded").filter(|reason| !reason.is_empty()).map(str::to_owned),
             http: read("http").filter(|http| !http.is_empty()).map(str::to_owned),
             ledger: LedgerDigest { version: version.parse().ok()?, digest: u64::from_str_radix(digest, 16).ok()? },
             catalog: read("catalog").and_then(|digest| u64::from_str_radix(digest, 16).ok()),
@@ -160,6 +164,7 @@ pub(crate) mod tests {
             catalog: Some(7),
             hot: [(Key::new("a key").unwrap(), 1), (Key::new("b").unwrap(), 2)].into(),
             origin_problems: Vec::new(),
+            degraded: None,
             gone: Some(3),
             clock: Some(1_800_000_000_000),
             load: Some(Load::default()),
@@ -171,7 +176,7 @@ pub(crate) mod tests {
 
     #[test]
     fn facts_survive_gossip() {
-        let facts = facts(AdvertisedState::Draining);
+        let facts = NodeInfo { degraded: Some("read-only".into()), ..facts(AdvertisedState::Draining) };
         let pairs = facts.to_pairs();
         let read = |key: &str| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| value.as_str());
         assert_eq!(NodeInfo::parse(read), Some(facts.clone()));

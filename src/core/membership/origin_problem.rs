@@ -36,6 +36,10 @@ pub enum OriginProblemKind {
     /// Most keys of the origin disappeared together, so [`drop_deleted`](crate::config::NodeConfig::drop_deleted) keeps
     /// them. Forges respond with 404 to a token that has lost its access.
     Vanished,
+    /// The member cannot reach the origin, but another member can, and fetches in its place.
+    Unreachable,
+    /// The member's latest requests to the origin failed, and no other member is known to have succeeded.
+    Unavailable,
 }
 
 impl OriginProblem {
@@ -56,6 +60,8 @@ impl fmt::Display for OriginProblemKind {
         f.write_str(match self {
             Self::Denied => "denied",
             Self::Vanished => "vanished",
+            Self::Unreachable => "unreachable",
+            Self::Unavailable => "unavailable",
         })
     }
 }

@@ -38,6 +38,9 @@ pub struct Member {
     /// Whether it accepts new keys. A member with a full disk does not, but keeps the keys that it has, also as an
     /// owner.
     pub accepting: bool,
+    /// Why it cannot write to its disk, if so. It then accepts no new keys, but serves those that it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub degraded: Option<String>,
     /// Whether it only consumes: it has no provider and never owns a key.
     pub observer: bool,
     /// Whether it serves another kind of data than the reporting node: neither keeps keys of the
@@ -311,6 +314,7 @@ mod tests {
             accepting: !full.contains(&number),
             observer: false,
             serves_other: false,
+            degraded: None,
             version: None,
         };
         let members: BTreeMap<NodeName, Member> = (0..members).map(|number| (name(number), member(number))).collect();

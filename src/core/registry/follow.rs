@@ -222,6 +222,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            degraded: None,
             version: None,
         };
         let members = members.iter().map(|each| (name(each.0), member(each))).collect();

@@ -132,6 +132,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            degraded: None,
             version: None,
         };
         let members = lists_b.then(|| (name("b"), b)).into_iter().collect();

@@ -251,6 +251,7 @@ impl Roster {
             state,
             weight: seen.facts.weight,
             accepting: seen.facts.accepting,
+            degraded: seen.facts.degraded,
             observer: seen.facts.role == Role::Observer,
             serves_other: differs,
             version: seen.facts.version,
