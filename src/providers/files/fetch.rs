@@ -61,7 +61,7 @@ impl Held {
 }
 
 impl Object {
-    fn metadata(&self) -> Metadata {
+    pub(super) fn metadata(&self) -> Metadata {
         Metadata { size: Some(self.size), modified: self.modified, validator: self.validator.clone() }
     }
 }

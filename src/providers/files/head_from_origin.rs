@@ -9,6 +9,7 @@ use super::{
     content::{Metadata, Representation},
     fetch::content_type,
     manifest::Object,
+    respond::object_name,
     setup::Files,
 };
 use crate::{
@@ -29,7 +30,9 @@ impl Files {
         request: &Parts,
     ) -> Result<Option<Response<Body>>, UpdateError> {
         self.check(key)?;
-        if self.is_prefix(key) || !self.source.has_metadata() || Key::from_path(request.uri.path()).as_ref() != Ok(key)
+        if self.is_prefix(key)
+            || !self.source.has_metadata()
+            || object_name(key, request.uri.path()).as_ref() != Some(key)
         {
             return Ok(None);
         }

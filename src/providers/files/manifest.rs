@@ -30,9 +30,6 @@ pub(super) const OBJECTS_MAX: usize = 1_000_000;
 /// Longest path of an object below its key, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// The headers that are stored with an object.
-const HEADERS: [&str; 4] = ["cache-control", "content-disposition", "content-encoding", "content-language"];
-
 /// All objects of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -64,7 +61,7 @@ pub(crate) struct Object {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) sums: String,
     /// Headers that are served as the origin sent them, by lowercase name.
-    #[serde(rename = "fields", default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(flatten, with = "stored_headers")]
     pub(crate) headers: BTreeMap<String, String>,
 }
 
@@ -116,7 +113,7 @@ impl Manifest {
 impl Object {
     fn is_intact(&self) -> bool {
         let is_header = |(name, value): (&String, &String)| {
-            HEADERS.contains(&name.as_str()) && http::HeaderValue::from_str(value).is_ok()
+            http::HeaderName::from_lowercase(name.as_bytes()).is_ok() && http::HeaderValue::from_str(value).is_ok()
         };
         let is_type = http::HeaderValue::from_str(&self.content_type).is_ok();
         is_sha256(&self.sha256) && are_valid(&self.sums, self.size) && is_type && self.headers.iter().all(is_header)
@@ -136,6 +133,39 @@ impl Object {
         let seconds = Some(self.modified.min(253_402_300_799)).filter(|seconds| *seconds > 0);
         let modified = seconds.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
         Validators { size: self.size, etag, modified }
+    }
+}
+
+/// Splits an object's headers into two JSON fields. Earlier releases reject a manifest with an unknown name in `fields`,
+/// and ignore `headers`.
+mod stored_headers {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    type Headers = std::collections::BTreeMap<String, String>;
+
+    /// The names that every release accepts.
+    const COMPATIBLE: [&str; 4] = ["cache-control", "content-disposition", "content-encoding", "content-language"];
+    /// This header changes what the content means, so an earlier release must reject the object.
+    const CRITICAL: &str = "datad-blocks";
+
+    #[derive(Serialize, Deserialize)]
+    struct Split {
+        #[serde(default, skip_serializing_if = "Headers::is_empty")]
+        fields: Headers,
+        #[serde(default, skip_serializing_if = "Headers::is_empty")]
+        headers: Headers,
+    }
+
+    pub(super) fn serialize<S: Serializer>(all: &Headers, serializer: S) -> Result<S::Ok, S::Error> {
+        let is_field = |(name, _): &(String, String)| COMPATIBLE.contains(&name.as_str()) || name == CRITICAL;
+        let (fields, headers) = all.clone().into_iter().partition(is_field);
+        Split { fields, headers }.serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Headers, D::Error> {
+        let Split { mut fields, headers } = Split::deserialize(deserializer)?;
+        fields.extend(headers);
+        Ok(fields)
     }
 }
 
@@ -167,6 +197,16 @@ mod tests {
     fn a_manifest_survives_being_written_and_read() {
         let written = manifest(&"0a".repeat(32));
         assert_eq!(Manifest::parse(&written.to_bytes(), &key("a")), Ok(written));
+    }
+
+    #[test]
+    fn headers_that_earlier_releases_reject_are_stored_in_a_separate_field() {
+        let mut written = manifest(&"0a".repeat(32));
+        let headers = [("cache-control", "a"), ("expires", "b")].map(|(name, value)| (name.into(), value.into()));
+        written.objects.get_mut("b/c").unwrap().headers = headers.into();
+        let text = String::from_utf8(written.to_bytes()).unwrap();
+        assert!(text.contains(r#""fields":{"cache-control":"a"},"headers":{"expires":"b"}"#), "{text}");
+        assert_eq!(Manifest::parse(text.as_bytes(), &key("a")), Ok(written));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Method, Request, Response, Uri, request::Parts};
 
-use super::{cache::MANIFEST, setup::Files, source::Source};
+use super::{cache::MANIFEST, respond::object_name, setup::Files, source::Source};
 use crate::{
     key::{Key, KeyError},
     provider::{
@@ -47,8 +47,8 @@ impl Provider for Files {
         self.allow.check_pattern(pattern)
     }
 
-    fn refuse(&self, _key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
-        self.refusal(request)
+    fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
+        self.refusal(key, request)
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
@@ -105,8 +105,8 @@ impl Provider for Files {
         if comes_in_parts { MissPolicy::Part { on: false } } else { MissPolicy::Wait }
     }
 
-    async fn serve_part(&self, _key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        let Ok(name) = Key::from_path(request.uri().path()) else { return Ok(None) };
+    async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
+        let Some(name) = object_name(key, request.uri().path()) else { return Ok(None) };
         Ok(self.incoming.respond(&name, &request.into_parts().0, &self.cache.store.durable).await?)
     }
 

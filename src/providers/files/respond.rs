@@ -26,9 +26,9 @@ const ATTEMPTS: usize = 3;
 
 impl Files {
     /// Rejects a request that no copy can satisfy.
-    pub(super) fn refusal(&self, request: &Parts) -> Option<Response<Body>> {
+    pub(super) fn refusal(&self, key: &Key, request: &Parts) -> Option<Response<Body>> {
         // This also covers hidden files that were cached under an earlier setting.
-        if Key::from_path(request.uri.path()).is_ok_and(|path| self.source.hides(path.as_str())) {
+        if object_name(key, request.uri.path()).is_some_and(|path| self.source.hides(path.as_str())) {
             return Some(plain(StatusCode::NOT_FOUND, "the key has no such object\n"));
         }
         if request.method != Method::GET && request.method != Method::HEAD {
@@ -43,7 +43,7 @@ impl Files {
     pub(super) async fn respond(&self, key: &Key, request: &Parts) -> Result<Response<Body>, ServeError> {
         for _ in 0..ATTEMPTS {
             let manifest = self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?;
-            if let Some(refusal) = self.refusal(request) {
+            if let Some(refusal) = self.refusal(key, request) {
                 return Ok(refusal);
             }
             let version = AtLeast::Version(manifest.data).to_value();
@@ -119,9 +119,14 @@ impl Files {
     }
 }
 
+/// Returns the full name of the object that a request path refers to. The path `/` means the key's own object.
+pub(super) fn object_name(key: &Key, path: &str) -> Option<Key> {
+    if path == "/" { Some(key.clone()) } else { Key::from_path(path).ok() }
+}
+
 /// Returns a request path relative to its key.
 fn path_below(key: &Key, path: &str) -> Option<String> {
-    let path = Key::from_path(path).ok()?;
+    let path = object_name(key, path)?;
     let rest = path.as_str().strip_prefix(key.as_str())?;
     if rest.is_empty() { Some(String::new()) } else { rest.strip_prefix('/').map(str::to_owned) }
 }
