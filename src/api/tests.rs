@@ -125,6 +125,7 @@ fn a_member_and_its_counts_are_one_object() {
         accepting: false,
         observer: false,
         serves_other: false,
+        is_upgraded: true,
         degraded: None,
         version: None,
     };

@@ -68,6 +68,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            is_upgraded: true,
             degraded: None,
             version: None,
         };

@@ -18,6 +18,8 @@ use crate::{
 const VALUE_BYTES_MAX: usize = 100;
 /// The setting that does not decide about owners.
 const REFRESH: &str = "refresh";
+/// Announced by releases that understand files in blocks. Earlier ones ignore it as an unknown setting.
+const BLOCKS: &str = "blocks";
 
 /// A cluster-wide setting that has a different value on another member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -51,8 +53,14 @@ impl SharedSettings {
             ("replicas", config.replicas.to_string()),
             ("prefix_replicas", table(&config.prefix_replicas, usize::to_string)),
             (REFRESH, table(refreshes, refresh)),
+            (BLOCKS, "1".to_owned()),
         ];
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    }
+
+    /// Returns whether the member understands the current storage formats.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.0.contains_key(BLOCKS)
     }
 
     /// Returns the form that gossip carries: lines `NAME=VALUE`.

@@ -46,6 +46,9 @@ pub struct Member {
     /// Whether it serves another kind of data than the reporting node: neither keeps keys of the
     /// other.
     pub serves_other: bool,
+    /// Whether it stores keys and understands the current storage formats.
+    #[serde(skip)]
+    pub(crate) is_upgraded: bool,
     /// Its software version, if it announces one.
     pub version: Option<String>,
 }
@@ -199,6 +202,13 @@ impl View {
         self.members().filter(|member| member.state.is_alive())
     }
 
+    /// Returns whether all storage members that are alive or expected back understand the current storage formats.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        let is_present = |member: &Member| member.state.is_alive() || self.ring.nodes().contains(&member.name);
+        !self.members.is_empty()
+            && self.members().all(|member| member.is_upgraded || member.observer || !is_present(member))
+    }
+
     /// Returns whether that node is alive.
     #[must_use]
     pub fn is_alive(&self, name: &NodeName) -> bool {
@@ -314,6 +324,7 @@ mod tests {
             accepting: !full.contains(&number),
             observer: false,
             serves_other: false,
+            is_upgraded: true,
             degraded: None,
             version: None,
         };

@@ -222,6 +222,7 @@ mod tests {
             accepting: true,
             observer: false,
             serves_other: false,
+            is_upgraded: true,
             degraded: None,
             version: None,
         };

@@ -254,6 +254,7 @@ impl Roster {
             degraded: seen.facts.degraded,
             observer: seen.facts.role == Role::Observer,
             serves_other: differs,
+            is_upgraded: seen.facts.settings.is_upgraded(),
             version: seen.facts.version,
         };
         // A later start that is gone as well has died since.
