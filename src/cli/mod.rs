@@ -20,6 +20,7 @@
 mod admin;
 mod ask;
 mod auth;
+mod block_options;
 mod child;
 mod clusters;
 mod dev;

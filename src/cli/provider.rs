@@ -11,14 +11,15 @@ use datad_gossip::{
     key::Key,
     provider::Provider,
     providers::{
-        AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials, files::Symlinks,
+        AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials,
+        files::{BlockConfig, Symlinks},
         git::PushPolicy,
     },
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{failure::Failure, git_options::MirrorOptions, limits, secret};
+use super::{block_options::BlockOptions, failure::Failure, git_options::MirrorOptions, limits, secret};
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Data (--git, --files, both, or --exec)")]
@@ -52,6 +53,9 @@ pub(crate) struct ProviderOptions {
     /// With --files DIR: where symbolic links may point [default: folder with --auth or --allow, otherwise source]
     #[arg(long, env = "DATAD_FILES_SYMLINKS", value_name = "SCOPE")]
     pub(crate) files_symlinks: Option<SymlinkScope>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) blocks: BlockOptions,
     /// With --git: how to handle pushes, LFS uploads and LFS locks [default: redirect]
     #[arg(long, env = "DATAD_GIT_PUSH", value_name = "MODE")]
     pub(crate) git_push: Option<PushMode>,
@@ -144,6 +148,7 @@ pub(crate) struct Upstream {
     /// Whether hosts from keys and redirects may be in private networks.
     private: bool,
     push: PushPolicy,
+    blocks: BlockConfig,
     mirrors: MirrorOptions,
     /// `None`: depends on the allow list.
     symlinks: Option<Symlinks>,
@@ -239,6 +244,7 @@ impl ProviderOptions {
             credentials: self.credentials()?,
             private: self.private_origins.unwrap_or_default(),
             push,
+            blocks: self.blocks.config()?,
             mirrors: self.mirrors.clone(),
             symlinks,
         })
@@ -335,7 +341,7 @@ pub(crate) fn open(
             (config.hidden, config.credentials) = (hidden, upstream.credentials);
             config.private_origins = upstream.private;
             (config.allow, config.key_depth, config.except) = (allow, key_depth, except);
-            let files = Files::open(config).context("cannot serve files")?;
+            let files = Files::open(config).context("cannot serve files")?.with_blocks(upstream.blocks);
             Ok(Arc::new(match upstream.symlinks {
                 Some(symlinks) => files.with_symlinks(symlinks),
                 None => files,

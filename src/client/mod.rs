@@ -44,7 +44,7 @@ use crate::{
         wire::calls,
     },
     operations::{
-        activity, broadcast_intent,
+        activity, blocks, broadcast_intent,
         drain::{Drained, drain},
         events::{self, EventItem, History, Start},
         explain::{Explanation, explain, size},
@@ -203,6 +203,9 @@ impl Client {
         let updated = update(&self.shared, key).await;
         // Invalidate cached responses.
         self.shared.lookup.index.count_change(key);
+        if let Ok([first, ..]) = updated.as_deref() {
+            Box::pin(blocks::complete(&self.shared, key, &first.node)).await?;
+        }
         updated
     }
 

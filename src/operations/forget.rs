@@ -34,6 +34,11 @@ pub(crate) async fn key(parts: &Parts, key: &Key) -> Result<IntentAck, IntentErr
     forget_all(parts, ack, &children).await
 }
 
+/// Forgets some children of `parent`, but not the parent itself.
+pub(crate) async fn children(parts: &Parts, parent: &Key, children: &[Key]) -> Result<IntentAck, IntentError> {
+    forget_all(parts, IntentAck::empty(parent.clone()), children).await
+}
+
 /// Forgets the known or pinned keys that match `pattern`, and the keys that belong to them.
 pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, IntentError> {
     let matcher = KeyPattern::new(pattern);

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `update`, `peer_client` | updating all replicas of a key; copying from peers |
 //! | `broadcast_intent`, `forget` | persisting pins and forgets on all members |
+//! | `blocks` | fetching and forgetting all blocks of a large file |
 //! | `pages`, `key_sets`, `sole_copies` | scanning and selecting known keys |
 //! | `explain`, `activity`, `events` | querying members about keys and events |
 //! | `scan`, `scrub`, `disk_watch` | claiming, verifying and measuring the local data |
@@ -14,6 +15,7 @@
 //! | `watch`, `observer_feed` | the membership feed for observers |
 
 pub(crate) mod activity;
+pub(crate) mod blocks;
 pub(crate) mod broadcast_intent;
 pub(crate) mod disk_watch;
 pub(crate) mod drain;

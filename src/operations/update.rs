@@ -174,7 +174,7 @@ pub(crate) async fn create_at_leader(shared: &Arc<Shared>, wanted: &Wanted<'_>) 
 }
 
 /// Fetches a key that no node seems to hold.
-async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
+pub(super) async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
     let started = Instant::now();
     // A stalled fetch has its own timeout.
     let deadline = started + FETCH_MAX;

@@ -10,6 +10,8 @@
 //! [`testing::provider_suite`](crate::testing::provider_suite) checks a provider against these rules and those of each method.
 
 mod at_least;
+#[cfg_attr(not(feature = "files"), allow(dead_code, reason = "only the files provider creates blocks"))]
+mod blocks;
 mod body;
 mod client;
 mod errors;
@@ -31,8 +33,11 @@ pub use futures::stream::BoxStream;
 pub use http;
 
 pub(crate) use self::at_least::version_in;
+#[cfg(feature = "files")]
+pub(crate) use self::blocks::FileVersion;
 pub use self::{
     at_least::{AT_LEAST, AtLeast, NotAtLeast, SECOND_OPINION, VERSION},
+    blocks::{BlockMap, BlockSource},
     body::{Body, BodyError, BoxError, body, empty, full},
     client::CLIENT,
     errors::{Damaged, ProviderError, ServeError, Unchecked, UpdateError},
@@ -46,6 +51,7 @@ pub use self::{
     version::{DataVersion, NotAVersion},
 };
 pub(crate) use self::{
+    blocks::{BLOCK_MAP, Block, Segment},
     errors::is_shortage,
     freshness::FRESH,
     messages::{ToHandler, path_of, refusal, replies},
@@ -78,7 +84,7 @@ use crate::key::{Key, KeyError};
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
-///   [`is_at_origin`](Self::is_at_origin), [`follow_ownership`](Self::follow_ownership)
+///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership)
 /// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics)
 ///
 /// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
@@ -349,6 +355,13 @@ pub trait Provider: Send + Sync + 'static {
     /// As [`Provider::serve`].
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         self.serve(key, request).await
+    }
+
+    /// Returns the provider that may split `key` into blocks, or that `key` is a block of. A wrapper of the files provider
+    /// forwards this together with [`Provider::parent_of`]. With `None`, the default, files stay whole.
+    fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {
+        let _ = key;
+        None
     }
 
     /// Reads all local data of the key and checks it, for instance against hashes. Report the bytes read to

@@ -56,6 +56,7 @@ pub struct UpdateContext {
     /// The last peer that was copied from, and the fetch time of its data.
     copied: Arc<Mutex<Option<(NodeName, AskedAt)>>>,
     is_damaged: bool,
+    may_split: bool,
     wanted_parts: Vec<String>,
 }
 
@@ -108,6 +109,7 @@ impl UpdateContext {
             asked_at,
             copied,
             is_damaged: false,
+            may_split: false,
             wanted_parts: Vec::new(),
         }
     }
@@ -176,6 +178,16 @@ impl UpdateContext {
     #[must_use]
     pub fn with_damage(self, is_damaged: bool) -> Self {
         Self { is_damaged, ..self }
+    }
+
+    /// Returns whether all members can serve a file that is split into blocks.
+    #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "only the files provider creates blocks"))]
+    pub(crate) fn may_split(&self) -> bool {
+        self.may_split
+    }
+
+    pub(crate) fn with_splitting(self, may_split: bool) -> Self {
+        Self { may_split, ..self }
     }
 
     /// Returns the other nodes that hold the [parent](super::Provider::parent_of) of the key.

@@ -10,8 +10,9 @@ use http::{HeaderValue, Request, Response, Uri, request::Parts};
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Ownership, PendingResponse,
-        Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
+        Admission, BlockSource, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Ownership,
+        PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        WatchOwnership,
     },
 };
 
@@ -91,6 +92,10 @@ impl Provider for ByPrefix {
 
     fn parent_of(&self, key: &Key) -> Option<Key> {
         self.of(key).parent_of(key)
+    }
+
+    fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {
+        self.of(key).block_source(key)
     }
 
     fn origin_of(&self, key: &Key) -> String {

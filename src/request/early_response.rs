@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use http::{Request, Response};
+use http::{Request, Response, header};
 use tokio::{sync::oneshot, time::timeout};
 use tracing::debug;
 
@@ -21,7 +21,7 @@ use super::{
     local::serve_part,
     prebuffer::prebuffer,
     resume::Resumable,
-    route::{Waiting, refetch},
+    route::{Router, Waiting, refetch},
     served_by::{Found, ServedBy},
 };
 use crate::{
@@ -37,13 +37,23 @@ const EARLY_DELAY: Duration = Duration::from_millis(500);
 /// The exponential backoff between requests to a fetching node that is unreachable or has no data yet.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// A range needs only a part of the fetch, so its first attempts come sooner and at this interval.
+const RANGE_INTERVAL: Duration = Duration::from_millis(25);
+const RANGE_ATTEMPTS: usize = 40;
 /// The timeout of a query for an update's progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Routed = Result<Response<Body>, RouteError>;
 
+/// Routes a request, and responds early if it has to wait for a fetch.
+pub(super) async fn send(shared: &Arc<Shared>, key: &Key, mut router: Router) -> Routed {
+    let (notify, waiting) = oneshot::channel();
+    router.notify_on_wait = Some(notify);
+    respond(shared, key, router.run(), waiting).await
+}
+
 /// Returns the result of `routing`, or an early response. `waits` fires when the request starts to wait for a fetch.
-pub(super) async fn respond(
+async fn respond(
     shared: &Arc<Shared>,
     key: &Key,
     mut routing: BoxFuture<'static, Routed>,
@@ -57,7 +67,7 @@ pub(super) async fn respond(
     tokio::select! {
         biased;
         routed = &mut routing => return routed,
-        () = tokio::time::sleep(EARLY_DELAY) => {}
+        () = tokio::time::sleep(if is_range(&request) { RANGE_INTERVAL } else { EARLY_DELAY }) => {}
     }
     match policy {
         MissPolicy::Wait | MissPolicy::WaitOn => routing.await,
@@ -95,7 +105,8 @@ async fn begin(
 
 /// Polls the fetching node until it responds.
 async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Response<Body> {
-    let mut pauses = pauses();
+    let quick_attempts = if is_range(request) { RANGE_ATTEMPTS } else { 0 };
+    let mut pauses = std::iter::repeat_n(RANGE_INTERVAL, quick_attempts).chain(pauses());
     loop {
         if let Some(node) = fetching(shared, key)
             && let Some(response) = part_of(shared, key, &node, request).await
@@ -110,6 +121,10 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
         }
         tokio::time::sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
     }
+}
+
+fn is_range(request: &Request<Bytes>) -> bool {
+    request.headers().contains_key(header::RANGE)
 }
 
 fn pauses() -> impl Iterator<Item = Duration> {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, response};
-use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::{
-    early_response,
+    blocks::{assemble, needs_assembly},
+    early_response::send,
     route::Router,
     served_by::{Found, ServedBy},
 };
@@ -36,13 +36,15 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     }
     let routed = async {
         let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts, body)).await?;
-        if let Some(response) = router.try_local() {
-            return Ok(router.finish(here(), response));
-        }
-        match cache_key(shared, key, &router) {
-            Some(cache_key) => Box::pin(coalesce(shared, key, &cache_key, router)).await,
-            None => Box::pin(send(shared, key, router)).await,
-        }
+        let (request, response) = match router.try_local() {
+            Some(response) if !needs_assembly(&response) => return Ok(router.finish(here(), response)),
+            Some(response) => (router.parts.clone(), router.finish(here(), response)),
+            None => match cache_key(shared, key, &router) {
+                Some(cache_key) => (router.parts.clone(), Box::pin(coalesce(shared, key, &cache_key, router)).await?),
+                None => (router.parts.clone(), Box::pin(send(shared, key, router)).await?),
+            },
+        };
+        if needs_assembly(&response) { Box::pin(assemble(shared, key, request, response)).await } else { Ok(response) }
     };
     routed.instrument(trace::span!("route", %key)).await
 }
@@ -73,12 +75,6 @@ async fn coalesce(shared: &Arc<Shared>, key: &Key, cache_key: &CacheKey, mut rou
         served_by.found = Found::Shared;
     }
     Ok(response)
-}
-
-async fn send(shared: &Arc<Shared>, key: &Key, mut router: Router) -> Routed {
-    let (notify, waiting) = oneshot::channel();
-    router.notify_on_wait = Some(notify);
-    early_response::respond(shared, key, router.run(), waiting).await
 }
 
 /// Checks cached responses against what this node knows about their key.

@@ -20,10 +20,13 @@
 //!   prebuffer, then resume and stall_probe while the body streams ---------------> response
 //! ```
 //!
+//! If the response has a block map in place of its body, `blocks` routes a request for each block.
+//!
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
 //! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair.
 
 mod attempt;
+pub(crate) mod blocks;
 pub(crate) mod correct_claim;
 mod early_response;
 mod entry;

@@ -11,7 +11,7 @@
 //! | `events` | what happened, and who reads it |
 //! | `integrity` | damage to the local data; a part of `disk` |
 //! | `traffic` | the use of keys by clients |
-//! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates` |
+//! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, degraded, leaving |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -19,6 +19,7 @@
 //! `shared` holds all parts, for clients and for the operations that need most of them.
 
 pub(crate) mod admission;
+pub(crate) mod blocks;
 mod cache_key;
 mod coalescer;
 pub(crate) mod context;

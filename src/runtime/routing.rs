@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::{
-    coalescer::RequestCoalescer, context::Context, counts::Counts, origins::Origins, running_updates::RunningUpdates,
-    validations::Validations, wanted_parts::WantedParts,
+    blocks::BlockWork, coalescer::RequestCoalescer, context::Context, counts::Counts, origins::Origins,
+    running_updates::RunningUpdates, validations::Validations, wanted_parts::WantedParts,
 };
 use crate::{
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions},
@@ -37,6 +37,7 @@ pub(crate) struct Routing {
     pub(crate) running_updates: RunningUpdates,
     /// The parts of keys that requests are waiting for.
     pub(crate) wanted_parts: WantedParts,
+    pub(crate) blocks: BlockWork,
     /// The versions that clients got last.
     pub(crate) seen: SeenVersions,
     /// Equal requests of clients for what other nodes have.
@@ -57,6 +58,7 @@ impl Routing {
             long_waits: FairSemaphore::new(LONG_WAITS_MAX),
             running_updates: RunningUpdates::default(),
             wanted_parts: WantedParts::default(),
+            blocks: BlockWork::default(),
             seen: SeenVersions::default(),
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `coordination` | which membership and which registry: by gossip or through etcd |
 //! | `supervisor` | starts the actors, and brings them back when they fail |
-//! | `peer_server` | the answers of a node to its peers |
+//! | `peer_server`, `split_files` | the answers of a node to its peers |
 //! | `advertise`, `incarnation` | the address and the number of this start of the node |
 //! | `launch` | all of these in their order |
 
@@ -13,6 +13,7 @@ mod coordination;
 mod incarnation;
 mod launch;
 mod peer_server;
+mod split_files;
 mod start_error;
 mod supervisor;
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Request, Response};
 
+use super::split_files::adapt_to_peer;
 use crate::{
     core::{catalog::HlcTimestamp, updater::OriginAccess},
     key::{Key, NodeName},
@@ -159,11 +160,14 @@ impl PeerService for PeerServer {
         };
         let Some(place) = room.try_acquire(from) else { return Err(Rejection::Overloaded) };
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
-        let answer = match (onward, &head.purpose) {
-            (Some((to, purpose)), _) => pass_on(&self.0, to, &head.key, purpose, request).await,
-            (None, Purpose::Part) => serve_part(&self.0, &head.key, request).await,
-            (None, purpose) => serve_peer(&self.0, &head.key, purpose, request).await,
+        let serve = |request| async {
+            match (onward, &head.purpose) {
+                (Some((to, purpose)), _) => pass_on(&self.0, to, &head.key, purpose, request).await,
+                (None, Purpose::Part) => serve_part(&self.0, &head.key, request).await,
+                (None, purpose) => serve_peer(&self.0, &head.key, purpose, request).await,
+            }
         };
+        let answer = adapt_to_peer(&self.0, from, &head.key, &head.purpose, request, serve).await;
         Ok(answer?.map(|body| provider::body(GuardedBody::new(body, place))))
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, Span, debug, info, warn};
 
 use super::{
-    Parts,
+    Parts, blocks,
     capacity::{accepts_keys, no_room},
     coordination::{has_the_newest, is_missed, let_others_finish, yield_to_older},
     forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
@@ -363,9 +363,8 @@ async fn update(
     let context = context.with_wanted_parts(parts.routing.wanted_parts.of(key));
     let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
     let context = context.with_parent_holders(parent_holders.unwrap_or_default());
-    let (provider, updated_key, told) = (provider.clone(), key.clone(), context.clone());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
-    let running = async move { provider.update(&updated_key, told).await };
+    let running = blocks::update(parts, provider.clone(), key.clone(), context.clone());
     let running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);

@@ -14,6 +14,7 @@
 //! ```
 
 mod actor;
+mod blocks;
 mod capacity;
 mod coordination;
 mod failures;

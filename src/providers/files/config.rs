@@ -60,6 +60,29 @@ impl fmt::Debug for FilesConfig {
     }
 }
 
+/// Which files are split into blocks; see [`Files::with_blocks`](crate::providers::Files::with_blocks). Nodes may differ in
+/// these settings, and a change applies to versions that are fetched afterwards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockConfig {
+    /// Files of at least this size are split. 256 MiB by default; `None` keeps all files whole.
+    pub threshold_bytes: Option<u64>,
+    /// The size of a block. 32 MiB by default, and raised to [`BlockConfig::BLOCK_BYTES_MIN`]. Smaller blocks waste less on
+    /// sparse reads, but each is an entry in the registry of every node.
+    pub block_bytes: u64,
+}
+
+impl BlockConfig {
+    /// The smallest block size.
+    pub const BLOCK_BYTES_MIN: u64 = 1 << 20;
+}
+
+impl Default for BlockConfig {
+    fn default() -> Self {
+        Self { threshold_bytes: Some(256 << 20), block_bytes: 32 << 20 }
+    }
+}
+
 /// Why a [`Files`](super::Files) provider cannot be set up. At most the data directory has changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

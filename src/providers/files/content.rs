@@ -40,6 +40,8 @@ pub(crate) struct Representation {
     pub(crate) content_type: Option<String>,
     /// Whether the content type is deliberate, rather than a store's default.
     pub(crate) is_exact: bool,
+    /// Whether the source announces that it serves byte ranges.
+    pub(crate) accepts_ranges: bool,
     /// Other headers, such as `content-encoding`, by lowercase name.
     pub(crate) headers: BTreeMap<String, String>,
 }

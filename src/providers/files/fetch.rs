@@ -145,12 +145,8 @@ impl Files {
         draft: &Draft,
         context: &UpdateContext,
     ) -> Result<Object, UpdateError> {
-        let Content { metadata, representation, bytes } = match held {
-            Some(held) => match self.source.read_if_changed(name, &held.metadata()).await? {
-                Some(content) => content,
-                None => return Ok(held.clone()),
-            },
-            None => self.source.read(name).await?,
+        let Some(Content { metadata, representation, bytes }) = self.download(name, held, context).await? else {
+            return Ok(held.expect("only a held object can be unchanged").clone());
         };
         context.expect_bytes(metadata.size.unwrap_or(0));
         let bytes = bytes.inspect_ok(|chunk| context.note_progress(chunk.len() as u64));

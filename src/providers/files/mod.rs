@@ -13,13 +13,16 @@
 //! | `verify` | scrubbing |
 //! | `fetch` | updates from the source or from peers |
 //! | `head`, `respond` | serving |
+//! | `blocks`, `downloads` | large files and their ranges |
 //! | `head_from_origin` | HEAD for uncached objects |
 //!
 //! `providers/parts` has the code that is shared with Git LFS.
 
+mod blocks;
 mod cache;
 mod config;
 mod content;
+mod downloads;
 mod fetch;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz_targets;
@@ -38,7 +41,7 @@ mod verify;
 mod web_tests;
 
 pub use self::{
-    config::{FilesConfig, FilesError},
+    config::{BlockConfig, FilesConfig, FilesError},
     setup::Files,
     source::Symlinks,
 };

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Method, Request, Response, Uri, request::Parts};
 
-use super::{cache::MANIFEST, respond::object_name, setup::Files, source::Source};
+use super::{blocks::resolve_stub, cache::MANIFEST, respond::object_name, setup::Files, source::Source};
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError, ScrubThrottle, ServeError,
-        UpdateContext, UpdateError,
+        Block, BlockSource, Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError,
+        ScrubThrottle, ServeError, UpdateContext, UpdateError,
     },
     providers::exists_at_origin,
 };
@@ -27,6 +27,14 @@ impl Provider for Files {
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
         self.source.check_query(uri.query()).map_err(KeyError::Refused)?;
         self.key_of(uri.path())
+    }
+
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        Block::parse(key).map(|block| block.version.file)
+    }
+
+    fn block_source(&self, _key: &Key) -> Option<&dyn BlockSource> {
+        matches!(self.source, Source::Web(_) | Source::Store(_)).then_some(self)
     }
 
     /// All keys come from the one source.
@@ -92,7 +100,9 @@ impl Provider for Files {
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.respond(key, &request.into_parts().0).await
+        let request = request.into_parts().0;
+        let response = self.respond(key, &request).await?;
+        resolve_stub(key, &request, response, |head| async move { self.respond(key, &head).await }).await
     }
 
     async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
@@ -106,8 +116,14 @@ impl Provider for Files {
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        let Some(name) = object_name(key, request.uri().path()) else { return Ok(None) };
-        Ok(self.incoming.respond(&name, &request.into_parts().0, &self.cache.store.durable).await?)
+        let request = request.into_parts().0;
+        let Some(name) = &object_name(key, request.uri.path()) else { return Ok(None) };
+        if let Some(response) = self.serve_late_range(name, &request).await {
+            return Ok(Some(response));
+        }
+        let Some(response) = self.respond_incoming(name, &request).await? else { return Ok(None) };
+        let ask_again = |head| async move { self.respond_incoming(name, &head).await?.ok_or(ServeError::NotHeld) };
+        Ok(resolve_stub(name, &request, response, ask_again).await.ok())
     }
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
@@ -115,7 +131,8 @@ impl Provider for Files {
         if !self.source.has_metadata() {
             return Ok(None);
         }
-        exists_at_origin(self.probe_source(key).await)
+        // A block is expendable while its file exists: it can be fetched again, or its version has been replaced.
+        exists_at_origin(self.probe_source(self.parent_of(key).as_ref().unwrap_or(key)).await)
     }
 
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {

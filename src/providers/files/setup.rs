@@ -4,12 +4,13 @@ use std::{fmt, path::PathBuf, sync::Arc};
 
 use super::{
     cache::Cache,
-    config::{FilesConfig, FilesError},
+    config::{BlockConfig, FilesConfig, FilesError},
+    downloads::Downloads,
     source::{Source, Symlinks},
 };
 use crate::{
     key::Key,
-    provider::UpdateError,
+    provider::{Block, UpdateError},
     providers::{AllowList, Origin, key_store::KeyStore, origin_error::Access, parts::Incoming},
 };
 
@@ -31,6 +32,8 @@ use crate::{
 pub struct Files {
     pub(super) source: Source,
     pub(super) key_depth: Option<usize>,
+    pub(super) blocks: BlockConfig,
+    pub(super) downloads: Downloads,
     pub(super) allow: AllowList,
     pub(super) cache: Arc<Cache>,
     pub(super) incoming: Incoming,
@@ -73,6 +76,13 @@ impl Files {
         self
     }
 
+    /// Sets which files are split into blocks that are placed and replicated by themselves. That requires a web server or
+    /// object store with ranges and strong `ETag`s.
+    #[must_use]
+    pub fn with_blocks(self, blocks: BlockConfig) -> Self {
+        Self { blocks, ..self }
+    }
+
     fn open_with(
         config: FilesConfig,
         source: impl FnOnce(&FilesConfig, &[PathBuf]) -> Result<Source, FilesError>,
@@ -90,6 +100,8 @@ impl Files {
         Ok(Self {
             source,
             key_depth: config.key_depth,
+            blocks: BlockConfig::default(),
+            downloads: Downloads::default(),
             allow: config.allow,
             cache: Arc::new(Cache::new(store)),
             incoming: Incoming::default(),
@@ -98,6 +110,9 @@ impl Files {
 
     /// Checks that `key` may be fetched.
     pub(super) fn check(&self, key: &Key) -> Result<(), UpdateError> {
+        if let Some(block) = Block::parse(key) {
+            return self.check(&block.version.file);
+        }
         self.allow.check(key)?;
         if self.key_depth.is_some_and(|depth| key.components().count() > depth) {
             return Err(UpdateError::Forbidden("a key must not have more components than the key depth".to_owned()));
@@ -117,6 +132,6 @@ impl Files {
 
     /// Returns whether `key` stands for everything below it.
     pub(super) fn is_prefix(&self, key: &Key) -> bool {
-        self.key_depth.is_some_and(|depth| key.components().count() >= depth)
+        self.key_depth.is_some_and(|depth| key.components().count() >= depth && Block::parse(key).is_none())
     }
 }

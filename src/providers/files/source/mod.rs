@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `directory` | a local directory, and its rules for links and hidden files |
 //! | `web`, `redirects` | a web server |
+//! | `range` | byte ranges of one version of a file |
 //! | `wrong_content` | successful responses that are not the requested file (pure) |
 //! | `store` | what goes through `object_store`: S3, and WebDAV listings |
 //! | `s3` | S3's URLs, queries and XML (pure) |
 
 mod directory;
+mod range;
 mod redirects;
 mod s3;
 mod store;

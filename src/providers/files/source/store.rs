@@ -3,7 +3,7 @@
 //! Its errors drop the response headers and quote the body, which may contain role names or a session token. So responses are
 //! classified in the HTTP client, before it sees them, and its own messages never reach a client.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use url::{Position, Url};
 use super::{s3, wrong_content::is_complete};
 use crate::{
     key::Key,
-    provider::UpdateError,
+    provider::{FileVersion, UpdateError},
     providers::{
         client::{CONNECT_TIMEOUT, READ_TIMEOUT, USER_AGENT, install_crypto_provider, lacks_system_cas},
         credentials::scrub,
@@ -36,6 +36,7 @@ use crate::{
         },
         origin_ca::OriginCa,
         origin_error::{OriginError, causes, host, transport_error},
+        parts::ByteStream,
     },
 };
 
@@ -106,6 +107,18 @@ impl Store {
         self.get(path, GetOptions::new().with_range(Some(GetRange::Offset(offset))).with_if_match(Some(etag))).await
     }
 
+    /// Reads a range of one version. Fails with [`UpdateError::NotFound`] if the object has another one.
+    pub(super) async fn read_range(
+        &self,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<ByteStream<'static>, UpdateError> {
+        let options = GetOptions::new().with_range(Some(range)).with_if_match(Some(&version.etag));
+        let Content { metadata, bytes, .. } = self.get(&version.file, options).await?;
+        let is_same = metadata.validator == version.etag && metadata.size == Some(version.size);
+        is_same.then_some(bytes).ok_or(UpdateError::NotFound)
+    }
+
     /// Lists the objects below `prefix`, and stops once they exceed [`OBJECTS_MAX`].
     pub(super) async fn list(&self, prefix: &Key) -> Result<Vec<(String, Metadata)>, UpdateError> {
         let location = self.location(prefix)?;
@@ -160,6 +173,10 @@ impl HttpService for ClassifyingClient {
         let (head, body) = response.into_parts();
         let is_usable = match head.status {
             StatusCode::PARTIAL_CONTENT => has_range,
+            // Every range is requested of one version, and this one is not served.
+            StatusCode::OK | StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE if has_range => {
+                return Err(HttpError::new(HttpErrorKind::Unknown, OriginError::NotFound));
+            }
             StatusCode::NOT_MODIFIED | StatusCode::MULTI_STATUS => true,
             status => is_complete(status, &head.headers),
         };
@@ -274,7 +291,7 @@ fn representation_of(object: &GetResult) -> Representation {
     ];
     let headers =
         kept.into_iter().filter_map(|(name, attribute)| Some((name.as_str().to_owned(), value(attribute)?))).collect();
-    Representation { content_type: value(Attribute::ContentType), is_exact: false, headers }
+    Representation { content_type: value(Attribute::ContentType), is_exact: false, accepts_ranges: true, headers }
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Web {
     }
 
     /// Returns the final URL and its response.
-    async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &Key,
@@ -132,7 +132,7 @@ fn complete(url: Url, response: HttpResponse) -> Result<Content, UpdateError> {
     }
 }
 
-fn content_of(url: Url, response: HttpResponse) -> Content {
+pub(super) fn content_of(url: Url, response: HttpResponse) -> Content {
     let (head, body) = response.into_parts();
     let bytes =
         body.bytes_stream().map_err(move |error| UpdateError::Unavailable(transport_error(&url, &error))).boxed();
@@ -150,10 +150,16 @@ fn representation_of(headers: &HeaderMap) -> Representation {
     let entry = |name: HeaderName| Some((name.as_str().to_owned(), headers.get(&name)?.to_str().ok()?.to_owned()));
     let content_type = entry(header::CONTENT_TYPE).map(|(_, value)| value);
     let kept = [header::CONTENT_ENCODING, header::CONTENT_LANGUAGE, header::CONTENT_DISPOSITION, header::CACHE_CONTROL];
-    Representation { content_type, is_exact: true, headers: kept.into_iter().filter_map(entry).collect() }
+    let accepts_ranges = entry(header::ACCEPT_RANGES).is_some_and(|(_, unit)| unit.eq_ignore_ascii_case("bytes"));
+    Representation {
+        content_type,
+        is_exact: true,
+        accepts_ranges,
+        headers: kept.into_iter().filter_map(entry).collect(),
+    }
 }
 
-fn header_value(text: &str) -> Result<HeaderValue, UpdateError> {
+pub(super) fn header_value(text: &str) -> Result<HeaderValue, UpdateError> {
     HeaderValue::from_str(text)
         .map_err(|_| UpdateError::Failed("the stored validator is not a valid header".to_owned()))
 }

@@ -1,0 +1,148 @@
+//! Keeps the blocks of split files in step with their files.
+//!
+//! Requests fetch only the blocks that they read. A pin or an explicit update fetches all of them, and a new version of a
+//! file forgets the blocks of the old one.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use http::Request;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::{forget, key_sets, update::create};
+use crate::{
+    core::registry::Changes,
+    key::{Key, NodeName},
+    net::wire::Purpose,
+    provider::{self, Block, BlockMap, BoxError},
+    request::blocks::fits_in_cache,
+    route_error::RouteError,
+    runtime::{
+        Shared,
+        blocks::FileChange,
+        ports::registry::Which,
+        watches::{About, News, Watch, Watches},
+    },
+};
+
+/// Concurrent fetches for one file. Fewer than for a download, to leave updaters for clients.
+const FETCH_CONCURRENCY: usize = 3;
+/// How often the missing blocks of a pinned file are retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Fetches the missing blocks of `file`, if the copy at `holder` is split.
+///
+/// # Errors
+/// A block cannot be fetched.
+pub(crate) async fn complete(shared: &Arc<Shared>, file: &Key, holder: &NodeName) -> Result<(), RouteError> {
+    let Some(map) = map_at(shared, file, holder).await else { return Ok(()) };
+    if !fits_in_cache(shared, &map) {
+        warn!(key = %file, bytes = map.version().size, "the file is larger than the cache, so it is not stored");
+        return Ok(());
+    }
+    let blocks: Vec<Key> = map.blocks().collect();
+    let fetch = |block: Key| async move {
+        let is_wanted = !shared.lookup.policy.standing(file).forgotten || shared.lookup.index.contains(file);
+        if is_wanted && shared.lookup.ready_holders(&block).is_empty() {
+            create(shared, &block).await?;
+        }
+        Ok(())
+    };
+    stream::iter(blocks).map(Ok).try_for_each_concurrent(FETCH_CONCURRENCY, fetch).await
+}
+
+/// Reads the map of `file` at `holder`. A failure is only logged, because it must not fail the update of an ordinary file.
+async fn map_at(shared: &Shared, file: &Key, holder: &NodeName) -> Option<BlockMap> {
+    let source = shared.context.provider.as_ref()?.block_source(file)?;
+    if *holder == shared.context.name {
+        return source.block_map(file).await;
+    }
+    let head = async {
+        let (request, peer) = (Request::head("/").body(provider::empty())?, shared.peers.peer(holder).await?);
+        let exchange = peer.exchange(file, Purpose::Export, request);
+        Ok::<_, BoxError>(timeout(shared.context.config.request_patience, exchange).await??)
+    };
+    let response = head.await.inspect_err(|error| warn!(key = %file, %holder, %error, "cannot check for blocks"));
+    BlockMap::from_headers(file, response.ok()?.headers())
+}
+
+/// Reacts to pins and to updates of split files, for as long as the node runs.
+pub(crate) async fn maintain(shared: Arc<Shared>) {
+    let (queue, all) = (Arc::<Watches>::default(), || About::Prefix(String::new()));
+    let (Some(_), Some(queued), Some(intents)) =
+        (&shared.context.provider, queue.join(all()), shared.lookup.intents.join(all()))
+    else {
+        return;
+    };
+    queue.all_changed();
+    tokio::join!(biased; follow_changes(&shared, &intents, &queue), complete_pinned(&shared, &queued));
+}
+
+/// Forgets replaced blocks, and adds files that may need their blocks to `queue`.
+async fn follow_changes(shared: &Shared, intents: &Watch, queue: &Watches) {
+    loop {
+        tokio::select! {
+            biased;
+            change = shared.routing.blocks.next_change() => match change {
+                FileChange::PinnedFileUpdated(file) => queue.changed(&file),
+                FileChange::Replaced(map) => forget_blocks(shared, &map).await,
+            },
+            news = intents.next() => match news {
+                News::Key(key) => queue.changed(&key),
+                News::Lost => queue.all_changed(),
+            },
+        }
+    }
+}
+
+async fn forget_blocks(shared: &Shared, map: &BlockMap) {
+    let file = &map.version().file;
+    let known: Vec<Key> = map.blocks().filter(|block| shared.lookup.index.contains(block)).collect();
+    if let Err(error) = forget::children(&shared.into(), file, &known).await {
+        warn!(key = %file, %error, "cannot forget the blocks of a replaced version");
+    }
+}
+
+/// Completes the pinned files that this node holds. All their holders do so, and share each fetch.
+async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
+    while !shared.disk.scanned.load(Ordering::Acquire) || shared.context.uptime() < shared.lookup.settled_at() {
+        sleep(STARTUP_POLL_INTERVAL).await;
+    }
+    let is_candidate = |key: &Key| {
+        let (lookup, policy) = (&shared.lookup, &shared.lookup.policy);
+        lookup.own_claim(key).is_some() && policy.pinned(key).is_some() && Block::parse(key).is_none()
+    };
+    let (mut failed, mut retry) = (BTreeSet::new(), Box::pin(sleep(RETRY_INTERVAL)));
+    loop {
+        let files = tokio::select! {
+            biased;
+            () = &mut retry, if !failed.is_empty() => Vec::from_iter(std::mem::take(&mut failed)),
+            news = queued.next() => match news {
+                News::Key(key) => vec![key],
+                News::Lost => {
+                    let parts = shared.as_ref().into();
+                    key_sets::find(&parts, Which::All, "", usize::MAX, is_candidate).await.unwrap_or_default()
+                }
+            },
+        };
+        for file in files {
+            if is_candidate(&file)
+                && let Err(error) = complete(shared, &file, &shared.context.name).await
+            {
+                warn!(key = %file, %error, "cannot fetch the blocks of a pinned file");
+                if matches!(error, RouteError::NotFound { .. }) {
+                    // The origin has another version.
+                    shared.ports.updater.note_refresh(file.clone(), Vec::new());
+                }
+                failed.insert(file);
+                retry.set(sleep(RETRY_INTERVAL));
+            }
+        }
+    }
+}

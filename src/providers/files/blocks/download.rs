@@ -1,0 +1,95 @@
+//! Decides what an update stores for an object: all of it, its stub, or one block.
+//!
+//! A new file is split if its origin announces ranges, which saves a round trip. If they turn out not to work, the node
+//! refreshes the file. A refresh tests them, and falls back to the whole file.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+
+use super::{late_range::into_body, stub};
+use crate::{
+    key::Key,
+    provider::{BLOCK_MAP, Block, BlockMap, BlockSource, Body, FileVersion, UpdateContext, UpdateError},
+    providers::files::{
+        config::BlockConfig,
+        content::{Content, Metadata, Representation},
+        manifest::Object,
+        setup::Files,
+    },
+};
+
+impl Files {
+    /// Starts the download of what is stored for `name`, or returns `None` if `held` is still current.
+    pub(in crate::providers::files) async fn download(
+        &self,
+        name: &Key,
+        held: Option<&Object>,
+        context: &UpdateContext,
+    ) -> Result<Option<Content>, UpdateError> {
+        match (Block::parse(name), held) {
+            (Some(_), Some(_)) => return Ok(None),
+            (Some(block), None) => return self.download_block(name, block).await.map(Some),
+            (None, _) => {}
+        }
+        let Some(mut content) = self.read_unless_current(name, held).await? else { return Ok(None) };
+        content.representation.headers.remove(BLOCK_MAP.as_str());
+        let size = content.metadata.size.filter(|_| content.representation.accepts_ranges);
+        let Some(version) = size.and_then(|size| FileVersion::new(name.clone(), size, &content.metadata.validator))
+        else {
+            return Ok(Some(content));
+        };
+        if let Some(map) = self.plan_split(&version).filter(|_| context.may_split())
+            && (held.is_none() || self.serves_ranges(&version).await?)
+        {
+            return Ok(Some(stub::replace_content(content, &map)));
+        }
+        Ok(Some(self.downloads.track(name, Block { range: 0..version.size, version }, content)))
+    }
+
+    async fn read_unless_current(&self, name: &Key, held: Option<&Object>) -> Result<Option<Content>, UpdateError> {
+        match (held, held.and_then(|held| stub::map_of(name, held))) {
+            (_, Some(map)) if self.serves_ranges(map.version()).await? => Ok(None),
+            (Some(whole), None) => self.source.read_if_changed(name, &whole.metadata()).await,
+            _ => self.source.read(name).await.map(Some),
+        }
+    }
+
+    async fn download_block(&self, key: &Key, block: Block) -> Result<Content, UpdateError> {
+        let Block { version, range } = &block;
+        let bytes = self.source.read_range(version, range.clone()).await?;
+        let metadata = Metadata { size: Some(range.end - range.start), modified: 0, validator: version.etag.clone() };
+        Ok(self.downloads.track(key, block, Content { metadata, representation: Representation::default(), bytes }))
+    }
+
+    /// Returns the map of a file that should be split. The objects of a prefix key stay whole, because they are
+    /// replicated together.
+    fn plan_split(&self, version: &FileVersion) -> Option<BlockMap> {
+        let block_bytes = self.blocks.block_bytes.max(BlockConfig::BLOCK_BYTES_MIN);
+        let is_large = version.size >= self.blocks.threshold_bytes? && version.size > block_bytes;
+        (is_large && !self.is_prefix(&version.file)).then(|| BlockMap::new(version.clone(), block_bytes))?
+    }
+
+    /// Returns whether the origin serves ranges of this version.
+    async fn serves_ranges(&self, version: &FileVersion) -> Result<bool, UpdateError> {
+        match self.source.read_range(version, 0..1).await {
+            Ok(_) => Ok(true),
+            Err(UpdateError::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[async_trait]
+impl BlockSource for Files {
+    async fn block_map(&self, file: &Key) -> Option<BlockMap> {
+        stub::map_of(file, self.cache.manifest(file).await.ok()??.objects.get("")?)
+    }
+
+    async fn read_uncached(&self, block: &Key, range: Range<u64>) -> Result<Body, UpdateError> {
+        self.check(block)?;
+        let block = Block::parse(block).ok_or(UpdateError::NotFound)?;
+        let range = block.range.start + range.start..block.range.start + range.end;
+        self.source.read_range(&block.version, range).await.map(into_body)
+    }
+}

@@ -1,0 +1,64 @@
+//! Requests a range from the origin if a running download is still far from it, such as the footer of a Parquet file.
+
+use futures::TryStreamExt;
+use headers::{HeaderMapExt, LastModified};
+use http::{HeaderMap, Method, Response, header, request::Parts};
+use http_body::Frame;
+use http_body_util::StreamBody;
+
+use crate::{
+    key::Key,
+    provider::{Block, Body, ServeError, body},
+    providers::{
+        files::setup::Files,
+        parts::{ByteStream, Validators, head_of},
+    },
+    util::body::GuardedBody,
+};
+
+impl Files {
+    /// Serves a late range of `name` from the origin, or returns `None` if the request should wait for the download.
+    pub(in crate::providers::files) async fn serve_late_range(
+        &self,
+        name: &Key,
+        request: &Parts,
+    ) -> Option<Response<Body>> {
+        request.headers.get(header::RANGE)?;
+        let download = self.downloads.find(name)?;
+        let Block { version, range: extent } = &download.extent;
+        let (mut headers, size) = (self.incoming_headers(name, request).await?, extent.end - extent.start);
+        let modified = headers.typed_get::<LastModified>().map(Into::into);
+        let (mut response, range) = head_of(request, Validators { size, etag: version.etag.parse().ok()?, modified });
+        let range = range.filter(|range| download.should_overtake(range.start))?;
+        let permit = self.downloads.try_acquire()?;
+        let bytes = self.source.read_range(version, extent.start + range.start..extent.start + range.end).await;
+        let bytes = bytes.inspect_err(|error| {
+            tracing::debug!(%name, %error, "cannot read a range ahead of the download");
+            download.record_failed_range();
+        });
+        *response.body_mut() = body(GuardedBody::new(into_body(bytes.ok()?), permit));
+        headers.extend(std::mem::take(response.headers_mut()));
+        *response.headers_mut() = headers;
+        Some(response)
+    }
+
+    /// Responds from what the running download of `name` has received.
+    pub(in crate::providers::files) async fn respond_incoming(
+        &self,
+        name: &Key,
+        request: &Parts,
+    ) -> Result<Option<Response<Body>>, ServeError> {
+        Ok(self.incoming.respond(name, request, &self.cache.store.durable).await?)
+    }
+
+    /// Returns the headers with which the object that is being downloaded will be served.
+    async fn incoming_headers(&self, name: &Key, request: &Parts) -> Option<HeaderMap> {
+        let mut head = request.clone();
+        (head.method, head.headers) = (Method::HEAD, HeaderMap::new());
+        Some(self.respond_incoming(name, &head).await.ok()??.into_parts().0.headers)
+    }
+}
+
+pub(super) fn into_body(bytes: ByteStream<'static>) -> Body {
+    body(StreamBody::new(bytes.map_ok(Frame::data)))
+}

@@ -1,0 +1,16 @@
+//! Large files and their ranges.
+//!
+//! The store knows nothing about blocks. To it, a block is an ordinary object, and so is the *stub* of a split file: an
+//! object with the file's headers, whose content is its [`BlockMap`](crate::provider::BlockMap).
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `download` | what an update stores: a whole file, a stub or a block |
+//! | `stub` | writing stubs, and responding from them |
+//! | `late_range` | ranges that a running download has not reached |
+
+mod download;
+mod late_range;
+mod stub;
+
+pub(super) use self::stub::resolve_stub;

@@ -1,0 +1,66 @@
+//! Reads a byte range of exactly one version of a file.
+//!
+//! Servers may ignore `If-Match` or `Range`, so each response is checked as well.
+
+use std::ops::Range;
+
+use futures::FutureExt;
+use headers::{ContentRange, HeaderMapExt};
+use http::{Method, StatusCode, header};
+
+use super::{
+    Source,
+    web::{Web, content_of, header_value},
+};
+use crate::{
+    provider::{FileVersion, UpdateError},
+    providers::{
+        origin_error::OriginError,
+        parts::{ByteStream, resumable},
+    },
+};
+
+type Opened = Result<ByteStream<'static>, UpdateError>;
+
+impl Source {
+    /// Streams a range that is not empty, and resumes it after an interruption.
+    ///
+    /// # Errors
+    /// [`UpdateError::NotFound`] if the origin has another version or none, or does not serve this range.
+    pub(in crate::providers::files) async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
+        let bytes = self.request_range(version, range.clone()).await?;
+        let (source, version, name) = (self.clone(), version.clone(), version.file.to_string());
+        let rest = move |offset| {
+            let (source, version, rest) = (source.clone(), version.clone(), range.start + offset..range.end);
+            async move { source.request_range(&version, rest).await }.boxed()
+        };
+        Ok(resumable(name, bytes, rest))
+    }
+
+    async fn request_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
+        match self {
+            Self::Web(web) if !range.is_empty() => web.read_range(version, range).await,
+            Self::Store(store) if !range.is_empty() => store.read_range(version, range).await,
+            _ => Err(UpdateError::NotFound),
+        }
+    }
+}
+
+impl Web {
+    async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
+        let (etag, bytes) = (header_value(&version.etag)?, format!("bytes={}-{}", range.start, range.end - 1));
+        let conditions = vec![(header::IF_MATCH, etag.clone()), (header::RANGE, header_value(&bytes)?)];
+        let (url, response) = self.send(Method::GET, &version.file, conditions).await?;
+        let headers = response.headers();
+        let is_requested = headers.get(header::ETAG) == Some(&etag)
+            && headers.typed_get::<ContentRange>() == ContentRange::bytes(range, version.size).ok();
+        match response.status() {
+            StatusCode::PARTIAL_CONTENT if is_requested => Ok(content_of(url, response).bytes),
+            StatusCode::OK
+            | StatusCode::PARTIAL_CONTENT
+            | StatusCode::PRECONDITION_FAILED
+            | StatusCode::RANGE_NOT_SATISFIABLE => Err(UpdateError::NotFound),
+            status => Err(OriginError::from_response(&url, status, headers).into()),
+        }
+    }
+}

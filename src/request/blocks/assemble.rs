@@ -1,0 +1,68 @@
+//! Replaces the block map in a response with the content that it describes.
+
+use std::sync::Arc;
+
+use headers::{ContentLength, ContentRange, HeaderMapExt};
+use http::{Request, Response, request::Parts};
+
+use super::reader::Reader;
+use crate::{
+    key::Key,
+    provider::{self, BLOCK_MAP, BlockMap, Body},
+    request::{
+        early_response::send,
+        fetch_on_miss::RETRY,
+        route::Router,
+        served_by::{Found, ServedBy},
+    },
+    route_error::RouteError,
+    runtime::Shared,
+};
+
+/// How often a request starts over while the new version of its file reaches the holders.
+const RESTARTS_MAX: u32 = 5;
+
+/// Returns whether `response` has a block map in place of its body.
+pub(crate) fn needs_assembly(response: &Response<Body>) -> bool {
+    response.headers().contains_key(BLOCK_MAP)
+}
+
+/// Gives `response` its body. It waits for the first block, so that an early failure keeps its status, and so that
+/// `request` can start over if the map is outdated.
+pub(crate) async fn assemble(
+    shared: &Arc<Shared>,
+    file: &Key,
+    request: Parts,
+    mut response: Response<Body>,
+) -> Result<Response<Body>, RouteError> {
+    let mut restarts = 0;
+    while let Some(map) = BlockMap::from_headers(file, response.headers()) {
+        match with_body(shared, map, response).await {
+            Err(RouteError::NotFound { .. }) if restarts < RESTARTS_MAX => tokio::time::sleep(RETRY * restarts).await,
+            result => return result,
+        }
+        restarts += 1;
+        let request = Request::from_parts(request.clone(), provider::empty());
+        response = send(shared, file, Router::new(shared.clone(), file.clone(), request).await?).await?;
+    }
+    Ok(response)
+}
+
+async fn with_body(
+    shared: &Arc<Shared>,
+    map: BlockMap,
+    response: Response<Body>,
+) -> Result<Response<Body>, RouteError> {
+    let (mut head, _) = response.into_parts();
+    let requested = head.headers.typed_get::<ContentRange>().and_then(|range| range.bytes_range());
+    let range = requested.map_or(0..map.version().size, |(first, last)| first..last.saturating_add(1));
+    head.headers.remove(BLOCK_MAP);
+    head.headers.typed_insert(ContentLength(range.end - range.start));
+    if let Some(served_by) = head.extensions.get_mut::<ServedBy>()
+        && served_by.found != Found::Old
+        && map.segments(range.clone()).any(|segment| shared.lookup.ready_holders(&segment.block).is_empty())
+    {
+        served_by.found = Found::Fetched;
+    }
+    Ok(Response::from_parts(head, Reader::start(shared.clone(), map, range).await?))
+}

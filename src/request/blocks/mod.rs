@@ -1,0 +1,29 @@
+//! Assembles the response for a file that is kept in [blocks](crate::provider::BlockMap).
+//!
+//! ```text
+//!   entry node                 holder of the file      leaders and holders of its blocks     origin
+//!    |-- GET file -------------------->|                             |                          |
+//!    |<-- headers and block map -------|                             |                          |
+//!    |-- Ensure the next few blocks -------------------------------->|-- Range, If-Match ------>|
+//!    |-- GET one block after the other ----------------------------->|                          |
+//! ```
+//!
+//! Each block request is routed like any other, so it has single flight, failover and resumption. Prefetched blocks go
+//! to their owners' disks, so a download buffers no more than two ordinary responses.
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `assemble` | the response, and starting over if the origin has a new version |
+//! | `reader` | its body: order, read-ahead and retries |
+//! | `segment` | one part of the body, from the cluster or the origin |
+//! | `admission` | whether a file is cached at all |
+
+mod admission;
+mod assemble;
+mod reader;
+mod segment;
+
+pub(crate) use self::{
+    admission::fits_in_cache,
+    assemble::{assemble, needs_assembly},
+};

@@ -1,0 +1,169 @@
+//! Streams a range of a split file, one segment after the other.
+//!
+//! All block keys come from one map, so versions cannot mix. A body that cannot continue fails; it never ends early.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::stream;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use sha2::{Digest, Sha256};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument, info, warn};
+
+use super::{
+    admission::fits_in_cache,
+    segment::{self, Preference},
+};
+use crate::{
+    provider::{self, AtLeast, BlockMap, Body, BodyError, Segment},
+    request::fetch_missing::renew,
+    route_error::RouteError,
+    runtime::Shared,
+};
+
+/// The blocks that are fetched in parallel for one download, including the one that it reads.
+const PREFETCH_BLOCKS: usize = 8;
+/// The next segment is requested when this much of the current one is left, which hides a round trip.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+/// A cold range up to this size does not wait for an updater.
+const SMALL_RANGE_BYTES: u64 = 256 << 10;
+/// The number of retries without progress, and the initial backoff, which doubles each time.
+const RETRIES_MAX: u32 = 4;
+const BACKOFF: Duration = Duration::from_millis(250);
+
+/// The state of one response body.
+pub(super) struct Reader {
+    shared: Arc<Shared>,
+    map: BlockMap,
+    fits_in_cache: bool,
+    /// The bytes of the file that are still to be sent.
+    rest: Range<u64>,
+    /// The current segment, and the offset in the file at which it ends.
+    body: Body,
+    body_end: u64,
+    /// The request for the segment at `body_end`.
+    next: Option<AbortOnDropHandle<Result<Body, RouteError>>>,
+}
+
+impl Reader {
+    /// Returns the body for `range` once its first segment is available.
+    ///
+    /// # Errors
+    /// [`RouteError::NotFound`] if the origin no longer has this version. The file has then been refreshed.
+    pub(super) async fn start(shared: Arc<Shared>, map: BlockMap, range: Range<u64>) -> Result<Body, RouteError> {
+        let (fits_in_cache, body, body_end) = (fits_in_cache(&shared, &map), provider::empty(), range.start);
+        let is_small = range.end - range.start <= SMALL_RANGE_BYTES;
+        let mut reader = Self { shared, map, fits_in_cache, rest: range, body, body_end, next: None };
+        let starts_late = reader.segment_at(body_end).is_some_and(|first| first.range.start > SMALL_RANGE_BYTES);
+        reader.open(if is_small || starts_late { Preference::Origin } else { reader.preference() }).await?;
+        let frames = stream::try_unfold(reader, |mut reader| async move {
+            let chunk = reader.next_chunk().await.inspect_err(|error| {
+                warn!(key = %reader.map.version().file, offset = reader.rest.start, %error, "aborting a download");
+            })?;
+            Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), reader)))
+        });
+        Ok(provider::body(StreamBody::new(frames)))
+    }
+
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, BodyError> {
+        let mut retries = 0;
+        while !self.rest.is_empty() {
+            let error = if self.rest.start < self.body_end {
+                match self.read().await {
+                    Ok(chunk) => return Ok(Some(chunk)),
+                    Err(error) => error,
+                }
+            } else {
+                match Box::pin(self.open(self.preference())).await {
+                    Ok(()) => continue,
+                    Err(RouteError::NotFound { .. }) => {
+                        return Err(BodyError::new("the origin changed or deleted the file during the download"));
+                    }
+                    Err(error) => BodyError::new(error),
+                }
+            };
+            if retries == RETRIES_MAX {
+                return Err(error);
+            }
+            info!(key = %self.map.version().file, offset = self.rest.start, %error, "cannot read a block; retrying");
+            (self.body, self.body_end, self.next) = (provider::empty(), self.rest.start, None);
+            tokio::time::sleep(BACKOFF * 2u32.pow(retries)).await;
+            retries += 1;
+        }
+        Ok(None)
+    }
+
+    /// Reads from the current segment, and requests the next one near its end.
+    async fn read(&mut self) -> Result<Bytes, BodyError> {
+        let left = self.body_end - self.rest.start;
+        if left <= READ_AHEAD_BYTES
+            && self.next.is_none()
+            && let Some(next) = self.segment_at(self.body_end)
+        {
+            let opening = segment::open(self.shared.clone(), next, self.preference());
+            self.next = Some(AbortOnDropHandle::new(tokio::spawn(opening.in_current_span())));
+        }
+        let frame = self.body.frame().await.ok_or_else(|| BodyError::new("a block is shorter than expected"))??;
+        let chunk = frame.into_data().unwrap_or_default();
+        if chunk.len() as u64 > left {
+            return Err(BodyError::new("a block is longer than expected"));
+        }
+        self.rest.start += chunk.len() as u64;
+        Ok(chunk)
+    }
+
+    /// Opens the segment at the current position, and moves the prefetch window there.
+    async fn open(&mut self, preference: Preference) -> Result<(), RouteError> {
+        let outside = || RouteError::Request("its range is outside of the file".into());
+        let segment = self.segment_at(self.rest.start).ok_or_else(outside)?;
+        if self.preference() == Preference::Cluster {
+            let window = self.map.segments(self.rest.clone()).take(PREFETCH_BLOCKS);
+            window.for_each(|ahead| segment::prefetch(&self.shared, ahead.block));
+        }
+        let end = self.rest.start + segment.bytes();
+        let opened = if let Some(next) = self.next.take()
+            && let Ok(opened) = next.await
+        {
+            opened
+        } else {
+            segment::open(self.shared.clone(), segment, preference).await
+        };
+        if matches!(opened, Err(RouteError::NotFound { .. })) {
+            refresh(&self.shared, &self.map).await?;
+        }
+        self.body = opened.map_err(|error| for_file(error, &self.map))?;
+        self.body_end = end;
+        Ok(())
+    }
+
+    fn segment_at(&self, offset: u64) -> Option<Segment> {
+        self.map.segments(offset..self.rest.end).next()
+    }
+
+    /// Bypasses the cache while all nodes are full, instead of waiting for an eviction.
+    fn preference(&self) -> Preference {
+        let has_space = self.fits_in_cache && self.shared.lookup.view.load().accepting().next().is_some();
+        if has_space { Preference::Cluster } else { Preference::Origin }
+    }
+}
+
+/// Makes the error of a block name its file, which is the key that the client knows.
+fn for_file(mut error: RouteError, map: &BlockMap) -> RouteError {
+    use RouteError::{Failed, Forbidden, NotFound, Pending};
+    if let Failed { key, .. } | Forbidden { key, .. } | NotFound { key } | Pending { key, .. } = &mut error {
+        key.clone_from(&map.version().file);
+    }
+    error
+}
+
+/// Refreshes the file of an outdated map. As a search for a missing part that is named after the map, the refresh is shared
+/// by all downloads and rate-limited.
+async fn refresh(shared: &Arc<Shared>, outdated: &BlockMap) -> Result<(), RouteError> {
+    let (file, part) = (&outdated.version().file, AtLeast::Part(hex::encode(Sha256::digest(outdated.to_string()))));
+    let holders = shared.lookup.holders_by_preference(file);
+    Box::pin(renew(shared, file, &part, holders, shared.context.config.request_patience)).await?;
+    shared.lookup.index.count_change(file);
+    Ok(())
+}

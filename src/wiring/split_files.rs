@@ -1,0 +1,43 @@
+//! Serves split files to peers that cannot use a block map: observers, and members of earlier releases.
+
+use std::sync::Arc;
+
+use http::{Request, Response};
+use tracing::debug;
+
+use crate::{
+    key::{Key, NodeName},
+    net::wire::{Purpose, Rejection},
+    provider::Body,
+    request::blocks::{assemble, needs_assembly},
+    runtime::Shared,
+};
+
+/// When the peer may retry after the first block was unavailable.
+const RETRY_AFTER_MS: u32 = 1_000;
+
+/// Calls `serve`, and makes sure that such a peer never takes a block map for the file.
+pub(super) async fn adapt_to_peer<F: Future<Output = Result<Response<Body>, Rejection>>>(
+    shared: &Arc<Shared>,
+    peer: &NodeName,
+    key: &Key,
+    purpose: &Purpose,
+    request: Request<Body>,
+    serve: impl FnOnce(Request<Body>) -> F,
+) -> Result<Response<Body>, Rejection> {
+    let is_upgraded = shared.lookup.view.load().member(peer).is_some_and(|member| member.is_upgraded);
+    let provider = shared.context.provider.as_ref().filter(|_| !is_upgraded);
+    let Some(source) = provider.and_then(|provider| provider.block_source(key)) else { return serve(request).await };
+    if matches!(purpose, Purpose::Export) && source.block_map(key).await.is_some() {
+        return Err(Rejection::Failed(format!("{key} is stored in blocks; upgrade {peer} to copy it")));
+    }
+    let (parts, body) = request.into_parts();
+    let response = serve(Request::from_parts(parts.clone(), body)).await?;
+    if !needs_assembly(&response) {
+        return Ok(response);
+    }
+    Box::pin(assemble(shared, key, parts, response)).await.map_err(|error| {
+        debug!(%key, %peer, %error, "cannot assemble a file for a peer");
+        Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
+    })
+}
