@@ -6,6 +6,7 @@
 //! | file | what it shows |
 //! | --- | --- |
 //! | `alerts` | each alert fires when it should, in a real Prometheus, and ends |
+//! | `blocks` | large files in blocks, and cold ranges |
 //! | `git` | clones and fetches of every kind, through any node; origins that are slow, down, or lack a repository |
 //! | `deployment` | the Kubernetes manifest and the systemd unit |
 //! | `doctor` | what is wrong, and what to do |
@@ -46,6 +47,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
 pub(crate) mod alerts;
+mod blocks;
 mod credentials;
 mod damage;
 mod death;
