@@ -6,6 +6,7 @@
 //! | a size | a file from another node | HAProxy, which picks one of three TLS ports of nginx by the URL |
 //! | `SIZE-distinct` | the same two rows for some 400 files, where no response can be reused | the same |
 //! | `validation` | `git ls-remote` with its check, and the origin's load under 200 concurrent listings | the origin, 50 ms away |
+//! | `blocks` | a cold large file, and its last 64 KiB | the origin, at 10 MiB/s per connection |
 //! | `herd` | 64 clients request one cold file at all three nodes | the same, with `proxy_cache_lock on` |
 //! | `clone` | `git clone` from a node with the repository | nginx, fcgiwrap and git's own `http-backend` |
 //! | `crowd` | a clone while another client makes 500 | the same without the other client |
@@ -21,6 +22,7 @@
 
 #![allow(clippy::disallowed_methods, missing_docs, reason = "benchmarks measure real time")]
 
+mod blocks;
 mod client;
 mod clones;
 mod cluster;
@@ -42,7 +44,7 @@ use crate::files::Workload::{Distinct, Repeated};
 /// Starts both sides, prints their rows, and stops them.
 type Measure = fn(&Options);
 
-const ROWS: [(&str, Measure); 10] = [
+const ROWS: [(&str, Measure); 11] = [
     ("4KiB", |options| files::measure("4KiB", 4 << 10, Repeated, options)),
     ("64KiB", |options| files::measure("64KiB", 64 << 10, Repeated, options)),
     ("1MiB", |options| files::measure("1MiB", 1 << 20, Repeated, options)),
@@ -50,6 +52,7 @@ const ROWS: [(&str, Measure); 10] = [
     ("4KiB-distinct", |options| files::measure("4KiB-distinct", 4 << 10, Distinct, options)),
     ("64KiB-distinct", |options| files::measure("64KiB-distinct", 64 << 10, Distinct, options)),
     ("validation", validation::measure),
+    ("blocks", blocks::measure),
     ("herd", herd::measure),
     ("clone", clones::measure),
     ("crowd", crowd::measure),
