@@ -25,7 +25,7 @@ pub struct Profile {
     pub initial_rtt: Duration,
     /// The delay before a request is hedged to a second holder.
     pub hedge_after: Duration,
-    /// Largest UDP payload that a connection probes for, in bytes.
+    /// Largest UDP payload that a connection probes for, in bytes. At most 6,500 are used.
     pub mtu_max: u16,
 }
 

@@ -23,7 +23,7 @@ use super::{
     no_socket::NoSocket,
     peer_service::PeerService,
     slot::ConnectionState,
-    transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, transport},
+    transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
     wire::{HelloRefusal, REVISION, REVISION_OLDEST},
 };
 use crate::{
@@ -147,6 +147,8 @@ impl Net {
         let mut seed = [0; 32];
         rand::Rng::fill_bytes(&mut crate::world::rng(world), &mut seed);
         config.rng_seed(Some(seed)).min_reset_interval(RESET_INTERVAL);
+        // Peers probe no further than this, whatever the path allows.
+        config.max_udp_payload_size(payload_max(profile)).map_err(std::io::Error::other)?;
         // quinn's other identifiers carry a mark of the running endpoint: it would not reset connections from before a restart.
         config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
         let insecure = world.insecure_sessions(&name);

@@ -31,6 +31,12 @@ const PEER_GOSSIP_STREAMS_MAX: u32 = 128;
 /// bytes that it never reads.
 const SEND_WINDOW_BYTES: u64 = 32 << 20;
 
+/// Returns the largest UDP payload to send or accept. QUIC requires 1,200 bytes. quinn passes up to ten packets to the kernel
+/// at once, and such a batch is dropped if it exceeds the 65,507 bytes of a datagram.
+pub(super) fn payload_max(profile: &Profile) -> u16 {
+    profile.mtu_max.clamp(1_200, 6_500)
+}
+
 /// The settings of every connection.
 pub(super) fn transport(profile: &Profile, limits: &Limits) -> TransportConfig {
     let stream_window = limits.stream_window_bytes as u64;
@@ -39,7 +45,7 @@ pub(super) fn transport(profile: &Profile, limits: &Limits) -> TransportConfig {
     let connection_window = u64::from(PEER_STREAMS_MAX) * stream_window;
     let bytes = |bytes| VarInt::from_u64(bytes).unwrap_or(VarInt::MAX);
     let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(profile.mtu_max);
+    mtu.upper_bound(payload_max(profile));
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(PEER_STREAMS_MAX))

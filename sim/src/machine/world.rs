@@ -107,6 +107,8 @@ impl World for SimWorld {
     }
 
     fn adjust_transport(&self, transport: &mut quinn::TransportConfig) {
+        // Without jumbo frames, so that small values span several packets.
+        transport.mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default().upper_bound(1_472).clone()));
         if self.is_lean {
             transport.max_concurrent_bidi_streams(LEAN_STREAMS.into()).max_concurrent_uni_streams(LEAN_STREAMS.into());
         }
