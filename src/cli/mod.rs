@@ -60,6 +60,7 @@ mod settings;
 mod setup;
 mod signals;
 mod status;
+mod store_options;
 mod stream;
 mod table;
 mod top;

@@ -19,7 +19,10 @@ use datad_gossip::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{block_options::BlockOptions, failure::Failure, git_options::MirrorOptions, limits, secret};
+use super::{
+    block_options::BlockOptions, failure::Failure, git_options::MirrorOptions, limits, secret,
+    store_options::StoreOptions,
+};
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Data (--git, --files, both, or --exec)")]
@@ -56,6 +59,9 @@ pub(crate) struct ProviderOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) blocks: BlockOptions,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) store: StoreOptions,
     /// With --git: how to handle pushes, LFS uploads and LFS locks [default: redirect]
     #[arg(long, env = "DATAD_GIT_PUSH", value_name = "MODE")]
     pub(crate) git_push: Option<PushMode>,
@@ -149,6 +155,7 @@ pub(crate) struct Upstream {
     private: bool,
     push: PushPolicy,
     blocks: BlockConfig,
+    store: StoreOptions,
     mirrors: MirrorOptions,
     /// `None`: depends on the allow list.
     symlinks: Option<Symlinks>,
@@ -245,6 +252,7 @@ impl ProviderOptions {
             private: self.private_origins.unwrap_or_default(),
             push,
             blocks: self.blocks.config()?,
+            store: self.store,
             mirrors: self.mirrors.clone(),
             symlinks,
         })
@@ -342,6 +350,7 @@ pub(crate) fn open(
             config.private_origins = upstream.private;
             (config.allow, config.key_depth, config.except) = (allow, key_depth, except);
             let files = Files::open(config).context("cannot serve files")?.with_blocks(upstream.blocks);
+            let files = upstream.store.apply(files);
             Ok(Arc::new(match upstream.symlinks {
                 Some(symlinks) => files.with_symlinks(symlinks),
                 None => files,
@@ -422,6 +431,7 @@ mod tests {
                 "git_max_age = '1s'\ngit_stale = 'refuse'\ngit_exclude_refs = ['refs/a']\ngit_fetch_by_id = false",
             )
             .unwrap(),
+            store: toml::from_str("files_memory_bytes = 1\nfiles_commit_wait = '1s'").unwrap(),
             origin_ca: Some("ca.pem".into()),
             private_origins: Some(true),
             origin_credentials: Some("host user password".into()),

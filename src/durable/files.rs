@@ -17,6 +17,14 @@ use super::system::{FileSystem, OpenAs, OpenFile, Os};
 /// Extra buffer space for reading past a file's reported length.
 const READ_BEYOND: usize = 1 << 10;
 
+/// From this number of files on, one sync of their file system is cheaper than one for each.
+const BULK_SYNC_FILES_MIN: usize = 128;
+
+/// Treats a missing file as success.
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Runs `work` on the blocking pool. Dropping the future does not cancel it.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -29,6 +37,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 pub(crate) struct Durable {
     system: Arc<dyn FileSystem>,
     pub(super) counts: Arc<Counts>,
+    /// Whether lookups may start on the calling thread.
+    pub(super) is_local: bool,
 }
 
 /// Counters of successful writes.
@@ -72,7 +82,12 @@ impl Default for Durable {
 impl Durable {
     /// Creates a handle for the given file system.
     pub(crate) fn on(system: Arc<dyn FileSystem>) -> Self {
-        Self { system, counts: Arc::default() }
+        Self { system, counts: Arc::default(), is_local: false }
+    }
+
+    /// Declares that the handle is used only below `root`, which makes lookups faster on a local file system.
+    pub(crate) fn below(self, root: &Path) -> Self {
+        Self { is_local: self.system.is_local(root), ..self }
     }
 
     #[cfg(test)]
@@ -163,6 +178,17 @@ impl Durable {
         Ok(())
     }
 
+    /// Like [`Self::append`], but without syncing.
+    ///
+    /// # Errors
+    /// Part of `bytes` may have been written.
+    pub(crate) fn append_unsynced(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.system.open(path, OpenAs::Log)?;
+        let length = file.length()? + bytes.len() as u64;
+        write_all(&*file, bytes)?;
+        check_length(&*file, length)
+    }
+
     /// Writes a file that has no readers yet. Its name is durable once its folder is synced.
     ///
     /// # Errors
@@ -209,6 +235,20 @@ impl Durable {
         self.system.open(path, OpenAs::Present)?.sync()
     }
 
+    /// Syncs those of `paths` that exist. All must be on the file system of `root`.
+    ///
+    /// # Errors
+    /// As [`Self::sync`].
+    pub(crate) fn sync_many(&self, root: &Path, paths: &[&Path]) -> io::Result<()> {
+        if self.is_local && paths.len() >= BULK_SYNC_FILES_MIN {
+            match self.system.sync_file_system(root) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+                synced => return ignore_missing(synced),
+            }
+        }
+        paths.iter().try_for_each(|path| ignore_missing(self.sync(path)))
+    }
+
     /// Syncs a folder recursively.
     ///
     /// # Errors
@@ -253,6 +293,10 @@ impl Durable {
 /// Syncs a file and checks its length.
 pub(super) fn finish(file: &dyn OpenFile, length: u64) -> io::Result<()> {
     file.sync()?;
+    check_length(file, length)
+}
+
+fn check_length(file: &dyn OpenFile, length: u64) -> io::Result<()> {
     let found = file.length()?;
     if found == length { Ok(()) } else { Err(length_mismatch(found, length)) }
 }

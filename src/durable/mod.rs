@@ -17,8 +17,10 @@
 //! | `files` | whole files: read, replace, append, rename, sync |
 //! | `stream` | streaming writes |
 //! | `reader` | chunked reads |
+//! | `lookup` | reads that skip the blocking pool |
 
 mod files;
+mod lookup;
 mod reader;
 mod stream;
 mod system;
@@ -26,6 +28,8 @@ mod system;
 pub(crate) mod testing;
 
 pub use self::system::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
+#[cfg(feature = "files")]
+pub(crate) use self::{files::ignore_missing, lookup::Reads};
 pub(crate) use self::{
     files::{Durable, blocking},
     reader::{FileReader, PIECE_BYTES},

@@ -18,7 +18,9 @@ pub(crate) const PIECE_BYTES: u64 = 128 << 10;
 pub(crate) struct FileReader {
     pub(super) durable: Durable,
     pub(super) file: Arc<dyn OpenFile>,
-    /// The file's size when it was opened.
+    /// Where position 0 is in the file.
+    pub(super) offset: u64,
+    /// The readable size when the file was opened.
     pub(crate) length: u64,
 }
 
@@ -30,31 +32,23 @@ impl Durable {
             Ok((file.length()?, file))
         });
         let (length, file) = opened.await?;
-        Ok(FileReader { durable: self.clone(), file, length })
+        Ok(FileReader { durable: self.clone(), file, offset: 0, length })
     }
 }
 
 impl FileReader {
+    /// Returns a reader for `length` bytes from `offset` on, or as many of them as exist.
+    pub(crate) fn slice(self, offset: u64, length: u64) -> Self {
+        Self { offset: self.offset + offset, length: length.min(self.length.saturating_sub(offset)), ..self }
+    }
+
     /// Reads the first chunk of `range`.
     ///
     /// # Errors
     /// An I/O error, or the file is too short.
     pub(crate) async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let (file, length) = (self.file.clone(), (range.end - range.start).min(PIECE_BYTES));
-        let read = self.durable.run(move |_| {
-            let mut bytes = vec![0; usize::try_from(length).expect("a piece fits into memory")];
-            let mut filled = 0;
-            while filled < bytes.len() {
-                match file.read(range.start + filled as u64, &mut bytes[filled..]) {
-                    Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(read) => filled += read,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(Bytes::from(bytes))
-        });
-        read.await
+        let (file, end) = (self.clone(), range.end.min(range.start + PIECE_BYTES));
+        self.durable.lookup(move |reads| reads.read(&file, range.start..end).map(Bytes::from)).await
     }
 
     /// Streams `range` in chunks. Yields an error if the file is too short.

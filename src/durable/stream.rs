@@ -52,7 +52,7 @@ impl Durable {
         });
         let (written, read) = opened.await?;
         let stream = FileStream { file: Some(written), ..self.stream(path) };
-        Ok((stream, FileReader { durable: self.clone(), file: read, length: 0 }))
+        Ok((stream, FileReader { durable: self.clone(), file: read, offset: 0, length: 0 }))
     }
 }
 

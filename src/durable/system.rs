@@ -94,6 +94,28 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The path does not exist.
     fn space(&self, path: &Path) -> io::Result<Space>;
+
+    /// Returns whether `path` is on a local file system that supports [`open_cached`](FileSystem::open_cached) and
+    /// [`OpenFile::read_cached`]. Those, and [`OpenFile::length`], are then also called outside [`run`](FileSystem::run).
+    fn is_local(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Opens a file for reading without waiting for the disk.
+    ///
+    /// # Errors
+    /// `NotFound`, or `WouldBlock` if that is not possible.
+    fn open_cached(&self, _path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    /// Makes everything on the local file system of `path` durable.
+    ///
+    /// # Errors
+    /// `Unsupported`, or the state on disk is unknown.
+    fn sync_file_system(&self, _path: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// How a file is opened.
@@ -120,6 +142,14 @@ pub trait OpenFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// An I/O error.
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
+
+    /// Like [`read`](OpenFile::read), without waiting for the disk.
+    ///
+    /// # Errors
+    /// `WouldBlock` if that is not possible.
+    fn read_cached(&self, _at: u64, _buffer: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
 
     /// Makes a file's content or a folder's entries durable.
     ///
@@ -261,6 +291,34 @@ impl FileSystem for Os {
             files_free: f_favail,
         })
     }
+
+    /// `open_cached` needs Linux 5.12. That implies a `syncfs` that reports errors, which came with 5.8.
+    #[cfg(target_os = "linux")]
+    fn is_local(&self, path: &Path) -> bool {
+        /// ext4, XFS, Btrfs, F2FS and overlayfs. On a network file system, even a cached path may wait for the server.
+        const LOCAL: [u32; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x794c_7630];
+        let is_listed = rustix::fs::statfs(path).is_ok_and(|found| LOCAL.contains(&(found.f_type as u32)));
+        is_listed && self.open_cached(path).is_ok()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_cached(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        match openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED) {
+            Ok(file) => Ok(Arc::new(File::from(file))),
+            Err(rustix::io::Errno::NOENT) => Err(io::ErrorKind::NotFound.into()),
+            Err(_) => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn sync_file_system(&self, path: &Path) -> io::Result<()> {
+        let folder = File::open(path)?;
+        rustix::fs::syncfs(&folder)?;
+        // Flush the device once more: ext4 without a journal writes some metadata after the flush of `syncfs`.
+        folder.sync_all()
+    }
 }
 
 impl OpenFile for File {
@@ -271,6 +329,14 @@ impl OpenFile for File {
 
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.read_at(buffer, at)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let read =
+            rustix::io::preadv2(self, &mut [io::IoSliceMut::new(buffer)], at, rustix::io::ReadWriteFlags::NOWAIT);
+        // A blocking read reports real errors.
+        read.map_err(|_| io::ErrorKind::WouldBlock.into())
     }
 
     fn sync(&self) -> io::Result<()> {

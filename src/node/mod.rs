@@ -20,6 +20,7 @@ use crate::{
     key::NodeName,
     key_actors::{Home, Hosting},
     operations::drain,
+    operations::storage_upgrade::upgrade_storage,
     runtime::lifecycle::ActorKind,
     wiring::{Running, StopReason},
 };
@@ -49,6 +50,7 @@ impl Node {
         if let Some(provider) = &node.running.shared.context.provider {
             let client = node.client();
             provider.follow_ownership(&|prefix| client.ownership(prefix).unwrap_or_else(|| stream::empty().boxed()));
+            node.running.shared.context.spawn(upgrade_storage(node.running.shared.clone()));
         }
         node
     }

@@ -32,6 +32,7 @@ pub(crate) mod pull;
 pub(crate) mod scan;
 pub(crate) mod scrub;
 pub(crate) mod sole_copies;
+pub(crate) mod storage_upgrade;
 pub(crate) mod update;
 pub(crate) mod vouch;
 pub(crate) mod watch;

@@ -55,6 +55,7 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::FRESH,
     messages::{ToHandler, path_of, refusal, replies},
+    miss_policy::VERIFIED,
     update::Progress,
     version::AskedAt,
 };
@@ -84,7 +85,8 @@ use crate::key::{Key, KeyError};
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
-///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership)
+///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership),
+///   [`upgrade_storage`](Self::upgrade_storage)
 /// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics)
 ///
 /// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
@@ -403,6 +405,16 @@ pub trait Provider: Send + Sync + 'static {
     /// index. The default does nothing.
     fn follow_ownership(&self, watch: WatchOwnership<'_>) {
         let _ = watch;
+    }
+
+    /// Converts stored data to a format that earlier releases cannot read. The node calls this in the background after each
+    /// start, once it has registered its keys and all members are upgraded. Keys must stay available meanwhile, and the
+    /// future may be dropped. The default does nothing.
+    ///
+    /// # Errors
+    /// The conversion is incomplete. The node tries again later.
+    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
+        Ok(())
     }
 
     // Monitoring

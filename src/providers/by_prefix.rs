@@ -170,6 +170,14 @@ impl Provider for ByPrefix {
         self.of(key).remove(key).await
     }
 
+    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
+        let mut outcome = self.others.upgrade_storage().await;
+        for (_, provider) in &self.parts {
+            outcome = outcome.and(provider.upgrade_storage().await);
+        }
+        outcome
+    }
+
     fn follow_ownership(&self, watch: WatchOwnership<'_>) {
         for (prefix, provider) in &self.parts {
             provider.follow_ownership(&|below| watch(if below.starts_with(prefix) { below } else { prefix }));

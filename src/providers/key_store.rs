@@ -11,7 +11,9 @@
 //! spread over many directories.
 
 use std::{
+    ffi::OsStr,
     io,
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, UNIX_EPOCH},
@@ -53,12 +55,12 @@ pub(crate) struct KeyStore {
 }
 
 impl KeyStore {
-    /// Opens or creates the directory and deletes what a crash left behind. Blocks.
+    #[cfg(test)]
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         Self::open_on(root, Durable::default())
     }
 
-    /// Opens the directory on the file system of `durable`.
+    /// Opens or creates the directory, and deletes what a crash left behind. Blocks.
     #[expect(clippy::disallowed_methods, reason = "staging directories need names that differ between runs")]
     pub(crate) fn open_on(root: &Path, durable: Durable) -> io::Result<Self> {
         for name in ["tmp", "trash"] {
@@ -68,6 +70,7 @@ impl KeyStore {
         }
         durable.create_folder(&root.join("held"))?;
         let root = durable.system().resolve(root)?;
+        let durable = durable.below(&root);
         Ok(Self { root, durable, run: hex::encode(rand::random::<[u8; 8]>()), next_id: AtomicU64::new(0) })
     }
 
@@ -76,10 +79,24 @@ impl KeyStore {
         &self.root
     }
 
+    /// Returns a name that is unique to this instance.
+    pub(crate) fn run_id(&self) -> &str {
+        &self.run
+    }
+
+    /// Returns whether the store has never held a key. Blocks.
+    pub(crate) fn is_new(&self) -> io::Result<bool> {
+        Ok(folders(&self.durable, &self.root.join("held"))?.is_empty())
+    }
+
     /// Returns the directory of `key`, whether or not it exists.
     pub(crate) fn key_dir(&self, key: &Key) -> PathBuf {
-        let name = hex::encode(Sha256::digest(key.as_str()));
-        self.root.join("held").join(&name[..2]).join(name)
+        let mut name = [0; 64];
+        hex::encode_to_slice(Sha256::digest(key.as_str()), &mut name).expect("two digits for each byte");
+        let mut path = PathBuf::with_capacity(self.root.as_os_str().len() + 2 * name.len());
+        path.push(&self.root);
+        path.extend([&b"held"[..], &name[..2], &name].map(OsStr::from_bytes));
+        path
     }
 
     /// Returns whether the directory of `key` exists and has the file `marker`.
@@ -156,6 +173,7 @@ impl KeyStore {
     pub(crate) async fn remove(&self, key: &Key) -> io::Result<()> {
         let (key_dir, trash) = (self.key_dir(key), self.unused("trash"));
         let removed = self.durable.run(move |durable| {
+            durable.system().create_folder(trash.parent().expect("it is in the trash folder"))?;
             match durable.system().rename(&key_dir, &trash) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 other => other?,
@@ -166,18 +184,30 @@ impl KeyStore {
         removed.await
     }
 
-    /// Returns the disk usage, excluding space reserved for root.
+    /// Returns the disk usage, excluding space reserved for root. Recreates folders that were deleted under the node.
     pub(crate) async fn capacity(&self) -> io::Result<Capacity> {
         let root = self.root.clone();
-        self.durable.run(move |durable| Ok(scarcest(durable.system().space(&root)?))).await
+        let measured = self.durable.run(move |durable| {
+            for folder in ["tmp", "trash", "held"].map(|name| root.join(name)) {
+                if !durable.exists(&folder)? {
+                    durable.create_folder(&folder)?;
+                }
+            }
+            Ok(scarcest(durable.system().space(&root)?))
+        });
+        measured.await
+    }
+
+    /// Streams the folders over which the keys are spread.
+    pub(crate) fn shards(&self) -> BoxStream<'_, io::Result<PathBuf>> {
+        let held = self.root.join("held");
+        let listed = self.durable.run(move |durable| folders(durable, &held));
+        stream::once(listed).map_ok(|shards| stream::iter(shards).map(Ok)).try_flatten().boxed()
     }
 
     /// Streams the keys whose directory contains the file `marker`.
     pub(crate) fn keys(&self, marker: &'static str) -> BoxStream<'_, Result<Key, ProviderError>> {
-        let folders_in = |dir: PathBuf| self.durable.run(move |durable| folders(durable, &dir));
-        let each = |found: Vec<PathBuf>| stream::iter(found.into_iter().map(Ok::<_, io::Error>));
-        let shards = stream::once(folders_in(self.root.join("held"))).map_ok(each).try_flatten();
-        let key_dirs = shards.and_then(folders_in);
+        let key_dirs = self.shards().and_then(|shard| self.durable.run(move |durable| folders(durable, &shard)));
         let parts = key_dirs.map_ok(|key_dirs| {
             let parts: Vec<Vec<PathBuf>> = key_dirs.chunks(DIRS_PER_TASK).map(<[PathBuf]>::to_vec).collect();
             stream::iter(parts.into_iter().map(Ok))
@@ -198,7 +228,8 @@ impl KeyStore {
         .boxed()
     }
 
-    fn unused(&self, place: &str) -> PathBuf {
+    /// Returns a new path in the folder `place`.
+    pub(crate) fn unused(&self, place: &str) -> PathBuf {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.root.join(place).join(format!("{}-{number}", self.run))
     }

@@ -34,6 +34,8 @@ use crate::{
 
 /// The delay before an early response is attempted.
 const EARLY_DELAY: Duration = Duration::from_millis(500);
+/// The delay before asking for a complete download. A fetch that ends sooner costs no further request.
+const VERIFIED_DELAY: Duration = Duration::from_millis(10);
 /// The exponential backoff between requests to a fetching node that is unreachable or has no data yet.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -68,6 +70,7 @@ async fn respond(
         biased;
         routed = &mut routing => return routed,
         () = tokio::time::sleep(if is_range(&request) { RANGE_INTERVAL } else { EARLY_DELAY }) => {}
+        response = verified(shared, key, &request), if policy == (MissPolicy::Part { on: false }) => return Ok(response),
     }
     match policy {
         MissPolicy::Wait | MissPolicy::WaitOn => routing.await,
@@ -108,15 +111,7 @@ async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Resp
     let quick_attempts = if is_range(request) { RANGE_ATTEMPTS } else { 0 };
     let mut pauses = std::iter::repeat_n(RANGE_INTERVAL, quick_attempts).chain(pauses());
     loop {
-        if let Some(node) = fetching(shared, key)
-            && let Some(response) = part_of(shared, key, &node, request).await
-        {
-            debug!(%key, %node, "served from a running update");
-            let refetch = refetch(shared.clone(), key.clone(), node.clone());
-            // A stall probe would be useless, because no other node has the key. A cut link ends the response at the
-            // idle timeout.
-            let mut response = Resumable::wrap(parts_of(request), response, refetch, None);
-            response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
+        if let Some(response) = try_part(shared, key, request, request).await {
             return response;
         }
         tokio::time::sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
@@ -129,6 +124,37 @@ fn is_range(request: &Request<Bytes>) -> bool {
 
 fn pauses() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)))
+}
+
+/// Waits for a download that is complete, and that only a slow disk still delays.
+async fn verified(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Response<Body> {
+    let mut pause = VERIFIED_DELAY;
+    loop {
+        tokio::time::sleep(pause).await;
+        let mut marked = request.clone();
+        marked.headers_mut().insert(provider::VERIFIED, http::HeaderValue::from_static("?1"));
+        if let Some(response) = Box::pin(try_part(shared, key, request, &marked)).await {
+            return response;
+        }
+        pause *= 2;
+    }
+}
+
+/// Sends `sent` to the fetching node on behalf of `request`.
+async fn try_part(
+    shared: &Arc<Shared>,
+    key: &Key,
+    request: &Request<Bytes>,
+    sent: &Request<Bytes>,
+) -> Option<Response<Body>> {
+    let node = fetching(shared, key)?;
+    let response = part_of(shared, key, &node, sent).await?;
+    debug!(%key, %node, "served from a running update");
+    let refetch = refetch(shared.clone(), key.clone(), node.clone());
+    // A stall probe would be useless, because no other node has the key. A cut link ends the response at the idle timeout.
+    let mut response = Resumable::wrap(parts_of(request), response, refetch, None);
+    response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
+    Some(response)
 }
 
 async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {

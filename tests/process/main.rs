@@ -90,6 +90,7 @@ mod reload;
 mod removal;
 mod rights;
 mod service;
+mod store;
 #[cfg(feature = "otlp")]
 mod traces;
 mod upgrade;

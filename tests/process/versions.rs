@@ -42,11 +42,14 @@ async fn a_node_that_was_dead_during_an_update_copies_it_when_it_is_back() {
 #[tokio::test]
 async fn a_file_whose_manifest_cannot_be_used_is_fetched_anew() {
     let upstream = Upstream::start().await;
-    upstream.put_file("a", "content", "text/plain");
+    // Only a large file has a separate manifest.
+    let content = "content".repeat(200_000);
+    upstream.put_file("a", content.clone(), "text/plain");
     let mut cluster = Cluster::start(1, QUICK, &["--files", &upstream.files_url()]).await;
     let port = cluster.nodes[0].http;
     for manifest in [&b"{"[..], br#"{"format":2,"key":"a","objects":{}}"#, b""] {
-        assert_eq!(get(port, "/a").await.unwrap().text(), "content");
+        assert!(get(port, "/a").await.unwrap().text() == content);
+        cluster.until_held("a", 1).await;
         cluster.nodes[0].kill9();
         let kept = cluster.nodes[0].kept().into_iter().map(|(path, ..)| path);
         let manifests: Vec<_> = kept.filter(|path| path.ends_with("manifest.json")).collect();
@@ -54,7 +57,7 @@ async fn a_file_whose_manifest_cannot_be_used_is_fetched_anew() {
         fs::write(&manifests[0], manifest).unwrap();
         cluster.nodes[0].restart().await;
         eventually("the file is there again", async || {
-            get(port, "/a").await.is_ok_and(|answer| answer.status == 200 && answer.text() == "content")
+            get(port, "/a").await.is_ok_and(|answer| answer.status == 200 && answer.text() == content)
         })
         .await;
     }

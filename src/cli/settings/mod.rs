@@ -158,6 +158,9 @@ impl Overrides {
     }
 }
 
+/// The default number of updaters if they only download files, which costs much less than running a program.
+const DOWNLOAD_UPDATERS: i64 = 16;
+
 /// Formats an error. A renamed setting is shown under both names, because the user may have written either.
 fn describe(error: &anyhow::Error) -> String {
     aliases::renamed(&options()).fold(format!("{error:#}").trim_end().to_owned(), |message, (field, standard)| {
@@ -173,6 +176,9 @@ impl Settings {
         let is_ipv6 = node.get("advertise").and_then(toml::Value::as_str).is_some_and(|text| text.starts_with('['));
         let wildcard = if is_ipv6 { "[::]" } else { "0.0.0.0" };
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
+        if !own.contains_key("git") && !own.contains_key("exec") {
+            node.entry("updaters").or_insert(DOWNLOAD_UPDATERS.into());
+        }
         let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();

@@ -46,7 +46,7 @@ pub(crate) struct NodeOptions {
     /// This node's relative share of the keys, 0 to 1000 [default: 100]
     #[arg(long, env = "DATAD_WEIGHT", value_name = "N", help_heading = "Tuning")]
     weight: Option<u32>,
-    /// Maximum concurrent updates (fetches and copies), 1 to 1024 [default: 4]
+    /// Maximum concurrent updates (fetches and copies), 1 to 1024 [default: 4 with --git or --exec, otherwise 16]
     #[arg(long, env = "DATAD_UPDATERS", value_name = "N", help_heading = "Tuning")]
     updaters: Option<usize>,
     /// Maximum concurrent updates that restore or move replicas, 1 to 1024 [default: 3]

@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 
 use super::{
     cache::Draft,
+    committing::Buffered,
     content::{Content, Metadata, Representation},
     head::head_of,
     manifest::{Manifest, Object},
@@ -25,12 +26,9 @@ use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
     provider::{Body, ScrubThrottle, UpdateContext, UpdateError, empty},
-    providers::{
-        parts::{
-            Expected, is_intact,
-            multi_source::{self, FetchRange},
-        },
-        versions::settle_version,
+    providers::parts::{
+        Expected, is_intact,
+        multi_source::{self, FetchRange},
     },
 };
 
@@ -84,7 +82,7 @@ impl Files {
     /// Fetches `key` from the source.
     pub(super) async fn fetch_from_source(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let held = self.held(key, context).await?;
-        let draft = self.cache.draft()?;
+        let draft = Draft::new(&self.cache.store);
         let objects = self
             .objects(key, &held, &draft, context)
             .await
@@ -149,7 +147,11 @@ impl Files {
             return Ok(held.expect("only a held object can be unchanged").clone());
         };
         context.expect_bytes(metadata.size.unwrap_or(0));
-        let bytes = bytes.inspect_ok(|chunk| context.note_progress(chunk.len() as u64));
+        let bytes = bytes.inspect_ok(|chunk| match chunk.len() {
+            // The source is buffering.
+            0 => context.note_work(),
+            length => context.note_progress(length as u64),
+        });
         let content_type = content_type(name, &representation);
         let headers = representation.headers;
         let Metadata { size, modified, validator } = metadata.clone();
@@ -181,16 +183,16 @@ impl Files {
         objects: BTreeMap<String, Object>,
         context: &UpdateContext,
     ) -> Result<(), UpdateError> {
-        let manifest = Manifest::new(key.clone(), objects);
-        let version = context.version(manifest.version());
+        let mut manifest = Manifest::new(key.clone(), objects);
+        manifest.data = context.version(manifest.version());
         if held.is(&manifest.objects) {
-            let key_dir = self.cache.store.key_dir(key);
-            self.cache.store.durable.run(move |durable| settle_version(durable, &key_dir, version)).await?;
+            self.cache.renew(key, manifest.data).await?;
             context.report_changed(false);
             tracing::debug!(%key, "nothing changed");
             return Ok(());
         }
-        self.cache.commit(key, draft, manifest, version).await?;
+        let buffered = Buffered::of(&manifest, &draft);
+        self.committing.run(key, buffered, Box::pin(self.cache.commit(draft, manifest))).await?;
         context.report_changed(true);
         Ok(())
     }
@@ -199,7 +201,7 @@ impl Files {
     /// from a failed peer are reused.
     pub(super) async fn copy_from_peers(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let held = self.held(key, context).await?;
-        let draft = self.cache.draft()?;
+        let draft = Draft::new(&self.cache.store);
         let mut reasons = Vec::new();
         for peer in context.peers() {
             match copy_from(key, peer, context, &held, &draft).await {
@@ -230,8 +232,12 @@ async fn copy_from(
     }
     let manifest = Manifest::parse(&bytes, key).map_err(UpdateError::Unavailable)?;
     let wanted: BTreeMap<&str, u64> = manifest.objects.values().map(|o| (o.sha256.as_str(), o.size)).collect();
-    let missing = wanted.into_iter().filter(|(sha256, _)| !held.contents.contains(*sha256) && !draft.has(sha256));
-    let missing: Vec<_> = missing.collect();
+    let mut missing = Vec::new();
+    for (sha256, size) in wanted {
+        if !held.contents.contains(sha256) && !draft.has(sha256).await {
+            missing.push((sha256, size));
+        }
+    }
     context.expect_bytes(missing.iter().map(|(_, size)| size).sum());
     for (sha256, size) in missing {
         let expected = Expected { size: Some(size), sha256: Some(sha256) };

@@ -34,7 +34,7 @@ const PATH_BYTES_MAX: usize = 4096;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u32,
-    key: Key,
+    pub(crate) key: Key,
     /// Objects by their path below the key; the empty path is the key itself.
     pub(crate) objects: BTreeMap<String, Object>,
     /// The version of the data on this machine.
@@ -75,6 +75,12 @@ impl Manifest {
     /// # Errors
     /// It is not a valid manifest.
     pub(crate) fn parse(bytes: &[u8], key: &Key) -> Result<Self, String> {
+        let manifest = Self::parse_any(bytes)?;
+        if manifest.key == *key { Ok(manifest) } else { Err("the manifest belongs to another key".to_owned()) }
+    }
+
+    /// Like [`Manifest::parse`], for whichever key it names.
+    pub(crate) fn parse_any(bytes: &[u8]) -> Result<Self, String> {
         if let Some((sum, rest)) = bytes.strip_prefix(SUM).and_then(|rest| rest.split_at_checked(8)) {
             let rest = rest.strip_prefix(b"\",").ok_or("the manifest is damaged")?;
             if sum != format!("{:08x}", crc32fast::hash(rest)).as_bytes() {
@@ -82,8 +88,8 @@ impl Manifest {
             }
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| format!("invalid manifest: {error}"))?;
-        if manifest.format != FORMAT || manifest.key != *key {
-            return Err("the manifest has the wrong format version or key".to_owned());
+        if manifest.format != FORMAT {
+            return Err("the manifest has the wrong format version".to_owned());
         }
         match manifest.objects.iter().find(|(path, object)| path.len() > PATH_BYTES_MAX || !object.is_intact()) {
             Some((path, _)) => Err(format!("the manifest has an invalid object {path:?}")),

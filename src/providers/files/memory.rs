@@ -20,18 +20,20 @@ use tokio::time::Instant;
 use super::manifest::{Manifest, Object};
 use crate::{durable::PIECE_BYTES, key::Key};
 
-/// The memory limit for blobs.
-const CONTENTS_BYTES: u64 = 64 << 20;
+/// The default memory limit. Manifests get a third of it.
+const DEFAULT_BYTES: u64 = 96 << 20;
 /// Larger blobs are not cached, because opening the file is a small part of their cost.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
-/// The approximate memory limit for manifests.
-const MANIFESTS_BYTES: u64 = 16 << 20;
+/// The approximate size of a manifest without its entries, most of which is the first node of each map.
+const MANIFEST_BYTES: u64 = 2_000;
 /// The approximate size of one manifest entry, and the overhead of one cached piece.
 const ENTRY_BYTES: u64 = 500;
 /// Caps the weight of a manifest, so that very large ones can be cached too.
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 /// An entry must fit into one shard.
 const SHARDS: usize = 8;
+/// The number of change counters. With one, commits would keep all other keys out of the cache.
+const STRIPES: usize = 32;
 /// How long a cached manifest is used before checking that it still exists on disk.
 const MANIFEST_TTL: Duration = Duration::from_secs(1);
 
@@ -43,8 +45,8 @@ type Piece = ([u8; 32], u64);
 pub(crate) struct Memory {
     manifests: Cache<Key, CachedManifest, ByBytes>,
     contents: Cache<Piece, Bytes, ByBytes>,
-    /// Counts replacements and deletions of manifests.
-    changes: Mutex<u64>,
+    /// Counts replacements and deletions of manifests, by a hash of the key.
+    changes: [Mutex<u64>; STRIPES],
 }
 
 #[derive(Debug, Clone)]
@@ -59,7 +61,7 @@ struct ByBytes;
 
 impl Weighter<Key, CachedManifest> for ByBytes {
     fn weight(&self, _key: &Key, known: &CachedManifest) -> u64 {
-        (known.manifest.objects.len() as u64 * ENTRY_BYTES).clamp(ENTRY_BYTES, MANIFEST_BYTES_MAX)
+        (MANIFEST_BYTES + known.manifest.objects.len() as u64 * ENTRY_BYTES).min(MANIFEST_BYTES_MAX)
     }
 }
 
@@ -74,18 +76,31 @@ where
     ByBytes: Weighter<K, V>,
 {
     let mut options = OptionsBuilder::new();
-    options.shards(SHARDS).weight_capacity(bytes).estimated_items_capacity((bytes / MANIFEST_BYTES_MAX) as usize);
+    options.shards(SHARDS).weight_capacity(bytes).estimated_items_capacity((bytes / (8 << 10)) as usize);
     let options = options.build().expect("all that has no default is set");
     Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
 }
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { manifests: cache(MANIFESTS_BYTES), contents: cache(CONTENTS_BYTES), changes: Mutex::default() }
+        let (manifests, contents) = shares(DEFAULT_BYTES);
+        Self { manifests: cache(manifests), contents: cache(contents), changes: Default::default() }
     }
 }
 
+/// Divides a limit between manifests and blobs. Some manifests are always cached, because parsing a large one takes seconds.
+fn shares(bytes: u64) -> (u64, u64) {
+    ((bytes / 3).max(2 * MANIFEST_BYTES_MAX * SHARDS as u64), bytes - bytes / 3)
+}
+
 impl Memory {
+    /// Sets the memory limit.
+    pub(super) fn resize(&self, bytes: u64) {
+        let (manifests, contents) = shares(bytes);
+        self.manifests.set_capacity(manifests);
+        self.contents.set_capacity(contents);
+    }
+
     /// Returns the manifest of `key`, and whether it was seen on disk recently.
     pub(super) fn manifest(&self, key: &Key) -> Option<(Arc<Manifest>, bool)> {
         let CachedManifest { manifest, seen } = self.manifests.get(key)?;
@@ -93,13 +108,13 @@ impl Memory {
     }
 
     /// Returns the change counter. Call this before reading a manifest from disk.
-    pub(super) fn changes(&self) -> u64 {
-        *self.lock()
+    pub(super) fn changes(&self, key: &Key) -> u64 {
+        *self.lock(key)
     }
 
     /// Caches a manifest, unless the change counter has advanced past `changes` while it was read.
     pub(super) fn keep(&self, key: &Key, manifest: &Arc<Manifest>, changes: u64) {
-        let now = self.lock();
+        let now = self.lock(key);
         if *now == changes {
             self.manifests.insert(key.clone(), CachedManifest { manifest: manifest.clone(), seen: Instant::now() });
         }
@@ -107,7 +122,7 @@ impl Memory {
 
     /// Replaces or removes the manifest of `key`.
     pub(super) fn replace(&self, key: &Key, manifest: Option<Manifest>) {
-        let mut changes = self.lock();
+        let mut changes = self.lock(key);
         *changes += 1;
         match manifest {
             Some(manifest) => {
@@ -135,8 +150,10 @@ impl Memory {
         self.contents.insert((hash, number), bytes.clone());
     }
 
-    fn lock(&self) -> MutexGuard<'_, u64> {
-        self.changes.lock().expect("nothing panics while it holds this lock")
+    fn lock(&self, key: &Key) -> MutexGuard<'_, u64> {
+        self.changes[crc32fast::hash(key.as_str().as_bytes()) as usize % STRIPES]
+            .lock()
+            .expect("nothing panics while it holds this lock")
     }
 }
 
@@ -187,20 +204,22 @@ mod tests {
         let (old, new) = (Manifest::new(key.clone(), BTreeMap::new()), |size| {
             Manifest::new(key.clone(), [(String::new(), object(size, "a"))].into())
         });
-        let before = memory.changes();
+        let before = memory.changes(&key);
         memory.replace(&key, Some(new(1)));
         memory.keep(&key, &Arc::new(old.clone()), before);
         assert_eq!(*memory.manifest(&key).unwrap().0, new(1));
         memory.replace(&key, None);
         memory.keep(&key, &Arc::new(old), before + 1);
         assert!(memory.manifest(&key).is_none());
-        memory.keep(&key, &Arc::new(new(2)), memory.changes());
+        memory.keep(&key, &Arc::new(new(2)), memory.changes(&key));
         assert_eq!(*memory.manifest(&key).unwrap().0, new(2));
     }
 
     #[test]
     fn the_bytes_in_memory_are_bounded() {
         let memory = Memory::default();
+        const CONTENTS_BYTES: u64 = 16 << 20;
+        memory.resize(24 << 20);
         let piece = Bytes::from(vec![0; PIECE_BYTES as usize]);
         for number in 0..2 * CONTENTS_BYTES / PIECE_BYTES {
             memory.note([0; 32], number, &piece);

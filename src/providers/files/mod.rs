@@ -10,6 +10,7 @@
 //! | `source`, `content` | directories, web servers and S3, and what they return |
 //! | `manifest` | the objects of a key (pure) |
 //! | `cache`, `memory` | the disk cache and the memory cache |
+//! | `committing` | responses that do not wait for a slow disk |
 //! | `verify` | scrubbing |
 //! | `fetch` | updates from the source or from peers |
 //! | `head`, `respond` | serving |
@@ -20,6 +21,7 @@
 
 mod blocks;
 mod cache;
+mod committing;
 mod config;
 mod content;
 mod downloads;

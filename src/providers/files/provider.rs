@@ -5,12 +5,12 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Method, Request, Response, Uri, request::Parts};
 
-use super::{blocks::resolve_stub, cache::MANIFEST, respond::object_name, setup::Files, source::Source};
+use super::{blocks::resolve_stub, respond::object_name, setup::Files, source::Source};
 use crate::{
     key::{Key, KeyError},
     provider::{
         Block, BlockSource, Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError,
-        ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        ScrubThrottle, ServeError, UpdateContext, UpdateError, VERIFIED,
     },
     providers::exists_at_origin,
 };
@@ -61,30 +61,28 @@ impl Provider for Files {
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
         // An invalid manifest counts as absent, so the next update replaces it.
-        Ok(self.cache.manifest(key).await?.is_some())
+        Ok(self.cache.exists(key).await? && self.cache.manifest(key).await?.is_some())
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
-        self.cache.store.keys(MANIFEST)
+        self.cache.keys()
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.check(key)?;
         if context.peers().is_empty() {
-            self.fetch_from_source(key, &context).await?;
+            self.fetch_from_source(key, &context).await
         } else {
-            self.copy_from_peers(key, &context).await?;
+            self.copy_from_peers(key, &context).await
         }
-        self.cache.store.touch(key).await;
-        Ok(())
     }
 
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
-        let content = async {
-            let manifest = self.cache.manifest(key).await?;
-            Ok(manifest.ok_or_else(|| ProviderError::new("the key is not held here"))?.version())
-        };
-        self.cache.store.version(key, content).await
+        self.cache.version(key).await?.map(Some).ok_or_else(|| ProviderError::new("the key is not held here"))
+    }
+
+    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
+        Ok(self.cache.convert().await?)
     }
 
     async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
@@ -118,6 +116,9 @@ impl Provider for Files {
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let request = request.into_parts().0;
         let Some(name) = &object_name(key, request.uri.path()) else { return Ok(None) };
+        if request.headers.contains_key(VERIFIED) {
+            self.committing.offered(name).await;
+        }
         if let Some(response) = self.serve_late_range(name, &request).await {
             return Ok(Some(response));
         }
@@ -140,12 +141,12 @@ impl Provider for Files {
         Ok(Description {
             version: Some(manifest.version()),
             bytes: Some(manifest.objects.values().map(|object| object.size).sum()),
-            updated_ms: self.cache.store.touched_ms(key).await,
+            updated_ms: self.cache.updated_ms(key).await,
         })
     }
 
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
-        Ok(Some(self.cache.store.capacity().await?))
+        Ok(Some(self.cache.capacity().await?))
     }
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {

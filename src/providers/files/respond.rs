@@ -75,10 +75,7 @@ impl Files {
                 body(StreamBody::new(stream::iter(pieces).map(|piece| Ok::<_, BoxError>(Frame::data(piece)))))
             }
             None => {
-                let file = self.cache.open(key, &object.sha256).await?;
-                if file.length != object.size {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a cached file has the wrong size"));
-                }
+                let file = self.cache.open(key, object).await?;
                 let kept = cache_key(object).map(|hash| (self.cache.memory.clone(), hash));
                 content(file, object.sums.clone(), range, kept).await?
             }
@@ -97,19 +94,14 @@ impl Files {
         let Some(sha256) = path.strip_prefix("/contents/").filter(|name| is_sha256(name)) else {
             return Ok(plain(StatusCode::NOT_FOUND, "not found\n"));
         };
-        match self.cache.open(key, sha256).await {
+        let Some(object) = manifest.object_of(sha256) else { return Ok(plain(StatusCode::NOT_FOUND, "replaced\n")) };
+        match self.cache.open(key, object).await {
             Ok(file) => {
-                let object = manifest.object_of(sha256);
-                if object.is_some_and(|object| object.size != file.length) {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a cached file has the wrong size").into());
-                }
-                let sums = object.map(|object| object.sums.clone()).unwrap_or_default();
-                let outcome = object.map(|object| decide(&request.method, &request.headers, &object.validators()));
-                let (status, range) = match outcome {
-                    Some(Outcome::Part(range)) => (StatusCode::PARTIAL_CONTENT, range),
+                let (status, range) = match decide(&request.method, &request.headers, &object.validators()) {
+                    Outcome::Part(range) => (StatusCode::PARTIAL_CONTENT, range),
                     _ => (StatusCode::OK, 0..file.length),
                 };
-                let mut response = Response::new(content(file, sums, range, None).await?);
+                let mut response = Response::new(content(file, object.sums.clone(), range, None).await?);
                 *response.status_mut() = status;
                 Ok(response)
             }
@@ -121,7 +113,8 @@ impl Files {
 
 /// Returns the full name of the object that a request path refers to. The path `/` means the key's own object.
 pub(super) fn object_name(key: &Key, path: &str) -> Option<Key> {
-    if path == "/" { Some(key.clone()) } else { Key::from_path(path).ok() }
+    let is_verbatim = path.strip_prefix('/') == Some(key.as_str()) && !path.contains('%');
+    if path == "/" || is_verbatim { Some(key.clone()) } else { Key::from_path(path).ok() }
 }
 
 /// Returns a request path relative to its key.

@@ -1,14 +1,16 @@
 //! Constructs the files provider.
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
     cache::Cache,
+    committing::Committing,
     config::{BlockConfig, FilesConfig, FilesError},
     downloads::Downloads,
     source::{Source, Symlinks},
 };
 use crate::{
+    durable::{Durable, FileSystem, Os},
     key::Key,
     provider::{Block, UpdateError},
     providers::{AllowList, Origin, key_store::KeyStore, origin_error::Access, parts::Incoming},
@@ -37,6 +39,7 @@ pub struct Files {
     pub(super) allow: AllowList,
     pub(super) cache: Arc<Cache>,
     pub(super) incoming: Incoming,
+    pub(super) committing: Committing,
 }
 
 impl fmt::Debug for Files {
@@ -53,7 +56,7 @@ impl Files {
     /// # Errors
     /// See [`FilesError`].
     pub fn open(config: FilesConfig) -> Result<Self, FilesError> {
-        Self::open_with(config, Source::open)
+        Self::open_with(config, Arc::new(Os), Source::open)
     }
 
     /// Caches the results of `origin`, such as a slow function or a service call, in the directory `data`, which only
@@ -63,7 +66,35 @@ impl Files {
     /// # Errors
     /// See [`FilesError`].
     pub fn keep(origin: impl Origin, data: impl Into<PathBuf>) -> Result<Self, FilesError> {
-        Self::open_with(FilesConfig::new("", data), |_, _| Ok(Source::Code(Arc::new(origin))))
+        Self::keep_on(origin, data, Arc::new(Os))
+    }
+
+    /// Like [`Files::keep`], on a custom file system.
+    ///
+    /// # Errors
+    /// See [`FilesError`].
+    pub fn keep_on(
+        origin: impl Origin,
+        data: impl Into<PathBuf>,
+        files: Arc<dyn FileSystem>,
+    ) -> Result<Self, FilesError> {
+        Self::open_with(FilesConfig::new("", data), files, |_, _| Ok(Source::Code(Arc::new(origin))))
+    }
+
+    /// Sets the size of the memory cache for metadata and for files of up to 1 MiB. The default is 96 MiB. Metadata always
+    /// gets at least 1 MiB.
+    #[must_use]
+    pub fn with_memory_bytes(self, bytes: u64) -> Self {
+        self.cache.memory.resize(bytes);
+        self
+    }
+
+    /// Limits how long clients wait for the disk after a file of up to 1 MiB has been downloaded and verified. They then
+    /// get it from memory, before the key is held. By default they wait until it is durable.
+    #[must_use]
+    pub fn with_commit_wait(mut self, wait: Duration) -> Self {
+        self.committing.wait = Some(wait);
+        self
     }
 
     /// Sets where symbolic links in a source directory may point. The default is [`Symlinks::WithinFolder`] while the allow
@@ -85,14 +116,15 @@ impl Files {
 
     fn open_with(
         config: FilesConfig,
+        files: Arc<dyn FileSystem>,
         source: impl FnOnce(&FilesConfig, &[PathBuf]) -> Result<Source, FilesError>,
     ) -> Result<Self, FilesError> {
         if config.key_depth == Some(0) {
             return Err(FilesError::KeyDepth);
         }
         let at = |error| FilesError::Data { path: config.data.clone(), error };
-        let store = KeyStore::open(&config.data).map_err(at)?;
-        let mut except = vec![store.root().to_owned()];
+        let cache = KeyStore::open_on(&config.data, Durable::on(files)).and_then(Cache::new).map_err(at)?;
+        let mut except = vec![cache.store.root().to_owned()];
         for path in &config.except {
             except.push(path.canonicalize().map_err(|error| FilesError::Data { path: path.clone(), error })?);
         }
@@ -103,8 +135,9 @@ impl Files {
             blocks: BlockConfig::default(),
             downloads: Downloads::default(),
             allow: config.allow,
-            cache: Arc::new(Cache::new(store)),
+            cache: Arc::new(cache),
             incoming: Incoming::default(),
+            committing: Committing::default(),
         })
     }
 

@@ -20,7 +20,10 @@ use hyper_util::rt::TokioIo;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::{cache::MANIFEST, *};
+use super::{
+    cache::{MANIFEST, record_path},
+    *,
+};
 use crate::{
     key::{Key, NodeName},
     provider::{Body, BoxError, PeerFetch, Provider, ServeError, UpdateContext, UpdateError, body, empty, full},
@@ -215,7 +218,7 @@ async fn files_outside_the_source_and_the_nodes_own_files_are_not_served() {
     files.update(&key("inside"), alone()).await.unwrap();
     let own = fs::read_dir(lab.path("up/.own")).unwrap().count();
     assert!(own > 0);
-    let key_dir = files.cache.store.key_dir(&key("inside")).join(MANIFEST);
+    let key_dir = record_path(&files.cache.store, &key("inside"));
     let own = key_dir.strip_prefix(lab.path("up").canonicalize().unwrap()).unwrap().to_str().unwrap().to_owned();
     for name in ["out/key", "set/x/link", own.as_str()] {
         let outcome = files.update(&key(name), alone()).await;
@@ -313,12 +316,12 @@ async fn a_content_that_was_lost_is_noticed_and_fetched_again() {
     let lab = Lab::new();
     let files = lab.open("data", None);
     files.update(&key("a.txt"), alone()).await.unwrap();
-    let contents = files.cache.store.key_dir(&key("a.txt")).join("contents");
-    fs::remove_dir_all(&contents).unwrap();
+    let path = record_path(&files.cache.store, &key("a.txt"));
+    fs::write(&path, fs::read(&path).unwrap().strip_suffix(b"hello").unwrap()).unwrap();
     assert!(matches!(ask(&files, "a.txt", Method::GET, &[]).await, Err(ServeError::Failed(_))));
     files.update(&key("a.txt"), alone()).await.unwrap();
     assert_eq!(get(&files, "a.txt").await.1, "hello");
-    fs::write(files.cache.store.key_dir(&key("a.txt")).join(MANIFEST), "{").unwrap();
+    fs::write(path, "{").unwrap();
     files.update(&key("a.txt"), alone()).await.unwrap();
     assert_eq!(get(&files, "a.txt").await.1, "hello");
 }

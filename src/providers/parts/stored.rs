@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::checksums::{Sums, is_intact};
 use crate::{
     durable::{FileReader, PIECE_BYTES},
-    provider::{Body, BoxError, Damaged, ScrubThrottle, body, empty, is_shortage},
+    provider::{Body, BoxError, Damaged, ScrubThrottle, body, empty, full, is_shortage},
 };
 
 /// Streams `range`, verifying each piece before it is sent, and the first one before returning. `seen` receives each
@@ -22,6 +22,7 @@ pub(crate) async fn checked(
     range: Range<u64>,
     seen: impl Fn(u64, &Bytes) + Send + 'static,
 ) -> io::Result<Body> {
+    let length = range.end - range.start;
     let checked = stream::try_unfold((file, sums, range, seen), |(file, sums, range, seen)| async move {
         if range.is_empty() {
             return Ok(None);
@@ -40,6 +41,9 @@ pub(crate) async fn checked(
     });
     let mut checked = Box::pin(checked);
     let Some(first) = checked.try_next().await? else { return Ok(empty()) };
+    if first.len() as u64 == length {
+        return Ok(full(first));
+    }
     let rest = checked.map_err(|error| match is_shortage(&error) {
         true => BoxError::from(error),
         false => Damaged(error.to_string()).into(),

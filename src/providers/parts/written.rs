@@ -28,6 +28,26 @@ pub(crate) struct Written {
     pub(crate) sums: String,
 }
 
+impl Written {
+    /// Hashes a blob in memory.
+    pub(crate) fn of(content: &[u8]) -> Self {
+        let mut sums = Sums::default();
+        sums.update(content);
+        Self { sha256: hex::encode(Sha256::digest(content)), size: content.len() as u64, sums: sums.finish() }
+    }
+
+    /// Fails unless the size and hash are as expected.
+    pub(crate) fn verify(self, expected: Expected<'_>) -> Result<Self, UpdateError> {
+        if let Some(size) = expected.size.filter(|size| *size != self.size) {
+            return Err(UpdateError::Unavailable(format!("received {} bytes instead of {size}", self.size)));
+        }
+        if expected.sha256.is_some_and(|wanted| wanted != self.sha256) {
+            return Err(UpdateError::Unavailable("the download does not match its expected SHA-256".to_owned()));
+        }
+        Ok(self)
+    }
+}
+
 /// The size and hash to verify, if known.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Expected<'e> {
@@ -114,13 +134,8 @@ where
             incoming.reached(part, file.readable().min(shown_max));
         }
     }
-    if let Some(size) = size.filter(|size| *size != written) {
-        return Err(UpdateError::Unavailable(format!("received {written} bytes instead of {size}")));
-    }
-    let sha256 = hex::encode(hash.finalize());
-    if wanted.is_some_and(|wanted| wanted != sha256) {
-        return Err(UpdateError::Unavailable("the download does not match its expected SHA-256".to_owned()));
-    }
-    file.finish(&name(&sha256)).await?;
-    Ok(Written { sha256, size: written, sums: sums.finish() })
+    let written =
+        Written { sha256: hex::encode(hash.finalize()), size: written, sums: sums.finish() }.verify(expected)?;
+    file.finish(&name(&written.sha256)).await?;
+    Ok(written)
 }

@@ -48,6 +48,9 @@ impl Files {
         name: &Key,
         request: &Parts,
     ) -> Result<Option<Response<Body>>, ServeError> {
+        if let Some(response) = self.committing.respond(name, request)? {
+            return Ok(Some(response));
+        }
         Ok(self.incoming.respond(name, request, &self.cache.store.durable).await?)
     }
 

@@ -1,0 +1,34 @@
+//! The disk cache. A key with a single small object is one file, a *record*. Any other key is a directory.
+//!
+//! ```text
+//! ROOT/held/3f/3fa4....rec    a record: version, manifest and content
+//! ROOT/held/3f/3fa4.../       a directory: a manifest and its blobs
+//! ROOT/journal/               recent records, until their own files are synced
+//! ```
+//!
+//! If a key has both, the record counts. So a key changes its form atomically, when its record appears or disappears.
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `state` | opening the cache |
+//! | `record`, `directory` | the two forms |
+//! | `read` | lookups, which take no lock |
+//! | `draft` | the blobs of a running update |
+//! | `write`, `key_locks` | commits, removals, and the conversion of directories to records |
+//! | `journal`, `segment` | group commit, checkpoints and recovery |
+
+mod directory;
+mod draft;
+mod journal;
+mod key_locks;
+mod read;
+mod record;
+mod segment;
+mod state;
+#[cfg(test)]
+mod tests;
+mod write;
+
+#[cfg(test)]
+pub(super) use self::{directory::MANIFEST, record::path_of as record_path};
+pub(super) use self::{draft::Draft, state::Cache};
