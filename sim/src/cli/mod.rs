@@ -162,6 +162,9 @@ struct What {
     /// Mirrors git repositories, using a simulated git.
     #[arg(long)]
     git: bool,
+    /// Stores values with the real files provider.
+    #[arg(long, conflicts_with = "git")]
+    files: bool,
     /// Generates scripts that combine more workloads, unusual clients and unusual disks.
     #[arg(long, conflicts_with = "scenario")]
     dense: bool,
@@ -196,7 +199,8 @@ impl What {
         script.lasts = self.lasts().filter(|_| self.scenario.is_some()).unwrap_or(script.lasts);
         script.cluster.etcd |= self.etcd;
         script.cluster.plaintext |= self.plaintext;
-        script.data.git |= self.git;
+        script.data.git = (script.data.git || self.git) && !self.files;
+        script.data.files |= self.files;
         script.check()?;
         Ok(script.into())
     }
@@ -209,7 +213,8 @@ impl What {
     fn shape(&self) -> draw::Shape {
         let usual = draw::Shape::default();
         let (nodes, lasts) = (self.nodes.map_or(usual.nodes, usize::from), self.lasts().unwrap_or(usual.lasts));
-        draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git, dense: self.dense }
+        // Both real providers take the same scripts.
+        draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git || self.files, dense: self.dense }
     }
 
     /// What was recorded, if that is the scenario.
@@ -255,6 +260,9 @@ impl What {
         }
         if self.git {
             command += " --git";
+        }
+        if self.files {
+            command += " --files";
         }
         if self.dense {
             command += " --dense";

@@ -3,6 +3,7 @@
 
 pub mod builtin;
 pub mod custom;
+pub mod files;
 pub mod git;
 pub mod upstream;
 mod web;

@@ -193,6 +193,10 @@ impl Provider for Watched {
         self.inner.describe(key).await
     }
 
+    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
+        self.inner.upgrade_storage().await
+    }
+
     fn follow_ownership(&self, watch: WatchOwnership<'_>) {
         self.inner.follow_ownership(watch);
     }

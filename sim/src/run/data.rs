@@ -11,6 +11,7 @@ use crate::{
     data::{
         Data,
         builtin::{Builtin, Habits},
+        files::FileCaches,
         git::Mirrors,
         upstream::Upstream,
     },
@@ -30,6 +31,11 @@ pub(super) fn builtin(script: &Script, seed: u64, disks: &[SimDisk], clock: &Clo
         let mirrors = Mirrors::new(upstream, disks.to_vec(), clock.clone());
         owned(script, &keys, |machine, key| mirrors.place(machine, key));
         return Box::new(mirrors);
+    }
+    if script.data.files {
+        let caches = FileCaches::new(upstream, disks.to_vec());
+        owned(script, &keys, |machine, key| caches.place(machine, key));
+        return Box::new(caches);
     }
     let builtin = Builtin::new(upstream, disks.to_vec(), disk_bytes).with(Habits {
         vouches,

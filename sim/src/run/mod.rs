@@ -113,10 +113,10 @@ pub fn warm_up() {
 
 fn warm_up_libraries() {
     // Each kind of data and of coordination has libraries of its own.
-    for (git, etcd) in [(false, false), (true, false), (false, true)] {
+    for (git, etcd, files) in [(false, false, false), (true, false, false), (false, true, true)] {
         let lasts = Duration::from_millis(500);
         let mut script = script::draw::draw(0, &script::draw::Shape { nodes: 2, lasts, git, etcd, dense: false });
-        (script.data.keys, script.requests) = (2, Vec::new());
+        (script.data.keys, script.data.files, script.requests) = (2, files, Vec::new());
         // Its log would look like a part of the run that was asked for.
         let quietly = |run| with_default(NoSubscriber::new(), || judge(run));
         let _ = on_seeded_thread(&Options::new(0, script), quietly);
@@ -259,7 +259,7 @@ impl Run {
         };
         let mut requests = Requests::default();
         requests.may_be_misordered = script.may_misorder_versions();
-        requests.max_age_ms = script.data.max_age_ms.clone();
+        requests.max_age_ms = if script.data.files { Default::default() } else { script.data.max_age_ms.clone() };
         requests.has_wrong_clocks =
             script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
         requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();

@@ -61,7 +61,10 @@ impl Run {
     /// Checks the first fetches of keys that clients have only read.
     fn unwanted_fetches(&self, now: Duration) -> Result<(), Violation> {
         let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
-        let may_progress = !self.script.data.fetch_long.is_zero() || self.script.data.git || self.own.data.is_some();
+        let may_progress = !self.script.data.fetch_long.is_zero()
+            || self.script.data.git
+            || self.script.data.files
+            || self.own.data.is_some();
         let Some(since) = truth.steady_since.filter(|_| !may_progress && !truth.has_workload) else { return Ok(()) };
         for fetch in truth.running().iter().filter(|update| update.upstream && update.began >= since) {
             let is_known = (0..machines.len()).any(|number| truth.had(number, &fetch.key));

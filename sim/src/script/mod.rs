@@ -209,6 +209,9 @@ pub struct Data {
     /// Whether the upstream has git repositories, which nodes mirror with a simulated git. Disks are then
     /// unlimited, and nodes can ask which keys there are.
     pub git: bool,
+    /// Whether nodes store the values with the real files provider. Disks are then unlimited, and maximum ages are ignored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub files: bool,
 }
 
 impl Default for Data {
@@ -234,6 +237,7 @@ impl Default for Data {
             write_pause: Duration::ZERO,
             vouches: false,
             git: false,
+            files: false,
         }
     }
 }
