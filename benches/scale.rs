@@ -1,16 +1,14 @@
 //! A hundred nodes' claims in one process: memory, catch-up time, balancer stalls, lookup latency and gossip size.
 //!
 //! ```sh
-//! cargo bench --bench scale                       # everything but the disk: some minutes and 4 GB
+//! cargo bench --bench scale                       # everything: some minutes and 4 GB
 //! cargo bench --bench scale -- memory lookup      # parts: memory, lookup, catch-up, balance, page, gossip
-//! cargo bench --bench scale -- disk               # a million small files on the disk of this machine
 //! ```
 
 #![allow(clippy::disallowed_methods, missing_docs, reason = "benchmarks measure real time")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
-    fs,
     hint::black_box,
     sync::{
         Arc,
@@ -24,13 +22,12 @@ use datad_gossip::{
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
     provider::DataVersion,
-    providers::{Files, FilesConfig, Memory},
+    providers::Memory,
     registry::{
         ClaimState, Delta, HolderState, Incarnation, IndexWriter, KeyHasher, Ledger, LedgerOptions, LedgerWriter,
         Position, Replica,
     },
 };
-use sha2::{Digest, Sha256};
 use tokio::runtime::{HistogramConfiguration, LogHistogram, Runtime};
 
 const NODES: usize = 100;
@@ -42,17 +39,16 @@ const SLICE: usize = 128;
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    let parts: [(&str, fn()); 7] = [
+    let parts: [(&str, fn()); 6] = [
         ("memory", memory),
         ("lookup", lookup),
         ("catch-up", catch_up),
         ("balance", balance),
         ("page", page),
         ("gossip", gossip),
-        ("disk", disk),
     ];
     for (name, part) in parts {
-        if wanted.iter().any(|wanted| wanted == name) || wanted.is_empty() && name != "disk" {
+        if wanted.iter().any(|wanted| wanted == name) || wanted.is_empty() {
             println!("\n{name}");
             part();
         }
@@ -437,40 +433,5 @@ fn gossip() {
         let rate = |number: u64| number as f64 / NODES as f64 / began.elapsed().as_secs_f64();
         row("  messages a second and node", format!("{:.1}", rate(messages)));
         row("  kilobytes a second and node", format!("{:.1}", rate(bytes) / 1e3));
-    });
-}
-
-/// A million small files that a node finds on its disk when it starts.
-fn disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let source = folder.path().join("source");
-    fs::create_dir(&source).unwrap();
-    let config_of = || FilesConfig::new(source.to_str().unwrap(), folder.path().join("data"));
-    let secret = ClusterKey::generate();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        // As the provider lays them out: opening it makes the folders.
-        drop(Files::open(config_of()).unwrap());
-        let held = folder.path().join("data/held");
-        for number in 0..KEYS {
-            let key = key(number);
-            let hash = hex::encode(Sha256::digest(key.as_str()));
-            let slot = held.join(&hash[..2]).join(&hash);
-            fs::create_dir_all(&slot).unwrap();
-            fs::write(slot.join("datad-key"), key.as_str()).unwrap();
-            fs::write(slot.join("manifest.json"), "").unwrap();
-        }
-        let started = Instant::now();
-        let files = Files::open(config_of()).unwrap();
-        row("the data directory is open after", format!("{:.2?}", started.elapsed()));
-        let builder =
-            Node::builder(NodeName::new("starting").unwrap()).config(config(Vec::new())).provider(Arc::new(files));
-        let node = builder.credentials(Credentials::ClusterKey(secret)).start().await.unwrap();
-        row("the node serves after", format!("{:.2?}", started.elapsed()));
-        let client = node.client();
-        row("  with this number of keys registered", client.status().await.keys);
-        until("all keys are found", async || client.status().await.keys == KEYS).await;
-        row("all files are registered after", format!("{:.2?}", started.elapsed()));
-        node.shutdown().await;
     });
 }

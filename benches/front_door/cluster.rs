@@ -1,4 +1,4 @@
-//! A cluster of three node processes.
+//! A cluster of node processes, three by default.
 
 use std::{
     collections::BTreeMap,
@@ -15,6 +15,8 @@ use crate::{
 };
 
 const NODES: usize = 3;
+/// The variable for a cluster of one node.
+pub(crate) const ONE_NODE: (&str, &str) = ("DATAD_NODES", "1");
 
 pub(crate) struct Cluster {
     pub(crate) process: Process,
@@ -43,9 +45,10 @@ impl Cluster {
         dev.env("XDG_RUNTIME_DIR", folder);
         let [stdout, stderr] = [&out, &log].map(|file| File::create(file).unwrap());
         let mut process = Process::start(dev.stdin(Stdio::null()).stdout(stdout).stderr(stderr));
+        let count = if variables.contains(&ONE_NODE) { 1 } else { NODES };
         let nodes = process.until(&log, || {
             let said = fs::read_to_string(&out).unwrap();
-            Some(said.lines().filter_map(ready).collect()).filter(|nodes: &BTreeMap<_, _>| nodes.len() == NODES)
+            Some(said.lines().filter_map(ready).collect()).filter(|nodes: &BTreeMap<_, _>| nodes.len() == count)
         });
         Self { process, nodes }
     }

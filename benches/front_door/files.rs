@@ -1,97 +1,156 @@
-//! File downloads over keep-alive connections.
+//! Cold and warm file downloads over keep-alive connections.
 
-use std::{cell::RefCell, fs, net::SocketAddr, path::Path};
+use std::{cell::RefCell, fs, net::SocketAddr};
 
 use crate::{
     Options,
-    client::load,
-    cluster::Cluster,
+    client::{fetch_all, get, load_at},
+    cluster::ONE_NODE,
+    origin::{Origin, small_file},
     process::Process,
-    rivals::{haproxy, nginx, tls},
+    rivals::haproxy,
     turns::{Row, Side, compare, line, median_of},
 };
 
-/// From this size on, throughput is measured in bytes, because few requests finish within a turn.
-const LARGE_BYTES: usize = 1 << 20;
+const COLD_FILES: usize = 600;
+const COLD_MEDIAN_BYTES: f64 = 13e3;
+const WARM_FILES: usize = 3_000;
+/// With these, each of three nodes holds four times as much as its memory cache.
+const MANY_FILES: usize = 12_288;
+const SMALL_MEMORY: (&str, &str) = ("DATAD_FILES_MEMORY_BYTES", "4194304");
+const LARGE_BYTES: usize = 200 << 20;
 
-/// Files in the cluster for [`Workload::Distinct`]. The load uses the third that one node holds.
-const DISTINCT_FILES: usize = 1_200;
-
-/// Cycles through `paths`. The unique header keeps a later cycle from being coalesced with an earlier one, or served
-/// from a response cache.
-const CYCLE: &str = r"
-local threads, sent = 0, 0
-setup = function(thread) threads = threads + 1; thread:set('id', threads) end
+/// Requests `files` files by Zipf's law with exponent 1. With `unique`, a header keeps responses from being reused.
+const ZIPF: &str = r"
+local sums, heads, sent = {[0] = 0}, {}, 0
+init = function()
+  math.randomseed(id)
+  for rank = 1, files do
+    sums[rank] = sums[rank - 1] + 1 / rank
+    heads[rank] = string.format('GET /small/%09d HTTP/1.1\r\nHost: localhost\r\n', rank - 1)
+  end
+end
 request = function()
+  local drawn, low, high = math.random() * sums[files], 1, files
+  while low < high do
+    local middle = math.floor((low + high) / 2)
+    if sums[middle] < drawn then low = middle + 1 else high = middle end
+  end
   sent = sent + 1
-  local path = paths[(sent + id * 199) % #paths + 1]
-  return 'GET /' .. path .. ' HTTP/1.1\r\nHost: localhost\r\nX-Unique: ' .. id .. '-' .. sent .. '\r\n\r\n'
+  return heads[low] .. (unique and 'X-Unique: ' .. id .. '-' .. sent .. '\r\n\r\n' or '\r\n')
 end";
 
-#[derive(Clone, Copy)]
-pub(crate) enum Workload {
-    /// All clients repeat one request, which is the best case for a cache.
-    Repeated,
-    /// The clients request different files, and no two requests are equal.
-    Distinct,
+/// Fetches new files in each turn, through one node.
+pub(crate) fn cold(options: &Options) {
+    let origin = Origin::start();
+    let name = |round: u32, number: usize| format!("{round}-{number}");
+    for (round, number) in (0..options.rounds).flat_map(|round| (0..COLD_FILES).map(move |number| (round, number))) {
+        // Shuffled quantiles of a log-logistic distribution, from 90 bytes to 1.9 MB.
+        let quantile = ((number * 277 % COLD_FILES) as f64 + 0.5) / COLD_FILES as f64;
+        let mut content = vec![0; (COLD_MEDIAN_BYTES * (quantile / (1.0 - quantile)).powf(0.7)) as usize];
+        content[..4].copy_from_slice(&round.to_be_bytes());
+        fs::write(origin.root().join(name(round, number)), content).unwrap();
+    }
+    rustix::fs::sync();
+    let (cluster, (nginx, [plain, ..])) = (origin.cluster(options, &[ONE_NODE]), origin.proxy_cache());
+    let turn = |address| {
+        fetch_all(address, 16, small_file);
+        move |round| {
+            fetch_all(address, COLD_FILES, |number| name(round, number));
+            COLD_FILES as f64
+        }
+    };
+    let row = Row { what: "600 cold files", beside: "nginx", show: |rate| format!("{rate:.0} /s") };
+    let ours = Side { servers: &[&cluster.process], turn: turn(cluster.addresses()[0]) };
+    compare(&row, options.rounds, ours, Side { servers: &[&nginx], turn: turn(plain) });
 }
 
-impl Workload {
-    /// Creates any further files, and returns the script for wrk. `file` is in the origin folder `source`.
-    fn prepare(self, cluster: &Cluster, source: &Path, file: &str, holder: SocketAddr) -> String {
-        match self {
-            Self::Repeated => format!("wrk.path = '/{file}'"),
-            Self::Distinct => {
-                let held = (0..DISTINCT_FILES).map(|number| format!("{file}-{number}")).filter(|path| {
-                    fs::copy(source.join(file), source.join(path)).unwrap();
-                    cluster.keep(path).0 == holder
-                });
-                format!("local paths = {{'{}'}}{CYCLE}", held.collect::<Vec<_>>().join("','"))
-            }
-        }
+/// Requests small files at a node that holds them all.
+pub(crate) fn at_holder(options: &Options) {
+    for (what, files, variables) in [
+        ("4 KiB at a holder", WARM_FILES, &[ONE_NODE][..]),
+        ("  4 times its memory", MANY_FILES / 3, &[ONE_NODE, SMALL_MEMORY]),
+    ] {
+        let origin = Origin::start();
+        let (cluster, (nginx, [plain, ..])) = (origin.cluster(options, variables), origin.proxy_cache());
+        let node = cluster.addresses()[0];
+        warm_up([node, plain], files);
+        let load = Load::small(&origin, files, false);
+        load.compare([what, "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[plain; 2]), options);
     }
 }
 
-pub(crate) fn measure(name: &str, bytes: usize, workload: Workload, options: &Options) {
-    let folder = tempfile::tempdir().unwrap();
-    let (folder, source) = (folder.path(), folder.path().join("source"));
-    fs::create_dir(&source).unwrap();
-    fs::write(source.join(name), vec![7; bytes]).unwrap();
-    let cluster = Cluster::start(folder, ["--files", source.to_str().unwrap()], options);
-    let (holder, other) = cluster.keep(name);
-    let script = &workload.prepare(&cluster, &source, name, holder);
-
-    let (nginx, [plain, secure @ ..]) = nginx::<4>(folder, "nginx", |[plain, secure @ ..]| {
-        let root = source.display();
-        format!("server {{ listen {plain}; root {root}; }}\nserver {{ {} root {root}; }}\n", tls(folder, secure))
-    });
-    let (haproxy, proxy) = haproxy(folder, &secure);
-
-    let show = if bytes < LARGE_BYTES { |rate| format!("{rate:.0} /s") } else { |rate| format!("{rate:.0} MiB/s") };
-    let row = |what: &str, ours, beside, servers: &[&Process], theirs| {
-        let p99 = [(); 2].map(|()| RefCell::new(Vec::new()));
-        let turn = |address, side: usize| {
-            let p99 = &p99[side];
-            move |_| {
-                let (done, p99_ms) = done(folder, address, script, bytes, options);
-                p99.borrow_mut().push(p99_ms);
-                done
-            }
-        };
-        let row = Row { what: &format!("{name} {what}"), beside, show };
-        let ours = Side { servers: &[&cluster.process], turn: turn(ours, 0) };
-        compare(&row, options.rounds, ours, Side { servers, turn: turn(theirs, 1) });
-        let [ours, theirs] = p99.map(|p99| format!("{:.1} ms", median_of(p99.into_inner())));
-        line(["  p99 latency", "", &ours, &theirs, "", ""]);
-    };
-    row("from a holder", holder, "nginx", &[&nginx], plain);
-    row("from another node", other, "HAProxy, nginx", &[&nginx, &haproxy], proxy);
+/// Requests small files at all three nodes, each of which holds a third.
+pub(crate) fn at_any_node(options: &Options) {
+    for (what, files, is_unique, variables) in [
+        ("4 KiB at any node", WARM_FILES, false, &[][..]),
+        ("  4 times their memory", MANY_FILES, false, &[SMALL_MEMORY]),
+        ("  no response reused", WARM_FILES, true, &[]),
+    ] {
+        let origin = Origin::start();
+        let (cluster, (nginx, [plain, secure @ ..])) = (origin.cluster(options, variables), origin.proxy_cache());
+        let ((haproxy, proxy), nodes) = (haproxy(origin.folder(), &secure), cluster.addresses());
+        warm_up([nodes[0], plain], files);
+        let load = Load::small(&origin, files, is_unique);
+        load.compare(
+            [what, "HAProxy, nginx"],
+            (&[&cluster.process], &nodes),
+            (&[&nginx, &haproxy], &[proxy; 3]),
+            options,
+        );
+    }
 }
 
-/// Runs one turn. Returns the number of requests (MiB for large files), and the p99 latency in milliseconds.
-fn done(folder: &Path, address: SocketAddr, script: &str, bytes: usize, options: &Options) -> (f64, f64) {
-    // A few readers of a large file fill a connection; many would only wait for each other.
-    let connections = if bytes > LARGE_BYTES { 4 } else { 32 };
-    let load = load(folder, address, script, connections, options.seconds);
-    (if bytes < LARGE_BYTES { load.requests } else { load.bytes / LARGE_BYTES as f64 }, load.p99_ms)
+/// Requests one large file at its holder, and at another node.
+pub(crate) fn large(options: &Options) {
+    let origin = Origin::start();
+    fs::write(origin.root().join("large"), vec![7; LARGE_BYTES]).unwrap();
+    let (cluster, (nginx, [plain, secure @ ..])) = (origin.cluster(options, &[]), origin.proxy_cache());
+    let ((haproxy, proxy), (holder, other)) = (haproxy(origin.folder(), &secure), cluster.keep("large"));
+    assert_eq!(get(plain, "large").1, LARGE_BYTES);
+    rustix::fs::sync();
+    let (load, nodes) =
+        (Load { origin: &origin, script: "wrk.path = '/large'".into(), is_large: true }, [&cluster.process]);
+    load.compare(["200 MiB from a holder", "nginx"], (&nodes, &[holder; 2]), (&[&nginx], &[plain; 2]), options);
+    let names = ["200 MiB from another node", "HAProxy, nginx"];
+    load.compare(names, (&nodes, &[other; 2]), (&[&nginx, &haproxy], &[proxy; 2]), options);
+}
+
+fn warm_up(addresses: [SocketAddr; 2], files: usize) {
+    addresses.into_iter().for_each(|address| fetch_all(address, files, small_file));
+    rustix::fs::sync();
+}
+
+/// The servers of one side, and the address for each thread of wrk.
+type Target<'a> = (&'a [&'a Process], &'a [SocketAddr]);
+
+/// A workload for wrk.
+struct Load<'a> {
+    origin: &'a Origin,
+    script: String,
+    /// Large files have few readers, and are counted in bytes.
+    is_large: bool,
+}
+
+impl<'a> Load<'a> {
+    fn small(origin: &'a Origin, files: usize, is_unique: bool) -> Self {
+        Self { origin, script: format!("local files, unique = {files}, {is_unique}{ZIPF}"), is_large: false }
+    }
+
+    fn compare(&self, [what, beside]: [&str; 2], ours: Target<'_>, theirs: Target<'_>, options: &Options) {
+        let show = if self.is_large { |rate| format!("{rate:.0} MiB/s") } else { |rate| format!("{rate:.0} /s") };
+        let (connections, p99) = (if self.is_large { 4 } else { 36 }, [(); 2].map(|()| RefCell::new(Vec::new())));
+        let turn = |addresses: &[SocketAddr], side: usize| {
+            let load = load_at(self.origin.folder(), addresses, &self.script, connections, options.seconds);
+            p99[side].borrow_mut().push(load.p99_ms);
+            if self.is_large { load.bytes / f64::from(1 << 20) } else { load.requests }
+        };
+        let sides = (
+            Side { servers: ours.0, turn: |_| turn(ours.1, 0) },
+            Side { servers: theirs.0, turn: |_| turn(theirs.1, 1) },
+        );
+        compare(&Row { what, beside, show }, options.rounds, sides.0, sides.1);
+        let [ours, theirs] = p99.map(|p99| format!("{:.1} ms", median_of(p99.into_inner())));
+        line(["    p99 latency", "", &ours, &theirs, "", ""]);
+    }
 }

@@ -2,12 +2,14 @@
 //!
 //! | row | a cluster of three nodes | baseline |
 //! | --- | --- | --- |
-//! | a size | a file from its holder | nginx |
-//! | a size | a file from another node | HAProxy, which picks one of three TLS ports of nginx by the URL |
-//! | `SIZE-distinct` | the same two rows for some 400 files, where no response can be reused | the same |
+//! | `cold` | 600 uncached files, 16 clients, one node | nginx with `proxy_cache` |
+//! | `holder` | cached files of 4 KiB, drawn by Zipf's law, at their holder | the same |
+//! | `any` | the same at all nodes | HAProxy, which picks one of three TLS ports of that nginx by the URL |
+//! | `large` | 200 MiB from its holder, and from another node | both |
+//! | `store` | one node with `--files` small files: start time, memory, disk, eviction | none |
 //! | `validation` | `git ls-remote` with its check, and the origin's load under 200 concurrent listings | the origin, 50 ms away |
 //! | `blocks` | a cold large file, and its last 64 KiB | the origin, at 10 MiB/s per connection |
-//! | `herd` | 64 clients request one cold file at all three nodes | the same, with `proxy_cache_lock on` |
+//! | `herd` | 64 clients request one cold file at all three nodes | HAProxy and nginx, with `proxy_cache_lock on` |
 //! | `clone` | `git clone` from a node with the repository | nginx, fcgiwrap and git's own `http-backend` |
 //! | `crowd` | a clone while another client makes 500 | the same without the other client |
 //!
@@ -17,7 +19,7 @@
 //! ```sh
 //! apt-get install nginx haproxy wrk fcgiwrap git                   # as root, on Debian
 //! cargo bench --bench front_door                                   # all rows: some five minutes
-//! cargo bench --bench front_door -- --rounds 9 --seconds 5 4KiB    # one row, with less noise
+//! cargo bench --bench front_door -- --rounds 9 --seconds 5 holder  # one row, with less noise
 //! ```
 
 #![allow(clippy::disallowed_methods, missing_docs, reason = "benchmarks measure real time")]
@@ -30,8 +32,10 @@ mod crowd;
 mod files;
 mod herd;
 mod latency;
+mod origin;
 mod process;
 mod rivals;
+mod store;
 mod turns;
 mod validation;
 
@@ -39,18 +43,15 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::files::Workload::{Distinct, Repeated};
-
 /// Starts both sides, prints their rows, and stops them.
 type Measure = fn(&Options);
 
-const ROWS: [(&str, Measure); 11] = [
-    ("4KiB", |options| files::measure("4KiB", 4 << 10, Repeated, options)),
-    ("64KiB", |options| files::measure("64KiB", 64 << 10, Repeated, options)),
-    ("1MiB", |options| files::measure("1MiB", 1 << 20, Repeated, options)),
-    ("100MiB", |options| files::measure("100MiB", 100 << 20, Repeated, options)),
-    ("4KiB-distinct", |options| files::measure("4KiB-distinct", 4 << 10, Distinct, options)),
-    ("64KiB-distinct", |options| files::measure("64KiB-distinct", 64 << 10, Distinct, options)),
+const ROWS: [(&str, Measure); 10] = [
+    ("cold", files::cold),
+    ("holder", files::at_holder),
+    ("any", files::at_any_node),
+    ("large", files::large),
+    ("store", store::measure),
     ("validation", validation::measure),
     ("blocks", blocks::measure),
     ("herd", herd::measure),
@@ -70,6 +71,9 @@ struct Options {
     /// Duration of a turn, for rows that use wrk
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
+    /// Number of files for the row `store`
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10_000..))]
+    files: u32,
     /// The program to measure
     #[arg(long, env = "DATAD_TEST_PROGRAM", default_value = env!("CARGO_BIN_EXE_datad-gossip"))]
     program: PathBuf,

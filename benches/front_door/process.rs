@@ -124,6 +124,14 @@ pub(crate) fn cpu_seconds(processes: &[&Process]) -> f64 {
     ticks as f64 / clock_ticks_per_second() as f64
 }
 
+/// Returns the resident memory of the children of `process`.
+pub(crate) fn resident_mib(process: &Process) -> usize {
+    let children = all_processes().into_iter().filter(|(_, (parent, _))| *parent == process.0.id());
+    let pages =
+        |(pid, _)| fs::read_to_string(format!("/proc/{pid}/statm")).ok()?.split(' ').nth(1)?.parse::<usize>().ok();
+    (children.filter_map(pages).sum::<usize>() * rustix::param::page_size()) >> 20
+}
+
 /// Returns each process's parent and CPU ticks, including those of its exited children.
 fn all_processes() -> BTreeMap<u32, (u32, u64)> {
     let entries = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
