@@ -200,7 +200,7 @@ impl State {
     fn reported(&mut self, news: News, myself: &ActorRef<Message>) {
         match news {
             News::Seen { entries, listing, taken } => self.seen(&entries, listing, taken, myself),
-            News::Recorded(facts) => self.recorded(facts),
+            News::Recorded(facts) => self.recorded(*facts),
             News::Unregistered => drop(self.leaving.take().map(|reply| reply.send(()))),
             News::Broken(error) => self.broken(&error),
         }

@@ -35,7 +35,7 @@ pub(crate) enum News {
     /// Records, all of them if `listing`. The session waits for `taken`.
     Seen { entries: Vec<Entry>, listing: bool, taken: oneshot::Sender<()> },
     /// This node's record has this content now.
-    Recorded(NodeInfo),
+    Recorded(Box<NodeInfo>),
     /// This node's record is gone for good.
     Unregistered,
     /// The session broke.
@@ -165,7 +165,7 @@ impl<M: Message + From<News>> Session<M> {
         let record = MemberRecord { incarnation, address, facts: facts.clone() };
         connection.put_leased(&self.layout.member(&self.me), record.to_json(), lease).await?;
         let left = matches!(facts.state, AdvertisedState::Left | AdvertisedState::Away);
-        let _ = self.membership.send_message(News::Recorded(facts).into());
+        let _ = self.membership.send_message(News::Recorded(Box::new(facts)).into());
         if left {
             connection.revoke_lease(lease).await?;
             let _ = self.membership.send_message(News::Unregistered.into());

@@ -95,7 +95,7 @@ impl Peer {
         let room = match purpose {
             Purpose::Serve | Purpose::Relay { .. } | Purpose::Message { .. } => &self.rooms.clients,
             Purpose::Part => &self.rooms.parts,
-            Purpose::Export => &self.rooms.exports,
+            Purpose::Export | Purpose::RelayExport { .. } => &self.rooms.exports,
         };
         // Held until the answer has been read to its end, or is dropped.
         let client = request.headers().get(CLIENT).cloned();

@@ -267,7 +267,9 @@ fn is_here(shared: &Shared, key: &Key) -> bool {
 
 /// Returns the first other remaining owner that holds `key`.
 fn other_owner_with(shared: &Shared, key: &Key) -> Option<NodeName> {
-    let owners = shared.lookup.live_owners(&shared.lookup.view.load(), key);
+    let view = shared.lookup.view.load();
+    let mut owners = shared.lookup.live_owners(&view, key);
+    owners.extend(shared.lookup.effective_owners(&view, key).into_iter().filter(|name| view.is_staying(name)));
     let has_it = |name: &&NodeName| shared.lookup.index.state(key, name) == Some(HolderState::Ready);
     owners.iter().filter(|name| **name != shared.context.name).find(has_it).cloned()
 }

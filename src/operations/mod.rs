@@ -31,6 +31,7 @@ pub(crate) mod publish;
 pub(crate) mod pull;
 pub(crate) mod scan;
 pub(crate) mod scrub;
+pub(crate) mod self_check;
 pub(crate) mod sole_copies;
 pub(crate) mod storage_upgrade;
 pub(crate) mod update;

@@ -61,9 +61,15 @@ impl PeerClient {
 #[async_trait]
 impl PeerFetch for PeerClient {
     async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let connected = self.peers.peer(peer).await?;
+        let (connected, purpose) = match self.peers.peer(peer).await {
+            Ok(connected) => (connected, Purpose::Export),
+            Err(error) => {
+                let relay = self.peers.find_relay(peer).await.ok_or(error)?;
+                (self.peers.peer(&relay).await?, Purpose::Export.through(peer.clone()))
+            }
+        };
         let timeout = self.context.config.request_patience;
-        let answer = tokio::time::timeout(timeout, connected.exchange(key, Purpose::Export, request)).await;
+        let answer = tokio::time::timeout(timeout, connected.exchange(key, purpose, request)).await;
         let answer = answer.map_err(|_| Rejection::Failed(format!("timed out after {timeout:?}")))?;
         if matches!(answer, Err(ExchangeError::Refused(Rejection::NotHeld))) {
             self.not_held.note(peer);

@@ -17,11 +17,12 @@ use crate::{
     },
     provider::AtLeast,
     request::{
+        failover::Failover,
         fetch_missing::{Renewed, refreshed, renew},
         fetch_on_miss::{Found, RETRY, Wanted, find_or_fetch},
     },
     route_error::{Attempt, AttemptError, RouteError, retry_after},
-    runtime::{Shared, lookup::Lookup, mailbox::Mailbox, ports::updater::Request, shared::parts},
+    runtime::{Shared, shared::parts},
 };
 
 /// The result of updating one replica.
@@ -37,7 +38,7 @@ pub struct UpdatedReplica {
 parts! {
     /// The parts of the node that updating a held key uses.
     pub(crate) struct Parts {
-        takes: context, lookup, peers;
+        takes: context, lookup, peers, routing;
         asks: updater;
     }
 }
@@ -98,21 +99,23 @@ pub(crate) async fn update_held(
     let (mut holders, mut attempts) = (holders.into_iter(), Vec::new());
     while let Some(first) = holders.next() {
         let error = match refresh_at(parts, key, &first, Vec::new(), timeout).await {
-            None => {
-                let mut updated = copied(parts, key, first, holders, timeout).await;
+            Ok(source) => {
+                let others: Vec<_> = std::iter::once(first).chain(holders).filter(|node| *node != source).collect();
+                attempts.retain(|attempt: &Attempt| attempt.node != source);
+                let mut updated = copied(parts, key, source, others.into_iter(), timeout).await;
                 let missed = |Attempt { node, error }| UpdatedReplica { node, error: Some(error.to_string()) };
                 updated.extend(attempts.into_iter().map(missed));
                 return Some(Ok(updated));
             }
             // The node has dropped the key in the meantime.
-            Some(AttemptError::NotHeld) => continue,
-            Some(AttemptError::Deleted) => return Some(Err(RouteError::Deleted { key: key.clone() })),
-            Some(error) => error,
+            Err(AttemptError::NotHeld) => continue,
+            Err(AttemptError::Deleted) => return Some(Err(RouteError::Deleted { key: key.clone() })),
+            Err(error) => error,
         };
         let is_unreachable = matches!(error, AttemptError::Unreachable(_));
         attempts.push(Attempt { node: first, error });
         if !is_unreachable {
-            // Another node would get the same from the origin.
+            // The holder has already failed over if that could help.
             break;
         }
     }
@@ -131,7 +134,7 @@ async fn copied(
     let copies = holders.map(|node| {
         let source = vec![first.clone()];
         async move {
-            let error = refresh_at(parts, key, &node, source, timeout).await.map(|error| match error {
+            let error = refresh_at(parts, key, &node, source, timeout).await.err().map(|error| match error {
                 AttemptError::FetchFailed(reason) => reason,
                 other => other.to_string(),
             });
@@ -197,16 +200,16 @@ pub(super) async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
     }
 }
 
-/// Refreshes one replica. Returns the error, if there was one.
+/// Refreshes one replica. Returns the node with the new data, which is another one after a failover.
 async fn refresh_at(
     parts: &Parts,
     key: &Key,
     node: &NodeName,
     from: Vec<NodeName>,
     timeout: Duration,
-) -> Option<AttemptError> {
+) -> Result<NodeName, AttemptError> {
     let outcome = if *node == parts.context.name {
-        refresh(&parts.lookup, &parts.updater, key.clone(), from, timeout).await
+        refresh(parts, key.clone(), from, timeout).await
     } else {
         let patience_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let request = calls::Refresh { key: key.clone(), from, patience_ms };
@@ -214,21 +217,21 @@ async fn refresh_at(
         match asked.await {
             Ok(ensured) => Ok(ensured),
             Err(CallError::Refused(refusal)) => Err(refusal),
-            Err(error @ CallError::Timeout(_)) => return Some(AttemptError::FetchFailed(error.to_string())),
-            Err(error) => return Some(AttemptError::Unreachable(error.to_string())),
+            Err(error @ CallError::Timeout(_)) => return Err(AttemptError::FetchFailed(error.to_string())),
+            Err(error) => return Err(AttemptError::Unreachable(error.to_string())),
         }
     };
     match outcome {
-        Ok(ensured) => refreshed(ensured),
-        Err(Rejection::NotHeld) => Some(AttemptError::NotHeld),
-        Err(refusal) => Some(AttemptError::FetchFailed(refusal.to_string())),
+        Ok(Ensured::Ready(nodes)) => Ok(nodes.first().unwrap_or(node).clone()),
+        Ok(ensured) => refreshed(ensured).map_or_else(|| Ok(node.clone()), Err),
+        Err(Rejection::NotHeld) => Err(AttemptError::NotHeld),
+        Err(refusal) => Err(AttemptError::FetchFailed(refusal.to_string())),
     }
 }
 
-/// Brings a key that this node holds up to date, and waits for that.
+/// Brings a key that this node holds up to date, and waits for that. A refresh from the origin may fail over.
 pub(crate) async fn refresh(
-    lookup: &Lookup,
-    updater: &Mailbox<Request>,
+    Parts { lookup, peers, routing, updater, .. }: &Parts,
     key: Key,
     from: Vec<NodeName>,
     timeout: Duration,
@@ -236,7 +239,13 @@ pub(crate) async fn refresh(
     if !matches!(lookup.own_claim(&key), Some(HolderState::Ready | HolderState::Stale | HolderState::Failed)) {
         return Err(Rejection::NotHeld);
     }
-    match tokio::time::timeout(timeout, updater.refresh(key, from)).await {
+    let (is_copy, deadline) = (!from.is_empty(), Instant::now() + timeout);
+    let failover =
+        Failover { lookup, peers, origins: &routing.origins, key: &key, kind: calls::FetchKind::Refresh, deadline };
+    let local = || updater.refresh(key.clone(), from.clone());
+    match tokio::time::timeout_at(deadline, async { if is_copy { local().await } else { failover.run(local).await } })
+        .await
+    {
         Ok(Ok(ensured)) => Ok(ensured),
         Ok(Err(_)) => Err(Rejection::Stopping),
         Err(_) => Ok(Ensured::Pending),

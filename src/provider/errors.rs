@@ -98,17 +98,16 @@ pub enum UpdateError {
         /// Time until the next request to it.
         after: std::time::Duration,
     },
-    /// The origin or peer was unreachable, or the transfer was interrupted. Clients get 502; the node retries with
-    /// backoff.
+    /// The origin or peer was unreachable, or the transfer was interrupted. Up to two other nodes try. If
+    /// they fail too, clients get 502, and the node retries with backoff.
     #[error("{0}")]
     Unavailable(String),
-    /// This machine has no free disk space for the key. Clients get 502; the node retries with
-    /// back-off. It reads its [capacity](super::Provider::capacity) at once, and if its disk is
-    /// full, another node fetches the key.
+    /// This machine has no free disk space for the key. The node reads its [capacity](super::Provider::capacity) at
+    /// once, and otherwise acts as for [`Unavailable`](Self::Unavailable).
     #[error("{0}")]
     #[doc(alias = "DiskFull")]
     NoRoom(String),
-    /// Any other cause. Clients get 502; the node retries with back-off.
+    /// Any other cause. The node acts as for [`Unavailable`](Self::Unavailable).
     #[error("{0}")]
     Failed(String),
     /// The origin rejects this node's credentials. That says nothing about whether the key exists: copies are kept and served,

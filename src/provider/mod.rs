@@ -86,7 +86,7 @@ use crate::key::{Key, KeyError};
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
 ///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership),
-///   [`upgrade_storage`](Self::upgrade_storage)
+///   [`upgrade_storage`](Self::upgrade_storage), [`probe_storage`](Self::probe_storage)
 /// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics)
 ///
 /// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
@@ -386,6 +386,16 @@ pub trait Provider: Send + Sync + 'static {
     /// The provider cannot determine it. The last known value stays.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         Ok(None)
+    }
+
+    /// Makes a small test write where keys are stored. The node calls this after a failed update. While it keeps failing,
+    /// the node is [degraded](crate::Member::degraded). The node also tests its own data directory, so the default, which
+    /// does nothing, suits a provider on the same disk.
+    ///
+    /// # Errors
+    /// The write failed.
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        Ok(())
     }
 
     /// Returns whether the key could be fetched from its origin again. When all nodes are full, the last copy of an

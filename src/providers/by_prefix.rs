@@ -249,6 +249,13 @@ impl Provider for ByPrefix {
         Ok(fullest)
     }
 
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        for provider in self.all() {
+            provider.probe_storage().await?;
+        }
+        Ok(())
+    }
+
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
         self.of(key).describe(key).await
     }

@@ -205,6 +205,17 @@ impl KeyStore {
         stream::once(listed).map_ok(|shards| stream::iter(shards).map(Ok)).try_flatten().boxed()
     }
 
+    /// Writes and syncs a small file in the staging area, and deletes it.
+    pub(crate) async fn probe(&self) -> io::Result<()> {
+        let dir = self.unused("tmp");
+        let probed = self.durable.run(move |durable| {
+            durable.create_folder(&dir)?;
+            let written = durable.replace(&dir.join("probe"), b"probe");
+            written.and(remove_tree(durable, &dir))
+        });
+        probed.await
+    }
+
     /// Streams the keys whose directory contains the file `marker`.
     pub(crate) fn keys(&self, marker: &'static str) -> BoxStream<'_, Result<Key, ProviderError>> {
         let key_dirs = self.shards().and_then(|shard| self.durable.run(move |durable| folders(durable, &shard)));

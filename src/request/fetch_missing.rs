@@ -10,6 +10,7 @@
 //! ```
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -17,9 +18,9 @@ use std::{
 use http::Response;
 use tokio::time::Instant;
 
-use super::fetch_on_miss::RETRY;
+use super::{failover::Failover, fetch_on_miss::RETRY};
 use crate::{
-    core::registry::HolderState,
+    core::{placement::FAILOVERS_MAX, registry::HolderState, updater::FETCH_MAX},
     key::{Key, NodeName},
     net::{
         CallError,
@@ -75,7 +76,8 @@ pub(crate) async fn renew(
     timeout: Duration,
 ) -> Result<Renewed, RouteError> {
     let (until, mut attempts) = (Instant::now() + timeout, Vec::new());
-    for node in holders {
+    let (mut holders, mut failovers) = (VecDeque::from(holders), 0..FAILOVERS_MAX);
+    while let Some(node) = holders.pop_front() {
         let timeout = until.saturating_duration_since(Instant::now());
         let outcome = if node == shared.context.name {
             renew_here(shared, key, wanted, timeout).await.map_err(CallError::Refused)
@@ -86,9 +88,16 @@ pub(crate) async fn renew(
         };
         let error = match outcome {
             Ok(Ensured::NotFound) => return Ok(Renewed::Lacking),
+            // Another node has refreshed the key in its place, and only that one can tell what it has.
+            Ok(Ensured::Ready(nodes)) if !nodes.contains(&node) => {
+                if let Some((other, _)) = nodes.into_iter().next().zip(failovers.next()) {
+                    holders.push_front(other);
+                }
+                AttemptError::FetchFailed("it cannot update its copy".to_owned())
+            }
             Ok(ensured) => match refreshed(ensured) {
                 None => return Ok(Renewed::At(node)),
-                // Another node would get the same from the origin.
+                // The holder has already failed over if that could help.
                 Some(error) => {
                     attempts.push(Attempt { node, error });
                     break;
@@ -168,8 +177,8 @@ async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &At
             None if allowed_at > now => tokio::time::sleep(allowed_at - now).await,
             None if registered.is_none() => tokio::time::sleep(RETRY).await,
             None => match routing.wanted_parts.searches.join_running(key, update(shared, key)).await? {
-                (began, Ensured::Ready(_)) => own_search = Some(began),
-                (_, failure) => return Ok(failure),
+                (began, outcome) if outcome == ready() => own_search = Some(began),
+                (_, outcome) => return Ok(outcome),
             },
         }
     }
@@ -178,8 +187,9 @@ async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &At
 /// Updates `key` from its origin. Returns the start time and the result.
 async fn update(shared: &Shared, key: &Key) -> Result<(Duration, Ensured), Rejection> {
     let began = shared.context.uptime();
-    let result = shared.ports.updater.renew(key.clone()).await.map_err(|_| Rejection::Stopping)?;
-    if matches!(result, Ensured::Ready(_)) {
+    let failover = Failover::new(shared, key, calls::FetchKind::Refresh, Instant::now() + FETCH_MAX);
+    let result = failover.run(|| shared.ports.updater.renew(key.clone())).await.map_err(|_| Rejection::Stopping)?;
+    if matches!(&result, Ensured::Ready(nodes) if nodes.contains(&shared.context.name)) {
         shared.routing.origins.record_search(key, began);
     }
     Ok((began, result))

@@ -17,13 +17,19 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::relay::connected;
+use super::{failover::Failover, relay::relays};
 use crate::{
-    core::{registry::HolderState, updater::OriginAccess},
+    core::{
+        registry::HolderState,
+        updater::{NodeFault, OriginAccess},
+    },
     key::{Key, NodeName},
     net::{
         CallError,
-        wire::{Ensured, Rejection, calls},
+        wire::{
+            Ensured, Rejection,
+            calls::{self, FetchKind},
+        },
     },
     provider::UpdateReason,
     runtime::Shared,
@@ -60,6 +66,11 @@ impl<'a> Wanted<'a> {
     pub(crate) fn for_request(key: &'a Key, patience_ms: u32) -> Self {
         let deadline = Instant::now() + Duration::from_millis(patience_ms.into());
         Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached }
+    }
+
+    fn failover(&self, shared: &'a Shared) -> Failover<'a> {
+        let kind = if self.origin == OriginAccess::Bypass { FetchKind::Refresh } else { FetchKind::Miss };
+        Failover::new(shared, self.key, kind, self.deadline)
     }
 }
 
@@ -125,12 +136,20 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         if let Some(answer) = answer {
             return fetched(answer);
         }
-        // The node that should fetch the key is alive but cannot be reached from here. An owner
-        // then fetches it itself.
-        if started.elapsed() > shared.context.config.profile.idle_timeout && is_owner(shared, key) {
-            match ensure_here(shared, wanted, apart_from).await {
-                Some(ensured) => return fetched(ensured),
-                None => continue,
+        // The leader is alive but unreachable. An owner fetches the key itself, and another node asks the next ones.
+        if started.elapsed() > shared.context.config.profile.idle_timeout {
+            if is_owner(shared, key) {
+                let Some(ensured) = ensure_here(shared, wanted, apart_from).await else { continue };
+                return fetched(ensured);
+            }
+            if whom_to_ask(shared, key).is_some_and(|name| !shared.peers.is_connected(&name)) {
+                let failover = wanted.failover(shared);
+                tokio::select! {
+                    ensured = Box::pin(failover.fetch(NodeFault::Local)) => if let Some(ensured) = ensured {
+                        return fetched(ensured);
+                    },
+                    () = until_ready(shared, key, apart_from), if wanted.origin != OriginAccess::Bypass => continue,
+                }
             }
         }
         if Instant::now() + RETRY >= deadline.min(seen_to + shared.context.config.request_patience) {
@@ -176,7 +195,11 @@ fn no_taker(shared: &Shared) -> Option<Ensured> {
     let why = if no_node_keeps_keys(shared) {
         "no live member stores keys: each is an observer or has weight 0"
     } else if all_are_full(shared) {
-        "all nodes are full: none takes new keys"
+        if shared.lookup.view.load().alive().any(|member| member.degraded.is_some()) {
+            "all nodes are full or cannot write to their disks: none takes new keys"
+        } else {
+            "all nodes are full: none takes new keys"
+        }
     } else {
         return None;
     };
@@ -206,11 +229,12 @@ pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
     holders.filter(|(_, state)| *state == HolderState::Fetching).map(|(name, _)| name).min()
 }
 
-/// Fetches the key on this node. Returns `None` if another holder becomes ready first.
+/// Fetches the key on this node, with failover. Returns `None` if another holder becomes ready first.
 async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
-    let ensured = shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
+    let local = || shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
+    let failover = wanted.failover(shared);
     let ensured = tokio::select! {
-        ensured = tokio::time::timeout_at(wanted.deadline, ensured) => ensured,
+        ensured = tokio::time::timeout_at(wanted.deadline, Box::pin(failover.run(local))) => ensured,
         () = until_ready(shared, wanted.key, apart_from), if wanted.origin != OriginAccess::Bypass => return None,
     };
     Some(match ensured {
@@ -258,7 +282,7 @@ async fn ask_through_another(
     if wanted.hops <= 1 || !matches!(error, CallError::Dial(_)) {
         return None;
     }
-    let other = connected(shared, leader).into_iter().next()?;
+    let other = relays(shared, leader).await.into_iter().next()?;
     ask(shared, wanted, &other).await.ok()
 }
 

@@ -12,13 +12,14 @@ use tracing::debug;
 
 use super::{correct_claim::correct_claim, local::serve_local, policy::RequestPolicy, replay::Replay, route::Router};
 use crate::{
+    core::scrub::Why,
     key::Key,
     net::wire::{Purpose, Rejection},
     provider::{self, Body, VALIDATION},
     runtime::Shared,
 };
 
-/// When the sender may retry after this node could not get fresh data.
+/// When the sender may retry after this node timed out or could not get fresh data.
 const RETRY_AFTER_MS: u32 = 5_000;
 
 /// Returns the response to a peer's request, and corrects this node's claim if its data is missing or damaged.
@@ -41,14 +42,29 @@ pub(crate) async fn serve_peer(
     let outcome = match purpose {
         // A handler has its own timeout, which says nothing about the data.
         Purpose::Message { .. } => served.await,
-        _ => timeout(limit, served)
-            .await
-            .unwrap_or_else(|_| Err(Rejection::Failed(format!("timed out after {limit:?}")))),
+        _ => timeout(limit, served).await.unwrap_or_else(|_| Err(timed_out(shared, key))),
     };
     if let Err(rejection) = &outcome {
         correct_claim(shared, key, rejection).await;
     }
     outcome
+}
+
+/// Handles a response that did not start in time. Load is a likelier cause than damage, so the copy is given up only if
+/// it fails verification, or if even reading its version hangs.
+fn timed_out(shared: &Arc<Shared>, key: &Key) -> Rejection {
+    debug!(%key, "a peer's request timed out; verifying the copy");
+    shared.disk.integrity.suspect(shared.context.uptime(), key, Why::Failed);
+    let (context, shared, key) = (&shared.context, shared.clone(), key.clone());
+    context.spawn(async move {
+        let limit = shared.context.config.request_patience;
+        if let Some(provider) = &shared.context.provider
+            && timeout(limit, provider.version(&key)).await.is_err()
+        {
+            correct_claim(&shared, &key, &Rejection::Failed(format!("reads time out after {limit:?}"))).await;
+        }
+    });
+    Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
 }
 
 /// Computes the policy of a request, for which a small body is buffered.

@@ -59,7 +59,7 @@ pub(crate) async fn serve_local(
     let (request, reading) = watched(request);
     let answer = async {
         match purpose {
-            Purpose::Part => Err(ServeError::NotHeld),
+            Purpose::Part | Purpose::RelayExport { .. } => Err(ServeError::NotHeld),
             Purpose::Serve | Purpose::Relay { .. } => answer(shared, &**provider, key, request).await,
             Purpose::Export => export(shared, &**provider, key, request).await,
             Purpose::Message { .. } => handle(shared, &**provider, key, request).await,

@@ -23,13 +23,15 @@
 //! If the response has a block map in place of its body, `blocks` routes a request for each block.
 //!
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
-//! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair.
+//! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair. A fetch or validation
+//! that fails for a reason of the node's own goes through `failover`.
 
 mod attempt;
 pub(crate) mod blocks;
 pub(crate) mod correct_claim;
 mod early_response;
 mod entry;
+pub(crate) mod failover;
 mod failure;
 pub(crate) mod fetch_missing;
 pub(crate) mod fetch_on_miss;

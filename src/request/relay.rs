@@ -41,7 +41,7 @@ pub(super) async fn relay(
 ) -> Result<Response<Body>, Failure> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes();
-    for name in connected(shared, holder).into_iter().take(RELAYS_MAX) {
+    for name in relays(shared, holder).await.into_iter().take(RELAYS_MAX) {
         let Ok(peer) = shared.peers.peer(&name).await else { continue };
         let request = Request::from_parts(parts.clone(), provider::full(body.clone()));
         let answer = tokio::select! {
@@ -64,13 +64,16 @@ pub(super) async fn relay(
     Err(Failure::NotSent(provider::full(body), why.to_string()))
 }
 
-/// Returns the connected live members other than `holder`, best first.
-pub(crate) fn connected(shared: &Shared, holder: &NodeName) -> Vec<NodeName> {
-    let view = shared.lookup.view.load();
-    let others =
-        view.alive().filter(|member| member.name != shared.context.name && member.name != *holder && !member.observer);
-    let names = others.filter(|member| shared.peers.net.is_connected(member.address)).map(|member| member.name.clone());
-    shared.routing.peer_stats.load().ranked(names.collect(), shared.context.uptime())
+/// Returns the members that may relay to `target`, best first. Older releases relay, but do not report their connections.
+pub(super) async fn relays(shared: &Shared, target: &NodeName) -> Vec<NodeName> {
+    let mut relays =
+        shared.routing.peer_stats.load().ranked(shared.peers.possible_relays(target), shared.context.uptime());
+    if relays.len() > 1
+        && let Some(confirmed) = shared.peers.find_relay(target).await
+    {
+        relays.sort_by_key(|relay| *relay != confirmed);
+    }
+    relays
 }
 
 /// Forwards a peer's request to `holder`.

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use tracing::debug;
 
-use super::{stall_probe::until_lost, validator::validate_here};
+use super::{failover, stall_probe::until_lost};
 use crate::{
     core::router::Validated,
     key::{Key, NodeName},
@@ -33,7 +33,7 @@ pub(super) async fn revalidate(
     let unclaimed: Vec<NodeName> = candidates.iter().filter(|node| !holders.contains(node)).cloned().collect();
     for node in holders.into_iter().chain(unclaimed) {
         let reply = if node == shared.context.name {
-            validate_here(shared, key, max_age).await.map_err(CallError::Refused)
+            failover::validate(shared, key, max_age).await.map_err(CallError::Refused)
         } else {
             let call = Box::pin(call(shared, key, &node, max_age));
             shared.routing.validations.calls.join_next(&(key.clone(), node.clone(), max_age), call).await

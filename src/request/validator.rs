@@ -176,7 +176,11 @@ impl Validator {
         }
         let started = self.now();
         let result = timeout(limit, AssertUnwindSafe(provider.validate(key)).catch_unwind()).await;
-        let result = result.map_err(|_| StaleReason::Timeout)?.unwrap_or_else(|_| {
+        let Ok(result) = result else {
+            origins.record(key, Some(&UpdateError::Unavailable(format!("validation timed out after {limit:?}"))));
+            return Err(StaleReason::Timeout);
+        };
+        let result = result.unwrap_or_else(|_| {
             error!(%key, "the provider panicked during a validation");
             Err(UpdateError::Failed("the provider panicked".into()))
         });

@@ -8,6 +8,8 @@ use std::{
     },
 };
 
+use tokio::sync::Notify;
+
 use super::{context::Context, events::Events, integrity::Integrity};
 use crate::{
     core::{
@@ -27,6 +29,8 @@ pub(crate) struct DiskState {
     watermarks: Mutex<DiskWatermarks>,
     /// Why writes keep failing, if they do.
     degraded: Mutex<Option<String>>,
+    /// Signals a failed update, after which the disk is probed.
+    pub(crate) suspected: Notify,
     /// Keys whose claim is withdrawn and whose data is about to be removed, and when the updater is asked
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
@@ -48,6 +52,7 @@ impl DiskState {
         Self {
             watermarks: Mutex::new(DiskWatermarks::new(&context.config)),
             degraded: Mutex::default(),
+            suspected: Notify::new(),
             leftovers: Mutex::default(),
             confirmed: Mutex::default(),
             integrity: Integrity::default(),
@@ -103,6 +108,11 @@ impl DiskState {
     /// Returns why this node cannot write to its disk, if so.
     pub(crate) fn degraded(&self) -> Option<String> {
         self.degraded.lock().expect("no panic under this lock").clone()
+    }
+
+    /// Marks this node as degraded or, with `None`, as recovered.
+    pub(crate) fn set_degraded(&self, reason: Option<String>) {
+        *self.degraded.lock().expect("no panic under this lock") = reason;
     }
 
     /// Whether this node takes new keys. The members learn of a change a moment later.

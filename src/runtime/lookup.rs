@@ -11,7 +11,7 @@ use crate::{
     core::{
         catalog::PolicyIndex,
         membership::View,
-        placement::{Ring, RingOptions},
+        placement::{FAILOVERS_MAX, Ring, RingOptions, with_stand_ins},
         registry::{Changes, HolderState, Index, IndexWriter, KeyHasher},
     },
     key::{Key, NodeName},
@@ -117,6 +117,26 @@ impl Lookup {
     /// The live nodes that should keep `key`, best first.
     pub(crate) fn live_owners(&self, view: &View, key: &Key) -> Names {
         view.live_owners(key, self.replicas(view, key), |name| self.has(name, key)).cloned().collect()
+    }
+
+    /// Returns the [owners](Self::owners), with those that cannot store `key` replaced by the next nodes on the ring. This
+    /// node never replaces itself, so that it retries and gets the key back.
+    pub(crate) fn effective_owners(&self, view: &View, key: &Key) -> Names {
+        let mut ring = view.owners(key, usize::MAX, |name| self.has(name, key)).cloned();
+        let owners = ring.by_ref().take(self.replicas(view, key)).collect();
+        let cannot_store = |name: &NodeName| match self.index.state(key, name) {
+            Some(HolderState::Failed) => view.is_alive(name),
+            Some(HolderState::Stale) => view.member(name).is_some_and(|member| member.degraded.is_some()),
+            _ => false,
+        };
+        with_stand_ins(owners, ring.filter(|name| view.is_staying(name)), |name| {
+            *name != self.context.name && cannot_store(name)
+        })
+    }
+
+    /// Returns the nodes that may fetch `key` from its origin: the first eligible one, and those that it fails over to.
+    pub(crate) fn fetchers(&self, key: &Key) -> Names {
+        self.view.load().live_owners(key, 1 + FAILOVERS_MAX, |name| self.has(name, key)).cloned().collect()
     }
 
     /// Whether `name` claims to have `key`, or to be about to.

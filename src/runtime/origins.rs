@@ -15,13 +15,16 @@ use super::context::Context;
 use crate::{
     core::{
         membership::OriginProblemKind,
-        updater::{FailingKeys, OriginBackoff, OriginLimits, Query},
+        updater::{Elsewhere, FailingKeys, NodeFault, OriginBackoff, OriginHealth, OriginLimits, Query},
     },
     key::Key,
     provider::{AtLeast, UpdateError},
     util::ttl_map::TtlMap,
 };
 
+const FAULTS_MAX: usize = 65_536;
+/// How long the cause of a failure is remembered: as long as the failure can be cached.
+const FAULT_TTL: Duration = Duration::from_secs(60);
 const SEARCHES_MAX: usize = 1_024;
 /// How long a finished search is remembered for the requests that waited for it.
 const SEARCH_TTL: Duration = Duration::from_secs(60);
@@ -32,6 +35,8 @@ pub(crate) struct Origins {
     backoff: Mutex<OriginBackoff>,
     limits: Mutex<OriginLimits>,
     failing: Mutex<FailingKeys>,
+    health: Mutex<OriginHealth>,
+    faults: Mutex<TtlMap<Key, Option<NodeFault>>>,
     searches: Mutex<TtlMap<Key, Duration>>,
 }
 
@@ -41,6 +46,8 @@ impl Origins {
             backoff: Mutex::default(),
             limits: Mutex::new(OriginLimits::new(&context.config.upstreams)),
             failing: Mutex::default(),
+            health: Mutex::default(),
+            faults: Mutex::new(TtlMap::new(FAULTS_MAX)),
             searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
             context,
         }
@@ -69,6 +76,14 @@ impl Origins {
     pub(crate) fn record(&self, key: &Key, error: Option<&UpdateError>) {
         let (now, origin) = (self.context.uptime(), self.name_of(key));
         self.backoff().record_response(now, &origin, key, error);
+        match error {
+            Some(UpdateError::Unavailable(reason)) => self.health().record_failure(now, &origin, key, reason),
+            Some(UpdateError::NoRoom(_) | UpdateError::Failed(_) | UpdateError::Forbidden(_)) => {}
+            _ => self.health().record_response(&origin),
+        }
+        if let Some(error) = error {
+            lock(&self.faults).insert(key.clone(), NodeFault::of(error), now, FAULT_TTL);
+        }
         let mut failing = self.failing();
         let was_denied = matches!(failing.get(key), Some((OriginProblemKind::Denied, _)));
         match error {
@@ -83,6 +98,30 @@ impl Origins {
             }
             Some(_) => {}
         }
+    }
+
+    /// Returns the cause of the last failure for `key`, if another node might succeed.
+    pub(crate) fn own_fault(&self, key: &Key) -> Option<NodeFault> {
+        let fault = (*lock(&self.faults).get(key, self.context.uptime())?)?;
+        (fault == NodeFault::Local || !self.is_down_for_all(key)).then_some(fault)
+    }
+
+    /// See [`OriginHealth::is_down_for_all`].
+    pub(crate) fn is_down_for_all(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.health().is_down_for_all(self.context.uptime(), &origin, key)
+    }
+
+    /// See [`OriginHealth::is_cut_off`].
+    pub(crate) fn is_cut_off(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.health().is_cut_off(self.context.uptime(), &origin)
+    }
+
+    /// Records how other nodes fared after this node failed for `key`.
+    pub(crate) fn record_failover(&self, key: &Key, result: Elsewhere) {
+        let origin = self.name_of(key);
+        self.health().record_failover(self.context.uptime(), &origin, key, result);
     }
 
     /// Returns whether a HEAD request for `key` may go to the origin.
@@ -130,6 +169,10 @@ impl Origins {
 
     pub(crate) fn backoff(&self) -> MutexGuard<'_, OriginBackoff> {
         lock(&self.backoff)
+    }
+
+    pub(crate) fn health(&self) -> MutexGuard<'_, OriginHealth> {
+        lock(&self.health)
     }
 
     pub(crate) fn limits(&self) -> MutexGuard<'_, OriginLimits> {

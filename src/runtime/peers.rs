@@ -1,22 +1,37 @@
 //! The other nodes, by name.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use super::lookup::Lookup;
+use futures::{StreamExt, stream::FuturesUnordered};
+
+use super::{context::Context, lookup::Lookup};
 use crate::{
     key::NodeName,
-    net::{DialError, Net, Peer},
+    net::{DialError, Net, Peer, wire::calls::Reaches},
+    util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
+
+/// How long the result of a search for a relay is reused. A search costs one call to each member.
+const RELAY_TTL: Duration = Duration::from_secs(1);
+const RELAYS_MAX: usize = 1_024;
 
 /// Connections to live members.
 pub(crate) struct Peers {
     pub(crate) net: Arc<Net>,
+    context: Arc<Context>,
     lookup: Arc<Lookup>,
+    /// The relay for each unreachable member.
+    relays: Mutex<TtlMap<NodeName, Option<NodeName>>>,
+    searches: SingleFlight<NodeName, Option<NodeName>>,
 }
 
 impl Peers {
-    pub(crate) fn new(net: Arc<Net>, lookup: Arc<Lookup>) -> Self {
-        Self { net, lookup }
+    pub(crate) fn new(context: Arc<Context>, net: Arc<Net>, lookup: Arc<Lookup>) -> Self {
+        Self { net, context, lookup, relays: Mutex::new(TtlMap::new(RELAYS_MAX)), searches: SingleFlight::default() }
     }
 
     /// A connection to the live member of that name.
@@ -31,5 +46,41 @@ impl Peers {
             reason: format!("{name} is not a live member"),
         };
         self.net.peer(address.ok_or_else(unknown)?, Some(name)).await
+    }
+
+    /// Returns whether this node has an open connection to that live member.
+    pub(crate) fn is_connected(&self, name: &NodeName) -> bool {
+        let view = self.lookup.view.load();
+        view.member(name).is_some_and(|member| member.state.is_alive() && self.net.is_connected(member.address))
+    }
+
+    /// Returns the connected members that might relay to `target`.
+    pub(crate) fn possible_relays(&self, target: &NodeName) -> Vec<NodeName> {
+        let view = self.lookup.view.load();
+        let others = view
+            .alive()
+            .filter(|member| member.name != self.context.name && member.name != *target && !member.observer);
+        others.filter(|member| self.net.is_connected(member.address)).map(|member| member.name.clone()).collect()
+    }
+
+    /// Returns a connected member that reports a connection to `target`.
+    pub(crate) async fn find_relay(&self, target: &NodeName) -> Option<NodeName> {
+        let relays = || self.relays.lock().expect("no panic under this lock");
+        if let Some(cached) = relays().get(target, self.context.uptime()) {
+            return cached.clone();
+        }
+        let search = Box::pin(async {
+            let replies: FuturesUnordered<_> =
+                self.possible_relays(target).into_iter().map(|relay| self.confirm_relay(relay, target)).collect();
+            let found = replies.filter_map(std::future::ready).next().await;
+            relays().insert(target.clone(), found.clone(), self.context.uptime(), RELAY_TTL);
+            found
+        });
+        self.searches.join_running(target, search).await
+    }
+
+    async fn confirm_relay(&self, relay: NodeName, target: &NodeName) -> Option<NodeName> {
+        let (peer, timeout) = (self.peer(&relay).await.ok()?, self.context.config.profile.hedge_after);
+        peer.call(Reaches { node: target.clone() }, timeout).await.ok()?.then_some(relay)
     }
 }

@@ -30,7 +30,7 @@ impl Shared {
     pub(crate) fn new(context: Context, net: Arc<Net>, seeds: Vec<SeedStatus>) -> Arc<Self> {
         let context = Arc::new(context);
         let lookup = Arc::new(Lookup::new(context.clone()));
-        let peers = Arc::new(Peers::new(net, lookup.clone()));
+        let peers = Arc::new(Peers::new(context.clone(), net, lookup.clone()));
         let events = Arc::new(Events::new(context.clone(), lookup.clone()));
         Arc::new(Self {
             gossip: Arc::default(),

@@ -21,7 +21,7 @@ use crate::{
         Net, PeerService,
         identity::{Credentials, Identity},
     },
-    operations::{blocks, scrub::scrub},
+    operations::{blocks, scrub::scrub, self_check::self_check},
     provider::{Handlers, Provider},
     runtime::{Context, Shared},
     world::World,
@@ -89,6 +89,7 @@ impl Plan {
             StartError::Actor(error.to_string())
         })?;
         shared.context.spawn(scrub(shared.clone()));
+        shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));
         let events = shared.events.clone();
         shared.context.spawn(async move { events.write_down().await });

@@ -1,6 +1,6 @@
-//! Dispatches the calls and requests of peers. They are handled locally, with three bounded exceptions: `Ensure` is
+//! Dispatches the calls and requests of peers. They are handled locally, with four bounded exceptions: `Ensure` is
 //! forwarded to the leader, a relayed request to its holder, and a request that the peer could not validate is routed
-//! from here.
+//! from here. Work that fails for a reason of this node's own fails over.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -32,6 +32,7 @@ use crate::{
     provider::{self, Body, UpdateReason},
     request::{
         correct_claim::correct_claim,
+        failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         local::serve_part,
@@ -87,15 +88,20 @@ impl PeerService for PeerServer {
             }
             Call::Refresh(calls::Refresh { key, from: sources, patience_ms }) => {
                 let patience = Duration::from_millis(patience_ms.into());
-                calls::Refresh::respond(refresh(&shared.lookup, &shared.ports.updater, key, sources, patience).await)
+                calls::Refresh::respond(refresh(&shared.as_ref().into(), key, sources, patience).await)
             }
             Call::Renew(calls::Renew { key, at_least, patience_ms }) => {
                 let patience = Duration::from_millis(patience_ms.into());
                 calls::Renew::respond(renew_here(shared, &key, &at_least, patience).await)
             }
             Call::Validate(calls::Validate { key, max_age_ms }) => {
-                calls::Validate::respond(validate_here(shared, &key, Duration::from_millis(max_age_ms)).await)
+                calls::Validate::respond(failover::validate(shared, &key, Duration::from_millis(max_age_ms)).await)
             }
+            Call::ValidateInstead(calls::ValidateInstead(calls::Validate { key, max_age_ms })) => {
+                calls::ValidateInstead::respond(validate_here(shared, &key, Duration::from_millis(max_age_ms)).await)
+            }
+            Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
+            Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),
             Call::Pull(calls::Pull { node, position }) => {
                 let delta = shared.ports.ledgers.delta_since(Some(node), position).await;
                 calls::Pull::respond(delta.map(|delta| delta.map(Box::new)).map_err(|_| Rejection::Stopping))
@@ -128,14 +134,7 @@ impl PeerService for PeerServer {
                 let told = shared.ports.membership.gone_list().await;
                 calls::PullGone::respond(told.map_err(|_| Rejection::Stopping))
             }
-            Call::Vouch(calls::Vouch { keys, .. }) => {
-                tracing::debug!(from = %from.name, keys = keys.len(), "asked to vouch");
-                let asked = keys.clone();
-                calls::Vouch::respond(match shared.ports.balancer.vouch(keys).await {
-                    Ok(vouched) => Ok(without_lost(shared, &asked, vouched).await),
-                    Err(_) => Err(Rejection::Stopping),
-                })
-            }
+            Call::Vouch(calls::Vouch { keys, .. }) => calls::Vouch::respond(vouch(shared, from, keys).await),
         }
     }
 
@@ -156,7 +155,7 @@ impl PeerService for PeerServer {
         let room = match head.purpose {
             Purpose::Serve | Purpose::Relay { .. } | Purpose::Message { .. } => &self.0.admission.requests,
             Purpose::Part => &self.0.admission.parts,
-            Purpose::Export => &self.0.admission.exports,
+            Purpose::Export | Purpose::RelayExport { .. } => &self.0.admission.exports,
         };
         let Some(place) = room.try_acquire(from) else { return Err(Rejection::Overloaded) };
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
@@ -204,6 +203,12 @@ async fn copy(shared: &Arc<Shared>, key: Key) -> Result<Ensured, Rejection> {
 async fn intend(shared: &Shared, records: Vec<Record>) -> Result<Option<HlcTimestamp>, Rejection> {
     let _permit = shared.admission.intents.try_acquire().map_err(|_| Rejection::Overloaded)?;
     shared.ports.catalog.take(records).await.map_err(|_| Rejection::Stopping)?.map_err(Rejection::Failed)
+}
+
+async fn vouch(shared: &Arc<Shared>, peer: &Peer, keys: Vec<Key>) -> Result<Vec<bool>, Rejection> {
+    tracing::debug!(from = %peer.name, keys = keys.len(), "asked to vouch");
+    let vouched = shared.ports.balancer.vouch(keys.clone()).await.map_err(|_| Rejection::Stopping)?;
+    Ok(without_lost(shared, &keys, vouched).await)
 }
 
 /// Does not vouch for keys whose data is gone from this machine, although the ledger claims them: a

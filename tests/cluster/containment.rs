@@ -138,6 +138,25 @@ async fn a_provider_that_panics_while_updating_is_an_error_with_a_reason() {
 }
 
 #[tokio::test]
+async fn a_response_that_times_out_does_not_mark_the_copy_as_damaged() {
+    let (credentials, moody) = (Credentials::ClusterKey(ClusterKey::generate()), Arc::new(Moody::default()));
+    moody.memory.insert(key("k"), "original");
+    moody.hangs.store(true, Ordering::SeqCst);
+    let (mut impatient, mut config) = (quick(), quick());
+    impatient.request_patience = std::time::Duration::from_millis(300);
+    let builder = Node::builder(name("moody")).credentials(credentials.clone()).config(impatient);
+    let node = builder.provider(moody.clone()).start().await.unwrap();
+    config.seeds = vec![node.address().to_string()];
+    let asker = Client::join(name("asker"), credentials, config).await.unwrap();
+    eventually("the holder is known", || async { asker.nodes_for_key(&key("k")).len() == 1 }).await;
+    let error = fetch(&asker, "k").await.unwrap_err();
+    assert!(error.to_string().contains("overloaded"), "{error}");
+    moody.hangs.store(false, Ordering::SeqCst);
+    eventually("it serves again", || async { fetch(&asker, "k").await.is_ok() }).await;
+    assert_eq!(moody.memory.bytes(&key("k")).unwrap(), "original", "the copy was replaced");
+}
+
+#[tokio::test]
 async fn a_request_that_is_dropped_is_cancelled_at_the_holder() {
     let (_cluster, moody, _node, asker) = moody_cluster().await;
     moody.hangs.store(true, Ordering::SeqCst);

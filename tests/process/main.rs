@@ -13,6 +13,7 @@
 //! | `drain` | a rolling restart while requests go on |
 //! | `events` | what happened, and why, for those who watch |
 //! | `examples` | the examples that are programs, when a process of them is killed |
+//! | `failover` | nodes with a broken disk or link, or without the origin |
 //! | `files` | whole and partial files, conditions, types, and missing paths |
 //! | `floods` | floods of clients and of peers: what others notice, and what is left |
 //! | `first` | a node that is the first process of a container leaves no zombies |
@@ -58,6 +59,7 @@ mod drain;
 mod events;
 mod examples;
 mod exec;
+mod failover;
 mod fairness;
 mod files;
 mod first;

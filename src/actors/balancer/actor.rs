@@ -397,6 +397,10 @@ impl State {
         let (parts, now) = (&self.parts, self.parts.context.uptime());
         let (view, holders) = (parts.lookup.view.snapshot(), parts.lookup.live_holders(key));
         let owners = parts.lookup.live_owners(&view, key);
+        if !owners.contains(&parts.context.name) {
+            // A stand-in gives the owner that failed time for a retry.
+            return self.relays.waits(key, now, Some(None));
+        }
         let claim = |giver: &NodeName| holders.iter().find(|(holder, _)| holder == giver).map(|(_, state)| *state);
         self.relays.waits(key, now, giver(&owners, &holders, &parts.context.name).map(claim))
     }
@@ -410,6 +414,13 @@ impl State {
         // A node that drains or stops takes no keys either.
         let action = match situation.action() {
             _ if !self.may_drop() => Action::Nothing,
+            // The removal would fail, and the copy would be claimed again.
+            Action::Trim
+                if self.parts.disk.degraded().is_some()
+                    && self.parts.lookup.own_claim(key).is_some_and(HolderState::has_it) =>
+            {
+                Action::Nothing
+            }
             // A member with other settings may count on this copy.
             Action::Trim if self.parts.gossip.are_owners_disputed() => Action::Nothing,
             Action::Copy

@@ -32,7 +32,7 @@ impl KeyObservation {
         let view = parts.lookup.view.load();
         let claims = parts.lookup.holders(key);
         let live: Vec<_> = claims.iter().filter(|(name, _)| view.is_alive(name)).cloned().collect();
-        let mut live_owners = parts.lookup.owners(&view, key);
+        let mut live_owners = parts.lookup.effective_owners(&view, key);
         let owners_wanted = live_owners.len();
         live_owners.retain(|name| view.is_staying(name));
         // A failure on another node does not make a key exist. Neither does a copy of a forgotten

@@ -35,7 +35,7 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Ke
     }
     let view = parts.lookup.view.snapshot();
     let question = |(key, eviction_reason): (Key, EvictionReason)| {
-        let mut owners = parts.lookup.owners(&view, &key).to_vec();
+        let mut owners = parts.lookup.effective_owners(&view, &key).to_vec();
         owners.retain(|owner| *owner != parts.context.name);
         let enough = match eviction_reason {
             // No owner vouches for the key.
@@ -87,7 +87,7 @@ pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> 
     keys.into_iter()
         .take(parts.context.limits.vouch_keys)
         .map(|key| {
-            let owner = parts.lookup.owners(&view, &key).contains(&parts.context.name);
+            let owner = parts.lookup.effective_owners(&view, &key).contains(&parts.context.name);
             let ready = parts.lookup.own_claim(&key) == Some(HolderState::Ready);
             let vouched = owner && ready && stays;
             if vouched {

@@ -269,7 +269,7 @@ impl State {
                 self.flights.finish_flight(&key);
                 self.parts.routing.origins.limits().leave(&key);
                 self.scheduler.leave(now, &key);
-            } else if self.scheduler.stalled_for(now, &key) >= self.parts.context.config.stalled_fetch_patience {
+            } else if self.scheduler.stalled_for(now, &key) >= self.stall_timeout(&key) {
                 self.cancel(&key, false);
             }
         }
@@ -279,6 +279,12 @@ impl State {
             self.cancel(&key, true);
         }
         self.dispatch();
+    }
+
+    /// Returns how long a fetch without waiters may stall. After a failover, its claim holds up the node that took over.
+    fn stall_timeout(&self, key: &Key) -> Duration {
+        let usual = self.parts.context.config.stalled_fetch_patience;
+        if self.parts.routing.origins.is_cut_off(key) { usual.min(2 * STALL_CHECK_INTERVAL) } else { usual }
     }
 
     fn cancel(&mut self, key: &Key, preempted: bool) {
@@ -363,6 +369,9 @@ impl State {
                 let reply = failures::record(&self.parts, key, work, error, self.rng.random());
                 if pinned {
                     self.parts.routing.origins.backoff().reset(key);
+                }
+                if reason == UpdateReason::Repair && work.may_ask_origin() && waiters.is_empty() {
+                    failures::fail_over_repair(&self.parts, key.clone());
                 }
                 // A caller asked while the job asked only peers.
                 if *work == (Work::Ensure { origin: OriginAccess::PeersOnly }) && !waiters.is_empty() {

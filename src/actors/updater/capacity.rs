@@ -11,6 +11,9 @@ pub(super) fn accepts_keys(parts: &Parts) -> bool {
 
 /// Returns the error of a node that accepts no new keys.
 pub(super) fn no_room(parts: &Parts) -> UpdateError {
+    if let Some(reason) = parts.disk.degraded() {
+        return UpdateError::Failed(format!("this node is degraded: {reason}"));
+    }
     let why = if parts.disk.accepts() { "this node accepts no new keys" } else { "this node's disk is full" };
     UpdateError::NoRoom(why.into())
 }

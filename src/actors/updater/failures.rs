@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::Parts;
@@ -9,15 +10,20 @@ use crate::{
     core::{
         events::{What, Why},
         registry::{ClaimState, HolderState},
-        updater::{Ensured, OriginAccess, Query, Work, clamp_retry_after},
+        updater::{Ensured, FETCH_MAX, NodeFault, OriginAccess, Query, Work, clamp_retry_after},
     },
     key::Key,
+    net::wire::calls::FetchKind,
     provider::{UpdateError, UpdateReason},
+    request::failover::Failover,
     runtime::origins::denial,
 };
 
 /// The delay before the balancer retries a key that the origin lacks or the operator does not allow.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
+/// The range of the delay before it retries a key that does not fit. Each attempt may fill the disk.
+const TOO_LARGE_BACKOFF_MIN: Duration = Duration::from_secs(10);
+const TOO_LARGE_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
 /// Returns the reply to give instead of doing `work`, if a backoff applies to it.
 pub(super) fn cached_reply(parts: &Parts, key: &Key, work: &Work, reason: UpdateReason) -> Option<Ensured> {
@@ -39,9 +45,15 @@ pub(super) fn cached_reply(parts: &Parts, key: &Key, work: &Work, reason: Update
 
 /// Records a failure and returns the reply to the callers. The claim on a held key stays. `jitter` is in `0.0..1.0`.
 pub(super) fn record(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> Ensured {
+    if NodeFault::of(&error).is_some() {
+        parts.disk.suspected.notify_one();
+    }
+    let is_too_large = matches!(error, UpdateError::NoRoom(_)) && parts.disk.accepts();
     let (reply, backoff) = start_backoff(parts, key, work, error, jitter);
     let is_held = parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
-    if !work.may_ask_origin() {
+    if is_too_large && !is_held {
+        parts.balancer.pause(key.clone(), backoff.max(too_large_backoff(parts, key)));
+    } else if !work.may_ask_origin() {
         parts.balancer.pause(key.clone(), backoff);
     } else if !is_held {
         parts.routing.origins.backoff().suspend(parts.context.uptime(), key, Query::Repair, backoff);
@@ -57,6 +69,28 @@ pub(super) fn record(parts: &Parts, key: &Key, work: &Work, error: UpdateError, 
         parts.registry.note_release(key.clone(), Why::Missing);
     }
     reply
+}
+
+/// Returns a delay that grows with the time for which `key` has been failing.
+fn too_large_backoff(parts: &Parts, key: &Key) -> Duration {
+    let now = parts.context.uptime();
+    let since = parts.routing.origins.backoff().last_failure(now, key).map_or(now, |failure| failure.since);
+    ((now - since) / 4).clamp(TOO_LARGE_BACKOFF_MIN, TOO_LARGE_BACKOFF_MAX)
+}
+
+/// Fails over a repair from the origin. Other fetches have a caller, which does that.
+pub(super) fn fail_over_repair(parts: &Parts, key: Key) {
+    let standing = parts.lookup.policy.standing(&key);
+    if standing.forgotten && standing.pinned.is_none() {
+        return;
+    }
+    let Parts { lookup, peers, routing, .. } = parts.clone();
+    parts.context.spawn(async move {
+        let (kind, deadline) = (FetchKind::Repair, Instant::now() + FETCH_MAX);
+        Failover { lookup: &lookup, peers: &peers, origins: &routing.origins, key: &key, kind, deadline }
+            .after_failure()
+            .await;
+    });
 }
 
 /// Returns the reply for `error`, and the delay before the balancer's next attempt.
@@ -94,7 +128,8 @@ pub(super) fn publish_problems(parts: &Parts) {
     let is_held = |key: &Key| {
         lookup.own_claim(key).is_some_and(HolderState::has_it) || lookup.policy.standing(key).pinned.is_some()
     };
-    let problems = routing.origins.failing().summarize(context.uptime(), &context.name, is_held);
+    let mut problems = routing.origins.failing().summarize(context.uptime(), &context.name, is_held);
+    problems.extend(routing.origins.health().problems(context.uptime(), &context.name, is_held));
     if problems != *gossip.own_origin_problems.snapshot() {
         gossip.own_origin_problems.publish(Arc::new(problems));
     }

@@ -371,6 +371,8 @@ async fn update(
     parts.routing.counts.fetched(source, progress.bytes().saturating_sub(received), has_failed);
     // After a successful copy, the key is up to date no matter what the origin told this node.
     match context.peers() {
+        // A preempted update says nothing about the origin.
+        [] if cancel.is_cancelled() && matches!(outcome, Err(UpdateError::Unavailable(_))) => {}
         [] => parts.routing.origins.record(key, outcome.as_ref().err()),
         _ if outcome.is_ok() => parts.routing.origins.failing().remove(key),
         _ => {}

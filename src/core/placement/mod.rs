@@ -6,8 +6,10 @@
 
 mod forecast;
 mod ring;
+mod stand_ins;
 
 pub(crate) use self::forecast::Forecaster;
+pub(crate) use self::stand_ins::{FAILOVERS_MAX, with_stand_ins};
 pub use self::{
     forecast::{Change, Forecast, NodeForecast},
     ring::{OWNERS_MAX, Preference, Ring, RingOptions, WEIGHT_MAX, WEIGHT_SHARE, Walk},

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     core::updater::Ensured,
+    key::NodeName,
     provider::{DataVersion, UpdateError},
 };
 
@@ -16,6 +17,8 @@ pub(crate) enum Validated {
     Stale(StaleReason),
     /// The origin has changed, and the update failed with this outcome. The old copy must not be served.
     UpdateFailed(Ensured),
+    /// The holder failed, and `node` has validated this version in its place.
+    FreshAt { node: NodeName, version: DataVersion },
 }
 
 /// Why a copy could not be validated.

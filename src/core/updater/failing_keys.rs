@@ -35,8 +35,7 @@ pub(crate) struct FailingKeys(BTreeMap<Key, Entry>);
 impl FailingKeys {
     pub(crate) fn insert(&mut self, now: Duration, origin: &str, key: &Key, kind: OriginProblemKind, reason: &str) {
         if self.0.len() < KEYS_MAX || self.0.contains_key(key) {
-            let fits = |(at, letter): &(usize, char)| at + letter.len_utf8() <= REASON_BYTES_MAX;
-            let reason = reason.char_indices().take_while(fits).map(|(_, letter)| letter).collect();
+            let reason = truncate(reason);
             self.0.insert(key.clone(), Entry { origin: origin.to_owned(), kind, reason, at: now });
         }
     }
@@ -84,6 +83,12 @@ impl FailingKeys {
         problems.truncate(PROBLEMS_MAX);
         problems
     }
+}
+
+/// Shortens an error message for gossip.
+pub(crate) fn truncate(reason: &str) -> String {
+    let fits = |(at, letter): &(usize, char)| at + letter.len_utf8() <= REASON_BYTES_MAX;
+    reason.char_indices().take_while(fits).map(|(_, letter)| letter).collect()
 }
 
 #[cfg(test)]

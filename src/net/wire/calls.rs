@@ -14,7 +14,7 @@ use super::{
     Ensured,
     refusal::Rejection,
     reports::KeyReport,
-    revision::{REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
+    revision::{REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
 };
 use crate::{
     core::{
@@ -200,6 +200,35 @@ pub(crate) struct FailingKeys {
     pub(crate) after: Option<Key>,
 }
 
+/// Asks a node to fetch a key in place of the caller. The node neither forwards the call nor fails over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FetchInstead {
+    pub(crate) key: Key,
+    pub(crate) kind: FetchKind,
+    pub(crate) timeout_ms: u32,
+}
+
+/// The purpose of a [`FetchInstead`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FetchKind {
+    /// A client waits for an uncached key.
+    Miss,
+    /// A pinned or lost key has no copy.
+    Repair,
+    /// The origin's current data is needed, whatever is cached.
+    Refresh,
+}
+
+/// As [`Validate`], in place of the caller. The node does not fail over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ValidateInstead(pub(crate) Validate);
+
+/// Asks whether a node has a connection to `node`, and so can relay to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reaches {
+    pub(crate) node: NodeName,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -221,6 +250,9 @@ pub(crate) enum Call {
     Validate(Validate),
     KeyActivity(KeyActivity),
     FailingKeys(FailingKeys),
+    FetchInstead(FetchInstead),
+    ValidateInstead(ValidateInstead),
+    Reaches(Reaches),
 }
 
 impl Call {
@@ -240,6 +272,7 @@ impl Call {
             Self::Renew(_) | Self::Events(_) => REVISION_VERSIONS,
             Self::PullPresumed(_) => REVISION_PRESUMED,
             Self::Validate(_) | Self::KeyActivity(_) | Self::FailingKeys(_) => REVISION_VALIDATE,
+            Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             _ => 0,
         }
     }
@@ -266,6 +299,7 @@ pub(crate) enum Reply {
     Validated(Validated),
     Activity(Activity),
     FailingKeys(Vec<(Key, String)>),
+    Reaches(bool),
 }
 
 impl Reply {
@@ -315,6 +349,9 @@ requests! {
     Call::Copy(KeepCopy) => Reply::Ensured(Ensured),
     Call::Renew(Renew) => Reply::Ensured(Ensured),
     Call::Validate(Validate) => Reply::Validated(Validated),
+    Call::FetchInstead(FetchInstead) => Reply::Ensured(Ensured),
+    Call::ValidateInstead(ValidateInstead) => Reply::Validated(Validated),
+    Call::Reaches(Reaches) => Reply::Reaches(bool),
     Call::KeyActivity(KeyActivity) => Reply::Activity(Activity),
     Call::FailingKeys(FailingKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::Progress(Progress) => Reply::Progress(Option<u64>),

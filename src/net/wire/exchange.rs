@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{refusal::Rejection, revision::REVISION_VERSIONS};
+use super::{
+    refusal::Rejection,
+    revision::{REVISION_FAILOVER, REVISION_VERSIONS},
+};
 use crate::key::{Key, NodeName};
 
 /// What a request is for.
@@ -20,6 +23,8 @@ pub(crate) enum Purpose {
     Part,
     /// A message of the program that runs the nodes: goes to its handler for that. `to`: as with `Relay`.
     Message { to: Option<NodeName> },
+    /// An `Export`, to be passed on like a `Relay`.
+    RelayExport { to: NodeName },
 }
 
 impl Purpose {
@@ -28,6 +33,7 @@ impl Purpose {
         match self {
             Self::Serve | Self::Export | Self::Relay { .. } | Self::Part => 0,
             Self::Message { .. } => REVISION_VERSIONS,
+            Self::RelayExport { .. } => REVISION_FAILOVER,
         }
     }
 
@@ -35,6 +41,7 @@ impl Purpose {
     pub(crate) fn through(&self, to: NodeName) -> Self {
         match self {
             Self::Message { .. } => Self::Message { to: Some(to) },
+            Self::Export => Self::RelayExport { to },
             _ => Self::Relay { to },
         }
     }
@@ -43,6 +50,7 @@ impl Purpose {
     pub(crate) fn onward(&self) -> Option<(&NodeName, Self)> {
         match self {
             Self::Relay { to } => Some((to, Self::Serve)),
+            Self::RelayExport { to } => Some((to, Self::Export)),
             Self::Message { to: Some(to) } => Some((to, Self::Message { to: None })),
             _ => None,
         }

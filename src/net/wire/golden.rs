@@ -160,3 +160,20 @@ fn queries_about_key_activity_have_not_changed() {
     pinned(&Reply::Activity(Activity { idle_seconds: Some(7), failed: true, not_found: false }), "0e01070100");
     pinned(&Reply::FailingKeys(vec![(key, "x".into())]), "0f0103612f620178");
 }
+
+#[test]
+fn the_wire_form_of_failovers_is_pinned() {
+    use crate::core::router::Validated;
+    let (key, node) = (Key::new("a/b").unwrap(), NodeName::new("n1").unwrap());
+    let fetch = calls::FetchInstead { key: key.clone(), kind: calls::FetchKind::Refresh, timeout_ms: 7 };
+    pinned(&StreamHeader::Call(fetch.into()), "011203612f620207");
+    pinned(
+        &StreamHeader::Call(calls::ValidateInstead(calls::Validate { key, max_age_ms: 7 }).into()),
+        "011303612f6207",
+    );
+    pinned(&StreamHeader::Call(calls::Reaches { node: node.clone() }.into()), "0114026e31");
+    pinned(&Reply::Reaches(true), "1001");
+    pinned(&Purpose::RelayExport { to: node.clone() }, "05026e31");
+    let fresh = Validated::FreshAt { node, version: "1.2-0a0b0c0d".parse().unwrap() };
+    pinned(&Reply::Validated(fresh), "0d03026e310c312e322d3061306230633064");
+}

@@ -149,6 +149,10 @@ impl Provider for Files {
         Ok(Some(self.cache.capacity().await?))
     }
 
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        self.cache.store.probe().await
+    }
+
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if request.method() != Method::GET {
             return self.respond(key, &request.into_parts().0).await;

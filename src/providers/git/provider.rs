@@ -200,6 +200,10 @@ impl Provider for Git {
         Ok(Some(room))
     }
 
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        self.mirrors.store.probe().await
+    }
+
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
         self.resource(key).describe().await
     }

@@ -31,7 +31,7 @@ impl Router {
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
         self.selection.requirement = self.policy.requirement();
         self.validation = match validated {
-            Ok(Some((node, Validated::Fresh { version, .. }))) => {
+            Ok(Some((node, Validated::Fresh { version, .. }) | (_, Validated::FreshAt { node, version }))) => {
                 let is_local = candidates[0] == self.shared.context.name;
                 if candidates[0] != node && !(is_local && has_data(&self.shared, &self.key, version).await) {
                     candidates.retain(|candidate| *candidate != node);

@@ -1,0 +1,221 @@
+//! Moves a fetch, refresh or validation to the next nodes when it fails for a reason of this node's own.
+//!
+//! ```text
+//!   X (asked)         L (leader)                    N (next on the ring)      origin
+//!    |-- Ensure ------>| disk, space or route fails  |                          |
+//!    |                 |-- FetchInstead ------------>|-- fetch ---------------->|
+//!    |<-- Ready[N] ----|<-- Ready[N] ----------------|
+//! ```
+//!
+//! The node that failed drives the failover, because only it knows the cause, and it learns from the result whether it or
+//! the origin is at fault. It asks at most [`FAILOVERS_MAX`] nodes in turn, which never fail over themselves. It holds no
+//! updater meanwhile, so two nodes can fail over to each other.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use super::validator::validate_here;
+use crate::{
+    core::{
+        placement::FAILOVERS_MAX,
+        registry::HolderState,
+        router::{StaleReason, Validated},
+        updater::{Elsewhere, NodeFault, OriginAccess},
+    },
+    key::{Key, NodeName},
+    net::wire::{
+        Ensured, NodeRequest, Rejection,
+        calls::{self, FetchKind},
+    },
+    provider::UpdateReason,
+    runtime::{Shared, lookup::Lookup, origins::Origins, peers::Peers},
+};
+
+/// How often a waiting fetch checks whether this node has lost the origin.
+const CUT_OFF_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The failover of one key.
+pub(crate) struct Failover<'a> {
+    pub(crate) lookup: &'a Lookup,
+    pub(crate) peers: &'a Peers,
+    pub(crate) origins: &'a Origins,
+    pub(crate) key: &'a Key,
+    pub(crate) kind: FetchKind,
+    pub(crate) deadline: Instant,
+}
+
+impl<'a> Failover<'a> {
+    pub(crate) fn new(shared: &'a Shared, key: &'a Key, kind: FetchKind, deadline: Instant) -> Self {
+        Self { lookup: &shared.lookup, peers: &shared.peers, origins: &shared.routing.origins, key, kind, deadline }
+    }
+
+    /// Runs `local`, this node's own fetch, and fails over if necessary. [`Ensured::Ready`] names the node that has the data.
+    pub(crate) async fn run<E, F>(&self, local: impl Fn() -> F) -> Result<Ensured, E>
+    where
+        F: Future<Output = Result<Ensured, E>>,
+    {
+        let own = tokio::select! {
+            biased;
+            // Otherwise each queued key would wait for a connect timeout of its own.
+            () = self.until_cut_off() => None,
+            own = local() => Some(own?),
+        };
+        match own {
+            Some(failure @ Ensured::Failed { .. }) => Ok(self.after_failure().await.unwrap_or(failure)),
+            Some(outcome) => Ok(outcome),
+            None => match self.fetch(NodeFault::Route).await {
+                Some(Ensured::Failed { .. }) | None => local().await,
+                Some(outcome) => Ok(outcome),
+            },
+        }
+    }
+
+    /// Completes when the key has to come from an origin that only other nodes can reach.
+    async fn until_cut_off(&self) {
+        while !(self.origins.is_cut_off(self.key) && (self.kind == FetchKind::Refresh || self.holders().is_empty())) {
+            sleep(CUT_OFF_INTERVAL).await;
+        }
+    }
+
+    /// Fails over if this node's last failure was its own. Returns `None` unless another node did better.
+    pub(crate) async fn after_failure(&self) -> Option<Ensured> {
+        self.fetch(self.origins.own_fault(self.key)?).await.filter(|outcome| !matches!(outcome, Ensured::Failed { .. }))
+    }
+
+    /// Asks the next nodes until one does not fail. Returns the last reply.
+    pub(super) async fn fetch(&self, fault: NodeFault) -> Option<Ensured> {
+        let mut last = None;
+        for node in self.next_nodes(fault) {
+            let timeout_ms = self.time_left().as_millis().try_into().unwrap_or(u32::MAX);
+            let request = calls::FetchInstead { key: self.key.clone(), kind: self.kind, timeout_ms };
+            last = self.call(&node, request).await.or(last);
+            if self.time_left().is_zero() {
+                return last.filter(|last| matches!(last, Ensured::Ready(_))).or(Some(Ensured::Pending));
+            }
+            if !matches!(last, Some(Ensured::Failed { .. }) | None) {
+                break;
+            }
+        }
+        match last {
+            Some(Ensured::Ready(_) | Ensured::NotFound) => self.record(fault, Elsewhere::Responded),
+            Some(Ensured::Failed { .. }) => self.record(fault, Elsewhere::Failed),
+            _ => {}
+        }
+        last
+    }
+
+    /// Asks the next nodes to validate the key until one gets a response from the origin. No call starts after `until`.
+    async fn validate(&self, fault: NodeFault, max_age: Duration, until: Instant) -> Option<Validated> {
+        let (key, max_age_ms) = (self.key, max_age.as_millis().try_into().unwrap_or(u64::MAX));
+        let mut last = None;
+        for node in self.next_nodes(fault).into_iter().take_while(|_| Instant::now() < until) {
+            if !self.holders().contains(&node) {
+                self.call(&node, calls::KeepCopy { key: key.clone() }).await;
+            }
+            match self.call(&node, calls::ValidateInstead(calls::Validate { key: key.clone(), max_age_ms })).await {
+                Some(Validated::Fresh { version, age_ms }) => {
+                    if age_ms == 0 {
+                        self.record(fault, Elsewhere::Responded);
+                    }
+                    return Some(Validated::FreshAt { node, version });
+                }
+                Some(verdict) if !may_be_own_failure(&verdict) => return Some(verdict),
+                // A known change outweighs a failed check.
+                _ if matches!(last, Some(Validated::UpdateFailed(_))) => {}
+                failure => last = failure.or(last),
+            }
+        }
+        if last.is_some() {
+            self.record(fault, Elsewhere::Failed);
+        }
+        last.filter(|last| matches!(last, Validated::UpdateFailed(_)))
+    }
+
+    /// Returns the nodes to ask: for a refresh the other holders first, and then the nodes that could take the key.
+    fn next_nodes(&self, fault: NodeFault) -> Vec<NodeName> {
+        let (view, holders) = (self.lookup.view.load(), self.holders());
+        let mut nodes = if self.kind == FetchKind::Refresh { holders.clone() } else { Vec::new() };
+        // A further copy is wasted if the origin turns out to be down.
+        if nodes.is_empty() || fault == NodeFault::Local || self.origins.is_cut_off(self.key) {
+            nodes.extend(self.lookup.fetchers(self.key).into_iter().filter(|node| !holders.contains(node)));
+        }
+        nodes.into_iter().filter(|node| node != view.me()).take(FAILOVERS_MAX).collect()
+    }
+
+    async fn call<R: NodeRequest>(&self, node: &NodeName, request: R) -> Option<R::Answer> {
+        debug!(key = %self.key, %node, "failing over");
+        let call = Box::pin(async { self.peers.peer(node).await?.call(request, self.time_left()).await });
+        tokio::select! {
+            reply = call => reply.inspect_err(|error| debug!(key = %self.key, %node, %error, "cannot fail over")).ok(),
+            _ = self.lookup.view.wait_for(|view| !view.is_alive(node)) => None,
+        }
+    }
+
+    fn record(&self, fault: NodeFault, result: Elsewhere) {
+        if fault == NodeFault::Route {
+            self.origins.record_failover(self.key, result);
+        }
+    }
+
+    fn holders(&self) -> Vec<NodeName> {
+        self.lookup.holders_by_preference(self.key)
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+/// Validates the local copy of `key`, and fails over if necessary.
+///
+/// # Errors
+/// This node has no usable copy.
+pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, max_age: Duration) -> Result<Validated, Rejection> {
+    let (started, limit, origins) = (Instant::now(), shared.context.config.request_patience, &shared.routing.origins);
+    let own = validate_here(shared, key, max_age).await?;
+    let (fault, until) = match &own {
+        own if !may_be_own_failure(own) => (None, started),
+        // Leave time to serve the stale copy.
+        Validated::Stale(_) => ((!origins.is_down_for_all(key)).then_some(NodeFault::Route), started + limit / 2),
+        _ => (origins.own_fault(key), started + limit),
+    };
+    let Some(fault) = fault else { return Ok(own) };
+    let failover = Failover::new(shared, key, FetchKind::Refresh, started + limit);
+    Ok(match Box::pin(failover.validate(fault, max_age, until)).await {
+        // The old copy must not be served once the origin is known to have changed.
+        Some(Validated::Stale(_)) if matches!(own, Validated::UpdateFailed(_)) => own,
+        other => other.unwrap_or(own),
+    })
+}
+
+fn may_be_own_failure(outcome: &Validated) -> bool {
+    matches!(
+        outcome,
+        Validated::Stale(StaleReason::Timeout | StaleReason::Unavailable)
+            | Validated::UpdateFailed(Ensured::Failed { .. })
+    )
+}
+
+/// Fetches a key for a peer that could not.
+///
+/// # Errors
+/// This node takes no new keys, or is stopping.
+pub(crate) async fn fetch_instead(shared: &Shared, call: calls::FetchInstead) -> Result<Ensured, Rejection> {
+    let (calls::FetchInstead { key, kind, timeout_ms }, updater) = (call, &shared.ports.updater);
+    let is_held = shared.lookup.own_claim(&key).is_some_and(HolderState::is_there);
+    if !is_held && (shared.lifecycle.is_on_its_way_out() || !shared.disk.accepts()) {
+        return Err(Rejection::Overloaded);
+    }
+    let fetch = async {
+        match kind {
+            FetchKind::Miss => updater.ensure(key, OriginAccess::Cached, UpdateReason::Request).await,
+            FetchKind::Repair => updater.ensure(key, OriginAccess::Cached, UpdateReason::Repair).await,
+            FetchKind::Refresh if is_held => updater.refresh(key, Vec::new()).await,
+            FetchKind::Refresh => updater.ensure(key, OriginAccess::Bypass, UpdateReason::Request).await,
+        }
+    };
+    let fetched = timeout(Duration::from_millis(timeout_ms.into()), fetch).await;
+    fetched.unwrap_or(Ok(Ensured::Pending)).map_err(|_| Rejection::Stopping)
+}
