@@ -8,9 +8,10 @@ use datad_sim::{Script, script::Traffic};
 use serde::Serialize;
 use syn::{Attribute, Expr, Field, Item, ItemEnum, ItemStruct, Lit, Meta};
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "src/script/mod.rs",
     "src/script/fault.rs",
+    "src/script/sickness.rs",
     "src/model/link.rs",
     "src/model/left.rs",
     "src/model/moment.rs",
@@ -145,6 +146,8 @@ fn page() -> String {
     choices(&mut page, types.choice("Left"));
     page += "\nA `crash-between` comes `after` one of these moments:\n\n";
     choices(&mut page, types.choice("Moment"));
+    page += "\n## `[[sickness]]`\n\nA `node` is sick from `at` a time, `for` a time or until the script ends. `kind` is one of:\n\n";
+    choices(&mut page, types.choice("SicknessKind"));
     section(&mut page, "`[node]`", types.table("NodeConfig"), &usual.node);
     page += "\n## `[limits]`\n\nSizes and times inside nodes, which no operator sets.\n\n| setting | least | usual |\n| --- | --- | --- |\n";
     let _ = Limits::chosen(|name, least, most| {

@@ -256,6 +256,10 @@ impl Data for Builtin {
         self.upstream.value(key).map_or(0, |bytes| bytes.len() as u64)
     }
 
+    fn resize(&mut self, machine: usize, bytes: Option<u64>) {
+        self.shelves[machine].limit(bytes.or(Some(self.disk_bytes)));
+    }
+
     fn crash(&mut self, machine: usize, left: Left) {
         // Unfinished writes of an update are lost with the process; finished ones are synced.
         if left == Left::Nothing {
@@ -404,6 +408,7 @@ impl Provider for Shelf {
         if !self.habits.remove_max.is_zero() {
             self.disk.remove(self.habits.remove_max).await.map_err(ProviderError::new)?;
         }
+        self.disk.check_writable()?;
         self.replaced.forget(key);
         self.shelf.remove(key).await
     }

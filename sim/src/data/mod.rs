@@ -130,6 +130,11 @@ pub trait Data: Send {
         0
     }
 
+    /// Sets the space on a machine's disk or, with `None`, restores it. The default does nothing.
+    fn resize(&mut self, machine: usize, bytes: Option<u64>) {
+        let _ = (machine, bytes);
+    }
+
     /// This machine loses its power.
     fn crash(&mut self, machine: usize, left: Left);
 

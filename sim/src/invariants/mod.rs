@@ -54,6 +54,7 @@ pub mod s32_hot_keys;
 pub mod s33_deaths;
 pub mod s34_refreshes;
 pub mod s35_max_age;
+pub mod s36_cold_keys;
 
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ use std::time::Duration;
 pub const CALM: Duration = Duration::from_secs(12);
 
 /// The properties with their statements.
-pub const ALL: [(u8, &str); 34] = [
+pub const ALL: [(u8, &str); 35] = [
     (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
     (2, "a key is claimed as ready only while it is durably there"),
     (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
@@ -128,4 +129,5 @@ pub const ALL: [(u8, &str); 34] = [
     (33, "nodes soon notice that a member has died, and take no healthy one for dead"),
     (34, "keys are refreshed as often as their policy says, and those that the upstream has deleted go when it says"),
     (35, "a response is no older than its maximum age, or is marked as stale because its validation failed"),
+    (36, "a request for a cold key succeeds while one of its first three nodes can reach the upstream and store it"),
 ];

@@ -64,6 +64,8 @@ pub struct Truth {
     clock: Clock,
     trace: Trace,
     names: Vec<Name>,
+    /// The machines that cannot reach the upstream.
+    pub(crate) without_origin: BTreeSet<usize>,
     updaters: usize,
     /// The copies that each key needs, by the settings of the nodes, and the fewest that they ever demanded.
     replicas: usize,
@@ -198,6 +200,7 @@ impl Oracle {
             clock,
             trace,
             names: script.machines(),
+            without_origin: BTreeSet::new(),
             nodes: script.cluster.nodes,
             updaters: node.updaters,
             replicas: node.replicas,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::machine::decisions;
 
 /// All probes with their meaning. A sweep of a thousand seeds in which one never fires has failed.
-pub const ALL: [(&str, &str); 42] = [
+pub const ALL: [(&str, &str); 43] = [
     ("answered", "a request was answered with data"),
     ("refused", "a request was answered with an error"),
     ("push accepted", "a node accepted that the upstream has new data of a key"),
@@ -47,6 +47,7 @@ pub const ALL: [(&str, &str); 42] = [
     ("stranger knocked", "a machine from outside the cluster sent datagrams to a node"),
     ("crash between two steps", "a node lost its power after one of two steps that belong together"),
     ("all restarted", "the whole cluster lost its power at once, and served again"),
+    ("sick leader", "a cold key was served although its first node on the ring was sick"),
     ("validated", "a request with a maximum age got validated data after a change of the upstream"),
     ("served stale", "a request with a maximum age got data that was marked as stale"),
 ];

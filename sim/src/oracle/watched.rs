@@ -36,6 +36,16 @@ struct Watched {
     inner: Arc<dyn Provider>,
 }
 
+impl Watched {
+    /// Fails while this machine has no route to the upstream. Doing it here covers every provider.
+    fn reach_origin(&self) -> Result<(), UpdateError> {
+        if self.oracle.truth().without_origin.contains(&self.machine) {
+            return Err(UpdateError::Unavailable("no route to the upstream".into()));
+        }
+        Ok(())
+    }
+}
+
 #[async_trait]
 impl Provider for Watched {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
@@ -87,6 +97,9 @@ impl Provider for Watched {
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+        if context.peers().is_empty() {
+            self.reach_origin()?;
+        }
         let reason = context.reason();
         let guard = self.oracle.begin(self.machine, key, &context);
         let outcome = self.inner.update(key, context).await;
@@ -140,7 +153,12 @@ impl Provider for Watched {
         capacity
     }
 
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        self.inner.probe_storage().await
+    }
+
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
+        self.reach_origin()?;
         let said = self.inner.is_at_origin(key).await;
         if matches!(said, Ok(Some(true))) {
             self.oracle.vouched(self.machine, key);
@@ -149,6 +167,7 @@ impl Provider for Watched {
     }
 
     async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+        self.reach_origin()?;
         self.inner.head_from_origin(key, request).await
     }
 
@@ -166,6 +185,7 @@ impl Provider for Watched {
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         // It counts as failed until it succeeds, because a timeout drops this future.
         self.oracle.truth().failed_validations += 1;
+        self.reach_origin()?;
         let validation = self.inner.validate(key).await?;
         self.oracle.truth().failed_validations -= 1;
         Ok(validation)

@@ -13,12 +13,14 @@ use crate::{
         fabric::{Effect, Layer},
     },
     model::{Left, Name, What},
-    script::{ETCD_MEMBERS, Fault, FaultKind, LASTS_MAX, Script},
+    script::{ETCD_MEMBERS, Fault, FaultKind, LASTS_MAX, Script, Sickness},
 };
 
 /// The time between two datagrams of random bytes.
 const RUBBISH: Duration = Duration::from_millis(150);
 const RUBBISH_BYTES_MAX: usize = 1_400;
+/// Sicknesses are numbered from here, after all faults.
+const FIRST_SICKNESS: usize = 1_000_000;
 
 /// The present faults.
 #[derive(Default)]
@@ -231,6 +233,23 @@ impl Faults {
         if !kind.is_momentary() {
             self.active.insert(number, active);
         }
+    }
+
+    /// Records whether a sickness is present. Properties other than 36 treat it as a failing disk.
+    pub(super) fn note_sickness(&mut self, number: usize, sickness: &Sickness, is_present: bool, cluster: &Cluster) {
+        let (number, now) = (FIRST_SICKNESS + number, cluster.clock.now());
+        if self.active.contains_key(&number) == is_present {
+            return;
+        }
+        (self.changed, self.harmed, self.disturbed, self.has_harmed_disks) = (now, now, true, true);
+        if self.active.remove(&number).is_some() {
+            return cluster.trace.tell(What::Over { number });
+        }
+        let (kind, node) = (sickness.kind.name(), sickness.node.clone());
+        *self.counts.entry(kind).or_default() += 1;
+        cluster.trace.tell(What::Fault { number, kind, machines: vec![node.clone()], detail: format!("{sickness:?}") });
+        let fault = Fault { at: now, lasts: sickness.lasts, kind: FaultKind::DiskFails { node } };
+        self.active.insert(number, Active { fault, crashed: false, flap: None, stranger: None, rubbish: now });
     }
 
     /// Notes that a fault of this kind begins.

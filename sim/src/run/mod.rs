@@ -32,6 +32,7 @@ pub mod report;
 pub mod requests;
 mod safety;
 pub mod scale;
+mod sickness;
 pub mod smallest;
 pub mod states;
 mod story;
@@ -258,6 +259,7 @@ impl Run {
             None => data::builtin(&script, options.seed, &disks, clock),
         };
         let mut requests = Requests::default();
+        requests.sicknesses = sickness::judged(&script);
         requests.may_be_misordered = script.may_misorder_versions();
         requests.max_age_ms = if script.data.files { Default::default() } else { script.data.max_age_ms.clone() };
         requests.has_wrong_clocks =
@@ -320,6 +322,7 @@ impl Run {
         self.costs = Some(self.costs_so_far());
         self.cluster.trace.note("heal the core");
         self.cluster.end_workload();
+        sickness::apply(&self.script, &mut self.faults, &mut self.cluster);
         self.faults.heal(&self.script, &mut self.cluster);
         let healed = self.cluster.clock.now();
         self.healed = healed;
@@ -407,6 +410,7 @@ impl Run {
         if let Some(Anew { seed, .. }) = self.anew.take_if(|anew| anew.at <= now) {
             self.begin_anew(seed);
         }
+        sickness::apply(&self.script, &mut self.faults, &mut self.cluster);
         self.faults.tend(&mut self.cluster, &mut self.rng);
         self.cluster.read_changes();
         if self.next_status <= now {

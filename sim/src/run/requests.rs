@@ -22,7 +22,7 @@ use super::{
     history::Operation,
     max_age,
     pushes::Pushes,
-    waiting,
+    sickness, waiting,
     way::{Pace, all_have, known, steady_holder, way},
     wishes,
 };
@@ -37,6 +37,7 @@ use crate::{
         s32_hot_keys::Heat,
     },
     model::{CoreSeen, RequestKind, RequestKind as K, Violation, What, covers},
+    script::Sickness,
 };
 
 /// The most requests in progress; further ones are left out.
@@ -83,6 +84,8 @@ pub struct Requests {
     pub(super) has_wrong_clocks: bool,
     /// Whether only the death of its sender can break a download, and not so often that the node gives up.
     pub(super) must_resume: bool,
+    /// The sicknesses that must not fail requests.
+    pub(super) sicknesses: Vec<Sickness>,
     under_way: BTreeMap<u64, Asked>,
     ended: Arc<Mutex<Vec<(u64, Duration, Answer)>>>,
     next: u64,
@@ -215,6 +218,9 @@ impl Requests {
             }
             if let Some(times) = cluster.data.times_done(id).filter(|_| asked.kind == RequestKind::Once) {
                 s27_once::check(cluster.machines[asked.machine].name.as_ref(), &asked.key, times)?;
+            }
+            if !wishes::may_lack(cluster, &asked, at - asked.began) {
+                sickness::judge(cluster, &self.sicknesses, &asked, &answer)?;
             }
             self.judge_one(cluster, &asked, at, &answer)?;
         }

@@ -12,6 +12,7 @@ mod gaps;
 mod lasting;
 mod loads;
 mod parts;
+mod sick;
 mod situations;
 pub(super) mod staged;
 mod subjects;
@@ -72,7 +73,7 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     };
     let surroundings = match (subject, shape.dense) {
         // Further faults would keep the cluster from coming to rest.
-        (Some(Subject::Lasting), false) | (Some(Subject::Staged(_)), _) => Surroundings::Nothing,
+        (Some(Subject::Lasting), false) | (Some(Subject::Staged(_) | Subject::SickNodes), _) => Surroundings::Nothing,
         (_, false) => Surroundings::One,
         (None | Some(Subject::Situations | Subject::Versions), true) => Surroundings::Several,
         (_, true) => Surroundings::Clients,
@@ -96,6 +97,9 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     surroundings::add(seed, &mut script, surroundings);
     if matches!(surroundings, Surroundings::One | Surroundings::Several) && BROAD.contains(&subject) {
         validations::add(seed, &mut script);
+    }
+    if subject.is_none() && !shape.dense {
+        sick::add(seed, &mut script);
     }
     let goes_on = shape.dense && !shape.git && surroundings != Surroundings::Nothing;
     let episodes = if goes_on { episodes::add(seed, &mut script) } else { None };
@@ -236,8 +240,9 @@ mod tests {
             script.check().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             assert_eq!(script, draw(seed, &Shape::default()));
             seen.extend(script.faults.iter().map(|fault| fault.kind.name()));
+            seen.extend(script.sicknesses.iter().map(|sickness| sickness.kind.name()));
         }
-        assert!(seen.len() >= 23, "only {seen:?}");
+        assert!(seen.len() >= 26, "only {seen:?}");
     }
 
     #[test]

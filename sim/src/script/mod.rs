@@ -21,6 +21,7 @@ mod read;
 pub mod recorded;
 pub mod scenarios;
 pub mod shrink;
+mod sickness;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     fault::{Actor, Damage, Fault, FaultKind},
     read::ScriptError,
+    sickness::{Sickness, SicknessKind},
 };
 use crate::model::Link;
 pub use crate::model::{Left, MACHINES_MAX, Name, RequestKind};
@@ -75,6 +77,9 @@ pub struct Script {
     /// The faults.
     #[serde(rename = "fault")]
     pub faults: Vec<Fault>,
+    /// Nodes that are alive but cannot do their work.
+    #[serde(rename = "sickness", skip_serializing_if = "Vec::is_empty")]
+    pub sicknesses: Vec<Sickness>,
     /// Requests, by time.
     #[serde(rename = "request", skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<Request>,
@@ -95,6 +100,7 @@ impl Default for Script {
             traffic: None,
             expect: Expect::default(),
             faults: Vec::new(),
+            sicknesses: Vec::new(),
             requests: Vec::new(),
         }
     }
@@ -335,7 +341,7 @@ impl Script {
     /// Whether the only faults are that up to three nodes crash.
     pub(crate) fn has_few_crashes_only(&self) -> bool {
         let is_one = |fault: &Fault| matches!(&fault.kind, FaultKind::Crash { nodes, .. } if nodes.len() == 1);
-        self.faults.len() <= 3 && self.faults.iter().all(is_one)
+        self.sicknesses.is_empty() && self.faults.len() <= 3 && self.faults.iter().all(is_one)
     }
 
     /// Whether refreshes wait for nothing, and no client causes further ones.
@@ -370,6 +376,11 @@ impl Script {
         self.data.measured.iter_mut().for_each(|value| value.bytes = less(value.bytes));
         self.node.repair_bytes_per_second = less(self.node.repair_bytes_per_second);
         self.network.bytes_per_second = less(self.network.bytes_per_second);
+        for sickness in &mut self.sicknesses {
+            if let SicknessKind::SmallDisk { bytes } = &mut sickness.kind {
+                *bytes = less(*bytes);
+            }
+        }
         for fault in &mut self.faults {
             if let FaultKind::DegradedLinks { link, .. } = &mut fault.kind {
                 link.bytes_per_second = less(link.bytes_per_second);
@@ -380,6 +391,7 @@ impl Script {
     /// Drops the faults and requests that begin after this moment. Faults that have an end reach it then if `heals`.
     pub(crate) fn plan_until(&mut self, moment: Duration, heals: bool) {
         self.faults.retain(|fault| fault.at <= moment);
+        self.sicknesses.retain(|sickness| sickness.at <= moment);
         self.requests.retain(|request| request.at <= moment);
         for fault in self.faults.iter_mut().filter(|_| heals) {
             fault.lasts = fault.lasts.map(|lasts| lasts.min(moment - fault.at));
@@ -399,7 +411,7 @@ impl Script {
         use FaultKind::{Change, Drain, Join, Leave, Roll};
         let is_meant =
             |kind: &FaultKind| matches!(kind, Change { .. } | Drain { .. } | Join { .. } | Leave { .. } | Roll { .. });
-        self.faults.iter().all(|fault| is_meant(&fault.kind))
+        self.sicknesses.is_empty() && self.faults.iter().all(|fault| is_meant(&fault.kind))
     }
 
     /// Whether this machine has no power at first.

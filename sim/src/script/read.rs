@@ -170,6 +170,10 @@ impl Script {
         for (number, fault) in self.faults.iter().enumerate() {
             check_fault(number, fault, &machines, members)?;
         }
+        let is_node = |name: &Name| name.starts_with('n') && machines.contains(name);
+        if let Some(number) = self.sicknesses.iter().position(|sickness| !is_node(&sickness.node)) {
+            return refuse(&format!("sickness.{number}.node"), "there is no such node".into());
+        }
         let is_nowhere = |(_, request): &(usize, &super::Request)| !machines.contains(&request.node);
         if let Some((number, request)) = self.requests.iter().enumerate().find(is_nowhere) {
             let reason = format!("request at {:?}: there is no machine {}", request.at, request.node);

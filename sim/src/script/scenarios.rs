@@ -11,7 +11,7 @@ macro_rules! scenarios {
 }
 
 /// Name and text of each.
-pub const ALL: [(&str, &str); 18] = scenarios!["scenarios":
+pub const ALL: [(&str, &str); 19] = scenarios!["scenarios":
     "all-disks-full",
     "cascading-full-disks",
     "cut-of-ten-seconds",
@@ -26,6 +26,7 @@ pub const ALL: [(&str, &str); 18] = scenarios!["scenarios":
     "removed-members",
     "rolling-restart",
     "rotting-disks",
+    "sick-nodes",
     "slow-node",
     "small-disks",
     "split-brain",

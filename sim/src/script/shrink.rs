@@ -18,7 +18,7 @@ pub struct Size {
 /// The size of a script.
 #[must_use]
 pub fn size(script: &Script) -> Size {
-    Size { faults: script.faults.len(), requests: script.requests.len() }
+    Size { faults: script.faults.len() + script.sicknesses.len(), requests: script.requests.len() }
 }
 
 /// The smallest script found for which `fails` still holds. `fails` holds for `script`, whose
@@ -28,6 +28,7 @@ pub fn shrink(script: Script, fails: &mut dyn FnMut(&Script) -> bool) -> Script 
     loop {
         let before = size(&script);
         script = minimize(script, |script| &mut script.faults, fails);
+        script = minimize(script, |script| &mut script.sicknesses, fails);
         script = minimize(script, |script| &mut script.requests, fails);
         if size(&script) == before {
             return shorten(script, fails);

@@ -75,6 +75,7 @@ impl State {
 impl Files {
     /// Changes files, unless the process has ended or the disk fails.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+        self.disk.check_writable()?;
         let state = &mut *self.disk.state();
         if state.start != self.start || state.fails() {
             return Err(io::Error::from_raw_os_error(libc::EIO));

@@ -65,6 +65,7 @@ struct State {
     /// The wall clock at the beginning of the run, since 1970.
     began: Duration,
     condition: Condition,
+    is_read_only: bool,
     bytes_max: u64,
     /// The number of the present start of the machine.
     start: u64,
@@ -96,6 +97,7 @@ impl SimDisk {
             rng: StdRng::seed_from_u64(seed),
             began: Duration::from_millis(BEGAN_UNIX_MS),
             condition: Condition::default(),
+            is_read_only: false,
             bytes_max: DISK_BYTES,
             start: 0,
             now: Tree::default(),
@@ -119,6 +121,15 @@ impl SimDisk {
     /// Changes its faults.
     pub fn change(&self, change: impl FnOnce(&mut Condition)) {
         change(&mut self.state().condition);
+    }
+
+    pub(crate) fn set_read_only(&self, is_read_only: bool) {
+        self.state().is_read_only = is_read_only;
+    }
+
+    /// Fails while the disk is read-only.
+    pub(crate) fn check_writable(&self) -> io::Result<()> {
+        if self.state().is_read_only { Err(io::Error::from_raw_os_error(libc::EROFS)) } else { Ok(()) }
     }
 
     /// Its faults.
@@ -159,6 +170,7 @@ impl SimDisk {
     pub async fn write(&self) -> io::Result<()> {
         let condition = self.state().condition;
         tokio::time::sleep(WRITE + condition.delay).await;
+        self.check_writable()?;
         let condition = self.state().condition;
         if condition.full > 0 {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));

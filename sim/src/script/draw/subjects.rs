@@ -11,7 +11,7 @@ use super::{
     super::{Cluster, Data, Fault, FaultKind, Left, Request, RequestKind, Script, Traffic},
     faults, gaps, lasting,
     parts::{self, CALM_MS, Shape, expand, limits, ms, names, network, node},
-    situations, staged, upstream,
+    sick, situations, staged, upstream,
 };
 
 /// Share of the scripts in which machines only go and return.
@@ -77,6 +77,8 @@ pub(in crate::script) enum Subject {
     Lasting,
     /// Intents repeat and undo each other, while nodes crash or are cut off.
     Repeats,
+    /// Some nodes cannot fetch or store keys, while clients request cold ones.
+    SickNodes,
     /// The staged script of this name.
     Staged(&'static str),
 }
@@ -86,6 +88,9 @@ pub(super) fn subject(rng: &mut StdRng, seed: u64, shape: &Shape) -> Option<Subj
     use Subject::{Absences, Contradictions, Detours, HangingHost, Outages, Paced, Situations};
     if let Some(name) = staged::of(seed).filter(|_| shape.nodes >= lasting::NODES_MIN) {
         return Some(Subject::Staged(name));
+    }
+    if sick::is_subject_of(seed) && shape.nodes >= lasting::NODES_MIN {
+        return Some(Subject::SickNodes);
     }
     let gives_way =
         |share| shape.nodes >= lasting::NODES_MIN && StdRng::seed_from_u64(seed.rotate_left(31)).random_bool(share);
@@ -146,6 +151,7 @@ pub(super) fn draw(rng: &mut StdRng, subject: Subject, seed: u64, shape: &Shape)
             script.node.mass_failure_pause = Duration::from_millis(rng.random_range(10_000..60_000));
             faults::absences(rng, &mut script);
         }
+        Subject::SickNodes => sick::draw(rng, &mut script),
         Subject::FullDisks => full_disks(rng, &mut script),
         Subject::HangingHost => upstream::hanging_host(rng, &mut script),
         Subject::Versions => versions(rng, &mut script),

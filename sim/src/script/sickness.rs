@@ -1,0 +1,57 @@
+//! Faults that leave a node alive, but unable to fetch or store some keys.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Name;
+
+/// One node's sickness. It ends with the script at the latest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sickness {
+    /// When it begins.
+    #[serde(with = "humantime_serde")]
+    pub at: Duration,
+    /// How long it lasts.
+    #[serde(with = "humantime_serde", default, rename = "for", skip_serializing_if = "Option::is_none")]
+    pub lasts: Option<Duration>,
+    /// The affected node.
+    pub node: Name,
+    /// What is wrong with it.
+    #[serde(flatten)]
+    pub kind: SicknessKind,
+}
+
+/// What is wrong with a sick node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum SicknessKind {
+    /// Writes and removals fail, and reads succeed.
+    ReadOnly {},
+    /// Only this node cannot reach the upstream.
+    NoOrigin {},
+    /// The disk is smaller than the others. Only the built-in data has this fault.
+    SmallDisk {
+        /// The space for values.
+        bytes: u64,
+    },
+}
+
+impl Sickness {
+    /// Returns whether it is present at any time from `from` to `to`.
+    pub(crate) fn overlaps(&self, from: Duration, to: Duration) -> bool {
+        self.at <= to && self.lasts.is_none_or(|lasts| from < self.at + lasts)
+    }
+}
+
+impl SicknessKind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::ReadOnly {} => "disk read-only",
+            Self::NoOrigin {} => "no origin",
+            Self::SmallDisk { .. } => "disk small",
+        }
+    }
+}
