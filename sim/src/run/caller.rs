@@ -116,13 +116,18 @@ async fn get(
     first: usize,
     pause: Duration,
 ) -> Answer {
+    let whole = request.clone();
     let mut request = request.map(|body| if body.is_empty() { empty() } else { full(body) });
     if first > 0 {
         let range = HeaderValue::try_from(format!("bytes={first}-")).expect("digits are a value");
         request.headers_mut().insert(header::RANGE, range);
     }
-    match client.transport_for_key(key).oneshot(request).await {
+    match client.transport_for_key(key.clone()).oneshot(request).await {
         Err(error) => Answer::Error(error),
+        Ok(response) if first > 0 && unsatisfied_length(&response).is_some_and(|length| length <= first) => {
+            drop(response);
+            Box::pin(get(client, key, whole, received, 0, pause)).await
+        }
         Ok(response) => {
             front::note(received, response.headers());
             let status = response.status();
@@ -141,6 +146,11 @@ async fn get(
             if status == StatusCode::PARTIAL_CONTENT { Answer::Rest(first, bytes) } else { Answer::Body(status, bytes) }
         }
     }
+}
+
+/// Returns the length of the value that a 416 response states.
+fn unsatisfied_length<B>(response: &http::Response<B>) -> Option<usize> {
+    response.headers().get(header::CONTENT_RANGE)?.to_str().ok()?.strip_prefix("bytes */")?.parse().ok()
 }
 
 /// How long any request may take.
