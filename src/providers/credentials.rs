@@ -56,7 +56,8 @@ impl OriginCredentials {
     /// Parses lines of `HOST USER PASSWORD`, `HOST helper COMMAND` or `HOST app ID FILE`, or a netrc file (`machine
     /// HOST login USER password PASSWORD`). A host without a port matches every port. `COMMAND` is a value for git's
     /// `credential.helper`. `ID` and `FILE` are a GitHub App's ID and private key, which is read immediately. Helpers
-    /// and apps apply to git only. Lines that begin with `#` are comments.
+    /// and apps apply to git only. `HOST bearer TOKEN` sends a bearer token, and `HOST authorization VALUE` any other
+    /// `Authorization` header. Lines that begin with `#` are comments.
     ///
     /// # Errors
     /// A line has none of these forms.
@@ -114,6 +115,8 @@ fn line((number, line): &(usize, &str)) -> Result<Entry, CredentialsError> {
     };
     let secret = match user {
         "helper" => Secret::Helper(rest.to_owned()),
+        "bearer" => Secret::Header(sensitive(&format!("Bearer {rest}")).map_err(invalid)?),
+        "authorization" => Secret::Header(sensitive(rest).map_err(invalid)?),
         "app" => {
             let (id, file) =
                 rest.split_once(char::is_whitespace).ok_or_else(|| invalid("expected HOST app ID FILE"))?;
@@ -122,6 +125,12 @@ fn line((number, line): &(usize, &str)) -> Result<Entry, CredentialsError> {
         _ => Secret::Header(basic(user, rest).map_err(invalid)?),
     };
     entry(host, secret).map_err(invalid)
+}
+
+fn sensitive(text: &str) -> Result<HeaderValue, &'static str> {
+    let mut value = HeaderValue::from_str(text).map_err(|_| "the token is not a valid header value")?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 fn netrc(lines: &[(usize, &str)]) -> Result<Vec<Entry>, CredentialsError> {

@@ -114,9 +114,14 @@ impl Access {
         let bearer = headers.typed_get::<Authorization<Bearer>>();
         let basic = headers.typed_get::<Authorization<Basic>>();
         let presented = bearer.as_ref().map(Authorization::token).or(basic.as_ref().map(Authorization::password));
+        // Cargo sends its token without a scheme.
+        let bare = || headers.get(header::AUTHORIZATION)?.to_str().ok().filter(|text| !text.contains(' '));
+        let presented = presented.or_else(bare);
         let (mut expires_ms, mut token_error) = (None, None);
         let identity = match (peer, presented) {
             (Peer::Unix, _) => Identity::Operator,
+            // skopeo and podman answer a challenge like this when they have no login.
+            (_, Some("")) if basic.as_ref().is_some_and(|basic| basic.username().is_empty()) => Identity::Anonymous,
             (_, Some(presented)) if self.is_admin_token(presented) => Identity::Operator,
             (_, Some(presented)) => match rights.as_ref().map(|policy| policy.verify(presented.trim(), unix_ms)) {
                 Some(Ok(verified)) => {
