@@ -19,7 +19,7 @@ use crate::{
         Delta, Hello, HelloReply, MemberNews, Position, Purpose, Reply, RequestHead, ResponseHead, StreamHeader,
     },
     provider::{AT_LEAST, AtLeast},
-    providers::{files::fuzz_targets as files, git::fuzz_targets as git},
+    providers::{files::fuzz_targets as files, git::fuzz_targets as git, mirror::fuzz_targets as mirror},
     util::codec,
 };
 
@@ -35,7 +35,7 @@ pub struct Input {
 }
 
 /// All kinds.
-pub const INPUTS: [Input; 10] = [
+pub const INPUTS: [Input; 11] = [
     Input { name: "messages", read: messages, samples: some_messages },
     Input { name: "ledger", read: ledger, samples: some_deltas },
     Input { name: "journal", read: journal, samples: some_journals },
@@ -61,6 +61,7 @@ pub const INPUTS: [Input; 10] = [
         samples: || texts(&["range: bytes=0-5\nif-range: \"e\"", "if-match: *"]),
     },
     Input { name: "manifests", read: files::read_manifest, samples: || vec![files::some_manifest()] },
+    Input { name: "mirrors", read: mirror::read, samples: || texts(mirror::SAMPLES) },
     Input {
         name: "rights",
         read: rights::read_files,
@@ -266,6 +267,7 @@ mod tests {
         requests_of_git_are_read_or_refused "git-requests"
         ranges_are_read_or_refused "ranges"
         manifests_are_read_or_refused "manifests"
+        inputs_of_mirrors_are_read_or_refused "mirrors"
         rights_are_read_or_refused "rights"
     }
 }

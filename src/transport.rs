@@ -16,7 +16,7 @@ use tower::Service;
 
 use crate::{
     key::{Key, KeyError},
-    provider::{self, Body, BoxError},
+    provider::{self, Body, BoxError, Mount, MountError},
     request::route,
     route_error::RouteError,
     runtime::{Names, Shared},
@@ -155,6 +155,24 @@ impl PathTransport {
         }
     }
 
+    #[cfg(feature = "gateway")]
+    pub(crate) fn has_mounts(&self) -> bool {
+        self.shared.context.provider.as_ref().is_some_and(|provider| !provider.mounts().is_empty())
+    }
+
+    /// Returns the mirror that `key` belongs to, if any.
+    pub(crate) fn mount_of(&self, key: &Key) -> Option<&Mount> {
+        self.shared.context.provider.as_ref()?.mount_of(key)
+    }
+
+    /// Passes a request to the mirror of `key`, or else to its holders.
+    pub(crate) async fn send(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError> {
+        match self.mount_of(key) {
+            Some(Mount(mirror)) => mirror.respond(key, request.into_parts().0).await,
+            None => Ok(Box::pin(route(&self.shared, key, request)).await?),
+        }
+    }
+
     /// See [`Provider::redirect_write`](provider::Provider::redirect_write).
     #[cfg(feature = "gateway")]
     pub(crate) fn redirect_write(
@@ -191,7 +209,11 @@ where
         let this = self.clone();
         Box::pin(async move {
             let key = this.key_of_request(request.uri())?;
-            Ok(route(&this.shared, &key, request.map(provider::body)).await?)
+            this.send(&key, request.map(provider::body)).await.map_err(|error| match error {
+                MountError::Key(error) => error.into(),
+                MountError::Route(error) => error.into(),
+                MountError::Quota(_) => unreachable!("only the gateway sets quotas"),
+            })
         })
     }
 }

@@ -13,6 +13,7 @@
 //! | `status` | `/-/status`, and `/-/keys?under_replicated=true` |
 //! | `members` | `/-/members`, removing and draining |
 //! | `keys` | `/-/locate`, `/-/history`, `/-/pins`, `/-/update`, `/-/webhook` |
+//! | `mirrors` | `/-/mirrors` |
 //! | `plan` | `/-/plan` |
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
 //! | `problem` | everything that goes wrong (RFC 9457) |
@@ -21,6 +22,7 @@
 
 mod keys;
 mod members;
+mod mirrors;
 mod plan;
 mod problem;
 mod recording;
@@ -40,6 +42,7 @@ pub use self::{
         RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys, UpdatedReplica,
     },
     members::{Drained, Member, Reloaded, RemovedMember},
+    mirrors::Mirror,
     plan::{Plan, PlannedNode},
     problem::{Attempt, Problem},
     recording::{Answered, Recorded},

@@ -124,6 +124,7 @@ fn a_member_and_its_counts_are_one_object() {
         weight: 100,
         accepting: false,
         observer: false,
+        serves: Default::default(),
         serves_other: false,
         is_upgraded: true,
         degraded: None,

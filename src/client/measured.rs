@@ -7,7 +7,7 @@ use crate::{
     core::{membership::Member, router::Nature, updater::Backlog},
     key::NodeName,
     net::Link,
-    provider::Metric,
+    provider::{Metric, Mount},
     runtime::{
         counts::{Fetches, Source},
         lifecycle::ActorKind,
@@ -33,6 +33,7 @@ pub(crate) struct Measured {
     pub(crate) links: BTreeMap<NodeName, Link>,
     pub(crate) actors: [Actor; 7],
     pub(crate) provider: Vec<Metric>,
+    pub(crate) mounts: Vec<Mount>,
 }
 
 /// One of the actors of a node.
@@ -72,6 +73,7 @@ impl Client {
                 actor("router", ActorKind::Router, ports.router.waiting()),
                 actor("refresher", ActorKind::Refresher, ports.refresher.waiting()),
             ],
+            mounts: shared.context.provider.iter().flat_map(|provider| provider.mounts()).collect(),
             provider: shared.context.provider.as_ref().map(|provider| provider.metrics()).unwrap_or_default(),
         }
     }

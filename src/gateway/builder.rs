@@ -43,7 +43,7 @@ use super::{
     service::Service,
     state::{Controls, State},
 };
-use crate::{client::Client, util::fair_semaphore::FairSemaphore};
+use crate::{api, client::Client, util::fair_semaphore::FairSemaphore};
 
 /// The limit on concurrent updates through the admin API.
 const BACKGROUND_CHANGES_MAX: usize = 256;
@@ -77,6 +77,7 @@ pub struct GatewayBuilder {
     control: Option<Controls>,
     rights: Option<Rights>,
     origin_rights: Option<OriginRights>,
+    mirrors: Vec<api::Mirror>,
 }
 
 /// A node's HTTP gateway. Clone it to serve on several listeners.
@@ -101,6 +102,7 @@ impl Gateway {
             control: None,
             rights: None,
             origin_rights: None,
+            mirrors: Vec::new(),
         }
     }
 
@@ -217,6 +219,12 @@ impl Gateway {
 }
 
 impl GatewayBuilder {
+    /// Sets what `/-/mirrors` lists, from which `datad-gossip setup` derives the configuration of clients. Empty by default.
+    #[must_use]
+    pub fn mirrors(self, mirrors: Vec<api::Mirror>) -> Self {
+        Self { mirrors, ..self }
+    }
+
     /// Sets the token that authorizes changes, as a bearer token or a Basic password. Without one, the operator must
     /// use [`Gateway::serve_unix`], even on this machine.
     #[must_use]
@@ -326,6 +334,7 @@ impl GatewayBuilder {
             auth: Authenticator::new(self.access, self.rights.or_else(|| self.origin_rights.map(|_| Rights::none()))),
             origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
+            mirrors: self.mirrors,
             renames: Renames::default(),
             control: self.control,
             requests: FairSemaphore::new(self.requests_max),

@@ -11,11 +11,13 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header, request::Parts, uri::PathAndQuery};
-use tower::Service;
 
 use super::{
     admin::page,
-    auth::{principal::Principal, rules::Right},
+    auth::{
+        principal::{Identity, Principal},
+        rules::Right,
+    },
     client_limits::Caller,
     headers,
     problem::Problem,
@@ -24,8 +26,8 @@ use super::{
 };
 use crate::{
     core::membership::MemberState,
-    key::Key,
-    provider::{self, AT_LEAST, CLIENT},
+    key::{Key, KeyError},
+    provider::{self, AT_LEAST, CLIENT, Mount, MountError, RequiresLogin},
     request::{FetchQuota, ServedBy},
     util::{
         body::{BufferedBody, GuardedBody, ThrottledBody},
@@ -71,7 +73,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     to_origin_form(&mut request)?;
     let key = match state.transport.key_of_request(request.uri()) {
         Ok(key) => key,
-        Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| error.into()),
+        Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
     };
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
@@ -86,17 +88,21 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     let mut request = Request::from_parts(parts, body);
     // Authorize before any lookup, so that neither a denial nor its timing reveals whether the key is held.
     let acl_key = state.client.read_as(&key);
-    authorize(state, principal, &acl_key, request.headers()).await?;
+    let mount = state.transport.mount_of(&key);
+    match mount.filter(|mount| !mount.0.name().is_empty()) {
+        Some(mount) => authorize_package(principal, mount, &acl_key)?,
+        None => authorize(state, principal, &acl_key, request.headers()).await?,
+    }
     joined(state).await?;
     if state.client_limits.limits_new_keys() {
         let quota = fetch_quota(state, &principal.caller);
-        if !state.client.is_held_or_fetching(&key) {
-            (quota.0)()
-                .map_err(|wait| Problem::too_many("this client has exceeded its rate limit for uncached keys", wait))?;
+        // A mirror charges for the keys that it actually requests.
+        if mount.is_none() && !state.client.is_held_or_fetching(&key) {
+            (quota.0)().map_err(MountError::Quota)?;
         }
         request.extensions_mut().insert(quota);
     }
-    if acl_key != key {
+    if acl_key != key && mount.is_none() {
         // git-lfs repeats the user's header, but that version refers to the repository.
         request.headers_mut().remove(AT_LEAST);
     }
@@ -107,11 +113,20 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     if principal.caller != Caller::Operator {
         request.headers_mut().insert(CLIENT, principal.caller.header_value());
     }
+    let is_private = principal.is_private(&acl_key);
+    if is_private {
+        request.extensions_mut().insert(RequiresLogin);
+    }
     let mut response = forward(state, principal, key, request).await?;
-    if principal.is_private(&acl_key) {
+    if is_private {
         headers::mark_private(response.headers_mut());
     }
     Ok(response)
+}
+
+/// Reports a URL without a key. Only web origins have valid URLs that are too long; for other providers that stays a 400.
+fn no_key(state: &State, error: KeyError) -> Problem {
+    if state.transport.has_mounts() { Problem::bad_target(error) } else { error.into() }
 }
 
 /// Sends an authorized request through the router, and prepares the response for the client.
@@ -122,7 +137,7 @@ async fn forward(
     request: Request<provider::Body>,
 ) -> Result<Response, Problem> {
     let entry = state.request_feed.begin(&key);
-    let response = state.client.transport_for_key(key).call(request).await;
+    let response = state.transport.send(&key, request).await.map_err(Problem::from);
     if let Some(entry) = entry {
         match &response {
             Ok(response) => entry.finish(response.status(), Some(response.headers())),
@@ -157,6 +172,14 @@ async fn authorize(state: &State, principal: &Principal, key: &Key, headers: &He
         }
         _ => principal.authorize(Right::Read, key.as_str()),
     }
+}
+
+/// Checks the right to read a key of a named mirror.
+fn authorize_package(principal: &Principal, mount: &Mount, key: &Key) -> Result<(), Problem> {
+    if matches!(principal.identity, Identity::Subject(_)) && mount.0.is_handshake(key) {
+        return Ok(());
+    }
+    principal.authorize(Right::Read, key.as_str()).map_err(Problem::with_basic_challenge_only)
 }
 
 /// Returns whether any `Authorization` header is meant for this cluster.

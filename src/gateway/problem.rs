@@ -14,6 +14,7 @@ use crate::{
     core::{catalog::IntentError, membership::RemoveError},
     key::{Key, KeyError},
     operations::drain::Drained,
+    provider::MountError,
     route_error::{Attempt, RouteError},
 };
 
@@ -45,6 +46,14 @@ impl Problem {
 
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", "Bad request", detail)
+    }
+
+    /// Reports a data request whose URL has no key.
+    pub(crate) fn bad_target(error: KeyError) -> Self {
+        match error {
+            KeyError::TooLong { .. } => Self::new(StatusCode::URI_TOO_LONG, "no-key", "Invalid key", error.to_string()),
+            error => error.into(),
+        }
     }
 
     pub(crate) fn too_large(detail: String) -> Self {
@@ -107,6 +116,16 @@ impl Problem {
         self
     }
 
+    /// Removes the `Bearer` challenge, which container clients take for the offer of a token service.
+    pub(crate) fn with_basic_challenge_only(mut self) -> Self {
+        self.0.headers.retain(|(_, value)| *value != "Bearer");
+        self
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        self.0.status
+    }
+
     fn about(mut self, key: &Key) -> Self {
         self.0.document.key = Some(key.clone());
         self
@@ -121,6 +140,16 @@ impl Problem {
 impl From<KeyError> for Problem {
     fn from(error: KeyError) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "no-key", "Invalid key", error.to_string())
+    }
+}
+
+impl From<MountError> for Problem {
+    fn from(error: MountError) -> Self {
+        match error {
+            MountError::Key(error) => Self::bad_target(error),
+            MountError::Route(error) => error.into(),
+            MountError::Quota(wait) => Self::too_many(error.to_string(), wait),
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
     request_feed::RequestFeed,
     server::slow_readers::SlowReaders,
 };
-use crate::{client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
+use crate::{api, client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
 
 /// A request extension that is cancelled when the listener shuts down, to end event streams.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +47,7 @@ pub(crate) struct State {
     /// Set if origins authorize clients.
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
+    pub(crate) mirrors: Vec<api::Mirror>,
     pub(crate) renames: Renames,
     pub(crate) control: Option<Controls>,
     /// Permits for data requests.

@@ -5,6 +5,7 @@
 //! survives in either case.
 
 mod builder;
+mod mounts;
 mod waiting;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -46,6 +47,7 @@ impl Node {
             host.attach(Home { shared, supervisor: running.supervisor.get_cell() });
             running.shared.context.spawn(host.clone().sweep());
         }
+        mounts::attach(&running.shared);
         let node = Self { running, hosts };
         if let Some(provider) = &node.running.shared.context.provider {
             let client = node.client();

@@ -19,6 +19,7 @@ mod freshness;
 mod messages;
 mod metric;
 mod miss_policy;
+mod mount;
 mod ownership;
 mod scrub_throttle;
 mod update;
@@ -33,8 +34,10 @@ pub use futures::stream::BoxStream;
 pub use http;
 
 pub(crate) use self::at_least::version_in;
-#[cfg(feature = "files")]
-pub(crate) use self::blocks::FileVersion;
+#[cfg(any(feature = "files", feature = "metrics"))]
+pub(crate) use self::mount::MountCounts;
+#[cfg(any(feature = "files", feature = "gateway"))]
+pub(crate) use self::mount::RequiresLogin;
 pub use self::{
     at_least::{AT_LEAST, AtLeast, NotAtLeast, SECOND_OPINION, VERSION},
     blocks::{BlockMap, BlockSource},
@@ -45,17 +48,21 @@ pub use self::{
     messages::{Handlers, Message},
     metric::Metric,
     miss_policy::{MissPolicy, PendingResponse},
+    mount::Mount,
     ownership::{Ownership, WatchOwnership},
     scrub_throttle::ScrubThrottle,
     update::{PeerFetch, UpdateContext, UpdateReason},
     version::{DataVersion, NotAVersion},
 };
+#[cfg(feature = "files")]
+pub(crate) use self::{blocks::FileVersion, mount::Frontend};
 pub(crate) use self::{
     blocks::{BLOCK_MAP, Block, Segment},
     errors::is_shortage,
-    freshness::FRESH,
+    freshness::{FRESH, ValidatedAge},
     messages::{ToHandler, path_of, refusal, replies},
     miss_policy::VERIFIED,
+    mount::{Cluster, MountError},
     update::Progress,
     version::AskedAt,
 };
@@ -79,7 +86,8 @@ use crate::key::{Key, KeyError};
 /// - **Access**: [`may_fetch`](Self::may_fetch), [`may_fetch_some`](Self::may_fetch_some), [`acl_key`](Self::acl_key),
 ///   [`authorize`](Self::authorize)
 /// - **Routing**: [`redirect_write`](Self::redirect_write), [`refuse`](Self::refuse),
-///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable)
+///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable), [`mounts`](Self::mounts),
+///   [`mount_of`](Self::mount_of)
 /// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
 ///   [`has_part`](Self::has_part)
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
@@ -251,6 +259,17 @@ pub trait Provider: Send + Sync + 'static {
     /// not hold the key may then coalesce them, and cache the response for a second. The default is false.
     fn is_cacheable(&self, request: &http::request::Parts) -> bool {
         self.is_shared(request)
+    }
+
+    /// Returns the mirrors within this provider. Only a provider that wraps others implements this, by forwarding it.
+    fn mounts(&self) -> Vec<Mount> {
+        Vec::new()
+    }
+
+    /// Returns the one of [`Provider::mounts`] that handles the client requests for `key`.
+    fn mount_of(&self, key: &Key) -> Option<&Mount> {
+        let _ = key;
+        None
     }
 
     // Freshness

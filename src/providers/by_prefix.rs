@@ -4,15 +4,16 @@ use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use http::{HeaderValue, Request, Response, Uri, request::Parts};
+use percent_encoding::percent_decode_str;
 
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, BlockSource, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Ownership,
-        PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
-        WatchOwnership,
+        Admission, BlockSource, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Mount,
+        Ownership, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        Validation, WatchOwnership,
     },
 };
 
@@ -32,13 +33,22 @@ pub struct ByPrefix {
     others: Arc<dyn Provider>,
     /// The longest prefixes first.
     parts: Vec<(String, Arc<dyn Provider>)>,
+    alias: Option<Alias>,
 }
+
+/// Maps a request outside all prefixes to the URI that it stands for.
+type Alias = Arc<dyn Fn(&Uri) -> Option<Result<Uri, KeyError>> + Send + Sync>;
 
 impl ByPrefix {
     /// Creates a provider that routes all keys to `others`.
     #[must_use]
     pub fn new(others: Arc<dyn Provider>) -> Self {
-        Self { others, parts: Vec::new() }
+        Self { others, parts: Vec::new(), alias: None }
+    }
+
+    #[cfg(feature = "files")]
+    pub(super) fn with_alias(self, alias: Alias) -> Self {
+        Self { alias: Some(alias), ..self }
     }
 
     /// Routes keys that begin with `prefix` to `provider`. The longest matching prefix wins.
@@ -57,13 +67,18 @@ impl ByPrefix {
         self.parts.iter().find(|(prefix, _)| text.starts_with(prefix))
     }
 
+    /// Finds the part of a request path, which need not be a valid key.
+    fn part_at(&self, path: &str) -> Option<&(String, Arc<dyn Provider>)> {
+        self.part_of(&percent_decode_str(path.strip_prefix('/').unwrap_or(path)).decode_utf8_lossy())
+    }
+
     fn at(&self, uri: &Uri) -> &Arc<dyn Provider> {
-        Key::from_path(uri.path()).map_or(&self.others, |path| self.of(&path))
+        self.part_at(uri.path()).map_or(&self.others, |(_, provider)| provider)
     }
 
     /// Checks that `key` belongs to the same provider as the `path` it was derived from.
     fn checked(&self, path: &str, key: Key) -> Result<Key, KeyError> {
-        let has = self.part_of(Key::from_path(path)?.as_str()).map(|(prefix, _)| prefix);
+        let has = self.part_at(path).map(|(prefix, _)| prefix);
         if has == self.part_of(key.as_str()).map(|(prefix, _)| prefix) {
             return Ok(key);
         }
@@ -78,11 +93,13 @@ impl ByPrefix {
 #[async_trait]
 impl Provider for ByPrefix {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        let provider = Key::from_path(path).map_or(&self.others, |whole| self.of(&whole));
+        let provider = self.part_at(path).map_or(&self.others, |(_, provider)| provider);
         self.checked(path, provider.key_of(path)?)
     }
 
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
+        let target = self.alias.as_ref().and_then(|alias| alias(uri)).transpose()?;
+        let uri = target.as_ref().unwrap_or(uri);
         self.checked(uri.path(), self.at(uri).key_of_request(uri)?)
     }
 
@@ -104,8 +121,19 @@ impl Provider for ByPrefix {
 
     fn kind(&self) -> Option<String> {
         let name = |provider: &Arc<dyn Provider>| provider.kind().unwrap_or_else(|| "data".to_owned());
-        let parts = self.parts.iter().map(|(prefix, provider)| format!(", {} at {prefix}", name(provider)));
+        // Named mirrors are announced separately, so that members may differ in them during a rolling restart.
+        let is_mirror = |provider: &Arc<dyn Provider>| provider.mounts().iter().any(|mount| !mount.0.name().is_empty());
+        let parts = self.parts.iter().filter(|(_, provider)| !is_mirror(provider));
+        let parts = parts.map(|(prefix, provider)| format!(", {} at {prefix}", name(provider)));
         Some(name(&self.others) + &parts.collect::<String>())
+    }
+
+    fn mounts(&self) -> Vec<Mount> {
+        self.all().flat_map(|provider| provider.mounts()).collect()
+    }
+
+    fn mount_of(&self, key: &Key) -> Option<&Mount> {
+        self.of(key).mount_of(key)
     }
 
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
@@ -147,7 +175,12 @@ impl Provider for ByPrefix {
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
-        stream::iter(self.all()).flat_map(|provider| provider.keys()).boxed()
+        // A prefix that was added later hides what another provider has stored below it.
+        let lists = self.all().map(|provider| {
+            let is_own = move |key: &Key| std::future::ready(Arc::ptr_eq(self.of(key), provider));
+            provider.keys().try_filter(is_own).boxed()
+        });
+        stream::iter(lists.collect::<Vec<_>>()).flatten().boxed()
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {

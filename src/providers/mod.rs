@@ -5,6 +5,7 @@
 //! | [`Git`] | a repository | a bare mirror, served by git's own `http-backend` |
 //! | | or an LFS object | a checksummed copy |
 //! | [`Files`] | an object, or all objects below a prefix | checksummed copies and a manifest |
+//! | [`Mirror`](mirror::Mirror) | a URL, a package index or an artifact | files |
 //! | [`Exec`] | defined by an external program | in the program's own form |
 //! | [`Memory`] | some bytes | in RAM; for tests, examples and simulation |
 //! | [`ByPrefix`] | defined by the provider of its prefix | as that one holds it |
@@ -34,6 +35,8 @@ pub mod git;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod key_store;
 mod memory;
+#[cfg(feature = "files")]
+pub mod mirror;
 #[cfg(any(feature = "files", feature = "git"))]
 mod origin_ca;
 #[cfg(any(feature = "files", feature = "git"))]

@@ -305,13 +305,15 @@ impl State {
             gone: None,
             clock: None,
             load: None,
-            serves: self
-                .shared
-                .context
-                .provider
-                .as_ref()
-                .and_then(|provider| provider.kind())
-                .map(|kind| Serves::everywhere(&kind)),
+            serves: self.shared.context.provider.as_ref().and_then(|provider| {
+                let own = Serves::everywhere(&provider.kind()?);
+                Some(
+                    provider
+                        .mounts()
+                        .iter()
+                        .fold(own, |serves, mount| serves.with_mirror(mount.0.name(), mount.0.kind())),
+                )
+            }),
             settings: self.shared.context.shared_settings(),
             version: Some(self.shared.context.world.program_version().to_owned()),
         }

@@ -50,7 +50,7 @@ fn each_feature_brings_what_it_needs_alone() {
         ("gateway", &["axum"][..]),
         ("metrics", &["axum", "prometheus-client"]),
         ("git", &["flate2", "reqwest"]),
-        ("files", &["object_store", "reqwest"]),
+        ("files", &["flate2", "object_store", "reqwest"]),
         ("cli", &["clap", "reqwest", "tikv-jemallocator", "toml", "tracing-subscriber"]),
         ("etcd", &["axum", "etcd-client"]),
     ] {

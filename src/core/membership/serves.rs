@@ -1,8 +1,7 @@
 //! A fingerprint of the kind of data that a node serves (pure). Nodes of different kinds share no keys.
 //!
 //! The text is a list of lines `PREFIX=DIGEST,DIGEST`: for the keys with the prefix, digests of the
-//! kinds of data that the node can hold. Today a node has one provider for all keys, so its text is
-//! one line with one digest. Several providers by prefix would be several lines, and during a
+//! kinds of data that the node can hold. The empty prefix is that of its provider, and each mirror adds a line. During a
 //! change from node to node a line has the digests of both kinds.
 
 use std::{
@@ -19,9 +18,17 @@ pub(crate) struct Serves(BTreeMap<String, BTreeSet<u64>>);
 impl Serves {
     /// Describes a node with one `kind` for all keys.
     pub(crate) fn everywhere(kind: &str) -> Self {
-        let mut hash = SipHasher13::new_with_keys(0x7365_7276, 0);
-        hash.write(kind.as_bytes());
-        Self([(String::new(), [hash.finish()].into())].into())
+        Self([(String::new(), [digest(kind)].into())].into())
+    }
+
+    /// Adds a mirror. The web origin of `--files` has an empty name.
+    pub(crate) fn with_mirror(mut self, name: &str, kind: &str) -> Self {
+        self.0.insert(format!("{name}/"), [digest(kind)].into());
+        self
+    }
+
+    pub(crate) fn has_mirror(&self, name: &str) -> bool {
+        self.0.contains_key(&format!("{name}/"))
     }
 
     /// Returns whether both can hold the same data for all prefixes that both have.
@@ -46,6 +53,12 @@ impl Serves {
         };
         Self(text.lines().filter_map(line).collect())
     }
+}
+
+fn digest(kind: &str) -> u64 {
+    let mut hash = SipHasher13::new_with_keys(0x7365_7276, 0);
+    hash.write(kind.as_bytes());
+    hash.finish()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::mass_failure::MassFailure;
+use super::{mass_failure::MassFailure, serves::Serves};
 use crate::{
     core::placement::Ring,
     key::{Key, NodeName},
@@ -43,6 +43,9 @@ pub struct Member {
     pub degraded: Option<String>,
     /// Whether it only consumes: it has no provider and never owns a key.
     pub observer: bool,
+    /// The kinds of data that it announces.
+    #[serde(skip)]
+    pub(crate) serves: Serves,
     /// Whether it serves another kind of data than the reporting node: neither keeps keys of the
     /// other.
     pub serves_other: bool,
@@ -323,6 +326,7 @@ mod tests {
             weight: 100,
             accepting: !full.contains(&number),
             observer: false,
+            serves: Default::default(),
             serves_other: false,
             is_upgraded: true,
             degraded: None,

@@ -221,6 +221,7 @@ mod tests {
             weight: 100,
             accepting: true,
             observer: false,
+            serves: Default::default(),
             serves_other: false,
             is_upgraded: true,
             degraded: None,

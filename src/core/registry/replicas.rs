@@ -131,6 +131,7 @@ mod tests {
             weight: 100,
             accepting: true,
             observer: false,
+            serves: Default::default(),
             serves_other: false,
             is_upgraded: true,
             degraded: None,

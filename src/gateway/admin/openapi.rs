@@ -103,6 +103,7 @@ fn queries(schemas: &mut Schemas) -> Vec<Operation> {
         get("/-/", "Show the status page").text("text/html"),
         get("/-/status", "Get the cluster's status").json::<api::Status>(s, 200),
         get("/-/members", "List the members").json::<Vec<api::Member>>(s, 200),
+        get("/-/mirrors", "List the mirrors").json::<Vec<api::Mirror>>(s, 200),
         get("/-/keys", "List keys in order; the `Link` header names the next page")
             .query::<KeysParams>(s)
             .json::<Vec<Key>>(s, 200)

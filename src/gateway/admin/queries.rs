@@ -42,6 +42,17 @@ pub(super) async fn members(Shared(state): Shared<Arc<State>>, _: Monitor) -> Re
     json_response(api::documents::<_, api::Member>(state.client.member_statuses().await))
 }
 
+/// Lists the mirrors in which the caller may read something.
+pub(super) async fn mirrors(Shared(state): Shared<Arc<State>>, Reader(principal): Reader) -> Response {
+    let is_visible = |prefix: &str| !principal.visible_prefixes(prefix).is_empty();
+    let mut mirrors = state.mirrors.clone();
+    mirrors.retain_mut(|mirror| {
+        mirror.replaces.retain(|(_, prefix)| is_visible(prefix));
+        mirror.name.is_empty() || is_visible(&format!("{}/", mirror.name))
+    });
+    json_response(mirrors)
+}
+
 pub(super) async fn pins(Shared(state): Shared<Arc<State>>, Reader(principal): Reader) -> Response {
     let mut pins = state.client.pins().await;
     pins.retain(|pin| principal.may_see(pin.key.as_str()));

@@ -24,6 +24,7 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/", read_only(get(async |_: Authenticated| page::status_page().await)))
         .route("/-/status", read_only(get(queries::status)))
         .route("/-/members", read_only(get(queries::members)))
+        .route("/-/mirrors", read_only(get(queries::mirrors)))
         .route("/-/keys", read_only(get(queries::keys)))
         .route("/-/keys/{*key}", delete(changes::forget).fallback(|| async { Problem::method("DELETE") }))
         .route("/-/locate/{*key}", read_only(get(queries::locate)))

@@ -14,7 +14,7 @@ use crate::{
     core::{router::Nature, updater::Backlog},
     key::NodeName,
     net::Link,
-    provider::UpdateReason,
+    provider::{MountCounts, UpdateReason},
     runtime::counts::{Fetches, Source},
 };
 
@@ -134,6 +134,11 @@ const COUNTERS: &[Metric] = &[
         "Checks of a copy against its origin, by result: unchanged, changed, or the reason for a failure",
         |now| by("result", now.node.validations.iter().map(|(result, count)| (*result, *count as f64))),
     ),
+    ("mirror_requests", "Client requests, by mirror", |now| of_mirrors(now, |counts| counts.requests)),
+    ("mirror_misses", "Client requests that waited for a fetch, by mirror", |now| {
+        of_mirrors(now, |counts| counts.misses)
+    }),
+    ("mirror_errors", "Client requests that failed with 5xx, by mirror", |now| of_mirrors(now, |counts| counts.errors)),
     ("origin_errors", "Failed origin fetches", |now| of_origins(now, |fetches| fetches.failed)),
     ("origin_received_bytes", "Bytes received from origins", |now| of_origins(now, |fetches| fetches.bytes)),
     ("copies", "Finished copies from peers, by reason", |now| of_copies(now, |copies| copies.ended)),
@@ -195,6 +200,11 @@ fn nature_name(nature: Nature) -> &'static str {
         Nature::Failover => "failover",
         Nature::Retry => "retry",
     }
+}
+
+fn of_mirrors(now: &Snapshot, read: fn(MountCounts) -> u64) -> Values {
+    let named = now.node.mounts.iter().filter(|mount| !mount.0.name().is_empty());
+    by("mirror", named.map(|mount| (mount.0.name(), read(mount.0.counts()) as f64)))
 }
 
 fn reason_name(reason: UpdateReason) -> &'static str {

@@ -5,6 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use super::upstream::Filter;
 use crate::providers::parts::ByteStream;
 
 /// The metadata by which changes are detected.
@@ -34,6 +35,16 @@ pub(crate) struct Content {
     pub(crate) bytes: ByteStream<'static>,
 }
 
+impl Content {
+    /// Applies the filter, if there is one.
+    pub(super) fn filtered(mut self) -> Self {
+        match self.representation.filter.take() {
+            Some(Filter(filter)) => Self { bytes: filter(self.bytes), ..self },
+            None => self,
+        }
+    }
+}
+
 /// The headers that describe an object's content.
 #[derive(Debug, Default)]
 pub(crate) struct Representation {
@@ -44,6 +55,8 @@ pub(crate) struct Representation {
     pub(crate) accepts_ranges: bool,
     /// Other headers, such as `content-encoding`, by lowercase name.
     pub(crate) headers: BTreeMap<String, String>,
+    /// The step that a whole download has yet to pass through.
+    pub(crate) filter: Option<Filter>,
 }
 
 /// Converts a time to seconds since the Unix epoch.

@@ -11,6 +11,8 @@
 //! | `manifest` | the objects of a key (pure) |
 //! | `cache`, `memory` | the disk cache and the memory cache |
 //! | `committing` | responses that do not wait for a slow disk |
+//! | `upstream` | the hook for mirrors |
+//! | `validate` | checks against the source |
 //! | `verify` | scrubbing |
 //! | `fetch` | updates from the source or from peers |
 //! | `head`, `respond` | serving |
@@ -38,6 +40,8 @@ mod setup;
 mod source;
 #[cfg(test)]
 mod tests;
+mod upstream;
+mod validate;
 mod verify;
 #[cfg(test)]
 mod web_tests;
@@ -46,4 +50,8 @@ pub use self::{
     config::{BlockConfig, FilesConfig, FilesError},
     setup::Files,
     source::Symlinks,
+};
+pub(crate) use self::{
+    source::{RedirectingClient, Redirects},
+    upstream::{Filter, KeptHeaders, Upstream},
 };

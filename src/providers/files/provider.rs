@@ -9,8 +9,8 @@ use super::{blocks::resolve_stub, respond::object_name, setup::Files, source::So
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Block, BlockSource, Body, Capacity, DataVersion, Description, MissPolicy, Provider, ProviderError,
-        ScrubThrottle, ServeError, UpdateContext, UpdateError, VERIFIED,
+        Block, BlockSource, Body, Capacity, DataVersion, Description, Freshness, MissPolicy, Provider, ProviderError,
+        ScrubThrottle, ServeError, UpdateContext, UpdateError, VERIFIED, Validation,
     },
     providers::exists_at_origin,
 };
@@ -83,6 +83,18 @@ impl Provider for Files {
 
     async fn upgrade_storage(&self) -> Result<(), ProviderError> {
         Ok(self.cache.convert().await?)
+    }
+
+    fn freshness(&self, key: &Key, request: &Parts, _body: &[u8]) -> Freshness {
+        if self.parent_of(key).is_some() {
+            return Freshness::Any;
+        }
+        let file = self.key_depth.and_then(|_| Key::from_path(request.uri.path()).ok());
+        (self.freshness)(file.as_ref().unwrap_or(key))
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        self.compare_with_source(key).await
     }
 
     async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {

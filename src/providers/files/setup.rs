@@ -7,12 +7,13 @@ use super::{
     committing::Committing,
     config::{BlockConfig, FilesConfig, FilesError},
     downloads::Downloads,
-    source::{Source, Symlinks},
+    source::{RedirectingClient, Source, Symlinks},
+    upstream::Upstream,
 };
 use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
-    provider::{Block, UpdateError},
+    provider::{Block, Freshness, UpdateError},
     providers::{AllowList, Origin, key_store::KeyStore, origin_error::Access, parts::Incoming},
 };
 
@@ -37,6 +38,7 @@ pub struct Files {
     pub(super) blocks: BlockConfig,
     pub(super) downloads: Downloads,
     pub(super) allow: AllowList,
+    pub(super) freshness: Box<dyn Fn(&Key) -> Freshness + Send + Sync>,
     pub(super) cache: Arc<Cache>,
     pub(super) incoming: Incoming,
     pub(super) committing: Committing,
@@ -57,6 +59,28 @@ impl Files {
     /// See [`FilesError`].
     pub fn open(config: FilesConfig) -> Result<Self, FilesError> {
         Self::open_with(config, Arc::new(Os), Source::open)
+    }
+
+    /// Opens the cache of a mirror.
+    pub(crate) fn through(
+        config: FilesConfig,
+        client: RedirectingClient,
+        upstream: Arc<dyn Upstream>,
+    ) -> Result<Self, FilesError> {
+        Self::open_with(config, Arc::new(Os), |_, _| Source::through(client, upstream))
+    }
+
+    /// Returns whether `source` names a web server. A [`Mirror`](crate::providers::mirror::Mirror) caches one by the rules of
+    /// HTTP, and can take over this provider's data directory.
+    #[must_use]
+    pub fn is_web_source(source: &str) -> bool {
+        Source::is_web(source)
+    }
+
+    /// Sets how fresh the file at each path must be. By default, copies are served until an update replaces them.
+    #[must_use]
+    pub fn with_freshness(self, freshness: impl Fn(&Key) -> Freshness + Send + Sync + 'static) -> Self {
+        Self { freshness: Box::new(freshness), ..self }
     }
 
     /// Caches the results of `origin`, such as a slow function or a service call, in the directory `data`, which only
@@ -135,6 +159,7 @@ impl Files {
             blocks: BlockConfig::default(),
             downloads: Downloads::default(),
             allow: config.allow,
+            freshness: Box::new(|_| Freshness::Any),
             cache: Arc::new(cache),
             incoming: Incoming::default(),
             committing: Committing::default(),

@@ -10,7 +10,7 @@ use crate::{
     core::router::{Requirement, StaleReason, Validated},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{Body, DataVersion, FRESH, StalePolicy, VALIDATION},
+    provider::{Body, DataVersion, FRESH, StalePolicy, VALIDATION, ValidatedAge},
     request::{fetch_missing::refreshed, revalidate::revalidate},
     route_error::{Attempt, AttemptError, RouteError},
     runtime::Shared,
@@ -30,6 +30,10 @@ impl Router {
         // The header tells the holder not to validate again.
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
         self.selection.requirement = self.policy.requirement();
+        self.validated_age = match &validated {
+            Ok(Some((_, Validated::Fresh { age_ms, .. }))) => Duration::from_millis(*age_ms),
+            _ => max_age,
+        };
         self.validation = match validated {
             Ok(Some((node, Validated::Fresh { version, .. }) | (_, Validated::FreshAt { node, version }))) => {
                 let is_local = candidates[0] == self.shared.context.name;
@@ -73,6 +77,9 @@ impl Router {
 
     /// Reports the validation in a header of `response`, and returns whether the response is stale.
     pub(super) fn mark_validation(&self, node: &NodeName, response: &mut Response<Body>) -> Result<bool, RouteError> {
+        if self.validation == ValidationState::Fresh {
+            response.extensions_mut().insert(ValidatedAge(self.validated_age));
+        }
         let headers = response.headers_mut();
         let state = match self.validation {
             ValidationState::Delegated if !headers.contains_key(VALIDATION) => {

@@ -32,6 +32,8 @@ pub(in crate::request) struct Router {
     pub(super) attempts: Attempts,
     pub(super) selection: Selection<Served>,
     pub(super) validation: ValidationState,
+    /// An upper bound for the age of the data at its validation.
+    pub(super) validated_age: Duration,
     /// How often the request started over because no holder served the validated data.
     pub(super) restarts: u8,
     /// The attempt of the direct path, if it did not succeed immediately.
@@ -93,6 +95,7 @@ impl Router {
             attempts: Attempts::new(config.attempts, None),
             selection: Selection::new(policy.requirement()),
             validation: ValidationState::Pending,
+            validated_age: Duration::ZERO,
             restarts: 0,
             local_attempt: None,
             shared,

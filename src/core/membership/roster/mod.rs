@@ -253,6 +253,7 @@ impl Roster {
             accepting: seen.facts.accepting,
             degraded: seen.facts.degraded,
             observer: seen.facts.role == Role::Observer,
+            serves: seen.facts.serves.unwrap_or_default(),
             serves_other: differs,
             is_upgraded: seen.facts.settings.is_upgraded(),
             version: seen.facts.version,

@@ -27,11 +27,13 @@ use futures::{FutureExt, StreamExt, stream};
 use url::Url;
 
 pub use self::directory::Symlinks;
+pub(crate) use self::redirects::{RedirectingClient, Redirects};
 use self::{directory::Directory, store::Store, web::Web};
 use super::{
     config::{FilesConfig, FilesError},
     content::{Content, Metadata, Representation},
     manifest::OBJECTS_MAX,
+    upstream::Upstream,
 };
 use crate::{
     key::Key,
@@ -71,6 +73,18 @@ impl Source {
             },
         };
         opened.map_err(|reason| FilesError::Source { source_name: scrub(&config.source), reason: scrub(&reason) })
+    }
+
+    /// Creates the source of a mirror.
+    pub(super) fn through(client: RedirectingClient, upstream: Arc<dyn Upstream>) -> Result<Self, FilesError> {
+        let source_name = scrub(client.origin.as_str());
+        let web = Web::new(client, Some(upstream)).map_err(|reason| FilesError::Source { source_name, reason })?;
+        Ok(Self::Web(web.into()))
+    }
+
+    /// Returns whether `source` is the URL of a web server, rather than a bucket or a directory.
+    pub(super) fn is_web(source: &str) -> bool {
+        Url::parse(source).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && !s3::is_bucket(&url))
     }
 
     /// Rejects a query for which the origin could return something other than the cached object.
@@ -120,7 +134,7 @@ impl Source {
     pub(super) async fn read(&self, path: &Key) -> Result<Content, UpdateError> {
         match self {
             Self::Directory(directory) => directory.read(path).await,
-            Self::Web(web) => Ok(self.resumable(path, web.read(path).await?)),
+            Self::Web(web) => Ok(self.resumable(path, web.read(path).await?).filtered()),
             Self::Store(store) => Ok(self.resumable(path, store.read(path).await?)),
             Self::Code(origin) => {
                 let bytes = origin.fetch(path.clone()).await?;
@@ -134,7 +148,7 @@ impl Source {
     /// Starts to download an object, or returns `None` if it still matches `held`.
     pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Option<Content>, UpdateError> {
         let has_validator = !held.validator.is_empty();
-        let resumable = |content| self.resumable(path, content);
+        let resumable = |content| self.resumable(path, content).filtered();
         let content = match self {
             Self::Web(web) if has_validator => web.read_if_changed(path, held).await?.map(resumable),
             Self::Store(store) if has_validator => store.read_if_changed(path, &held.validator).await?.map(resumable),

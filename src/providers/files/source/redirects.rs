@@ -4,13 +4,15 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use http::{HeaderValue, Method, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService};
 use reqwest::redirect::Policy;
 use tracing::Span;
 use url::Url;
 
+use super::wrong_content::is_substitute_page;
 use crate::{
+    provider::UpdateError,
     providers::{
         client,
         credentials::{OriginCredentials, Secret, take_user},
@@ -21,11 +23,15 @@ use crate::{
     util::trace,
 };
 
+/// A response extension: the headers of the redirects that led to it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Redirects(pub(crate) Vec<HeaderMap>);
+
 #[derive(Debug, Clone)]
-pub(super) struct RedirectingClient {
+pub(crate) struct RedirectingClient {
     client: reqwest::Client,
     /// The source's URL, without user and password.
-    pub(super) origin: Url,
+    pub(crate) origin: Url,
     /// From the source's URL. Takes precedence over `credentials`.
     authorization: Option<HeaderValue>,
     credentials: OriginCredentials,
@@ -33,7 +39,7 @@ pub(super) struct RedirectingClient {
 }
 
 impl RedirectingClient {
-    pub(super) fn new(mut origin: Url, config: &FilesConfig) -> Result<Self, String> {
+    pub(crate) fn new(mut origin: Url, config: &FilesConfig) -> Result<Self, String> {
         let (credentials, private_origins) = (config.credentials.clone(), config.private_origins);
         let authorization = take_user(&mut origin)?;
         if matches!((&authorization, credentials.of(&origin)), (None, Some(Secret::Helper(_) | Secret::App(_)))) {
@@ -47,22 +53,47 @@ impl RedirectingClient {
         Ok(Self { client, origin, authorization, credentials, private_origins })
     }
 
-    pub(super) fn authorization(&self) -> Option<HeaderValue> {
+    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
         self.authorization.clone().or_else(|| match self.credentials.of(&self.origin)? {
             Secret::Header(header) => Some(header),
             Secret::Helper(_) | Secret::App(_) => None,
         })
     }
 
+    /// Applies the rules for redirects to a URL that the origin names in its content.
+    pub(crate) fn check_link(&self, url: &Url) -> Result<(), OriginError> {
+        match redirect_refusal(&self.origin, url, &self.origin, self.private_origins) {
+            Some(reason) => {
+                let reason = reason.replace("redirects", "links");
+                Err(OriginError::Unavailable(format!("cannot follow {}: {reason}", host(&self.origin))))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the final URL and its response, unless that is a sign-in page.
+    pub(crate) async fn fetch(&self, url: &Url, request: HttpRequest) -> Result<(Url, HttpResponse), UpdateError> {
+        let (response, mut redirects) = self.send(url, request).await?;
+        if response.status().is_success() && is_substitute_page(url, &redirects, response.status(), response.headers())
+        {
+            let reason = "returned HTML instead of the file, probably a sign-in page";
+            return Err(UpdateError::Forbidden(format!("{} {reason}", host(url))));
+        }
+        Ok((redirects.pop().unwrap_or_else(|| url.clone()), response))
+    }
+
     /// Sends `request` to `url`. Returns the final response and the targets of all redirects.
-    pub(super) async fn send(&self, url: &Url, request: HttpRequest) -> Result<(HttpResponse, Vec<Url>), OriginError> {
+    async fn send(&self, url: &Url, request: HttpRequest) -> Result<(HttpResponse, Vec<Url>), OriginError> {
         let refused = |reason: &str| OriginError::Unavailable(format!("cannot follow {}: {reason}", host(url)));
-        let (parts, body) = request.into_parts();
-        let mut redirects = Vec::new();
+        let (mut parts, body) = request.into_parts();
+        let (mut redirects, mut hops) = (Vec::new(), Vec::new());
         while redirects.len() <= REDIRECTS_MAX {
             let current = redirects.last().unwrap_or(url);
-            let response = self.send_once(current, &parts, &body).await?;
-            let Some(next) = location(&response, current) else { return Ok((response, redirects)) };
+            let mut response = self.send_once(current, &parts, &body).await?;
+            let Some(next) = location(&response, current) else {
+                response.extensions_mut().insert(Redirects(hops));
+                return Ok((response, redirects));
+            };
             // Servers redirect a directory to its name with a slash. Its generated index is not an object.
             let is_directory = next.path().strip_suffix('/') == Some(current.path()) && next.host() == current.host();
             if is_directory && matches!(parts.method, Method::GET | Method::HEAD) {
@@ -71,6 +102,10 @@ impl RedirectingClient {
             if let Some(reason) = redirect_refusal(current, &next, &self.origin, self.private_origins) {
                 return Err(refused(reason));
             }
+            if !is_same_host(current, &next) {
+                parts.headers.remove(header::AUTHORIZATION);
+            }
+            hops.push(std::mem::take(response.headers_mut()));
             redirects.push(next);
         }
         Err(refused("it redirects too often"))
@@ -85,7 +120,7 @@ impl RedirectingClient {
         if is_same_host(&self.origin, url)
             && let Some(authorization) = self.authorization()
         {
-            request.headers_mut().insert(header::AUTHORIZATION, authorization);
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert(authorization);
         }
         trace::pass_on(&Span::current(), request.headers_mut());
         self.client.call(request).await.map_err(|error| OriginError::Unavailable(transport_error(url, &error)))

@@ -291,7 +291,13 @@ fn representation_of(object: &GetResult) -> Representation {
     ];
     let headers =
         kept.into_iter().filter_map(|(name, attribute)| Some((name.as_str().to_owned(), value(attribute)?))).collect();
-    Representation { content_type: value(Attribute::ContentType), is_exact: false, accepts_ranges: true, headers }
+    Representation {
+        content_type: value(Attribute::ContentType),
+        is_exact: false,
+        filter: None,
+        accepts_ranges: true,
+        headers,
+    }
 }
 
 #[cfg(test)]

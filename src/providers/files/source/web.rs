@@ -3,17 +3,15 @@
 //! `object_store` requires a length, invents missing dates and hides the headers of errors, so it is used only for WebDAV
 //! listings.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt};
 use headers::{ContentLength, ContentRange, Header, HeaderMapExt, LastModified};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use object_store::client::{HttpClient, HttpRequestBody, HttpResponse};
 use url::Url;
 
-use super::{
-    redirects::RedirectingClient,
-    store::Store,
-    wrong_content::{is_complete, is_substitute_page},
-};
+use super::{redirects::RedirectingClient, store::Store, wrong_content::is_complete};
 use crate::{
     key::Key,
     provider::UpdateError,
@@ -21,6 +19,7 @@ use crate::{
         files::{
             config::FilesConfig,
             content::{Content, Metadata, Representation, seconds_of},
+            upstream::{KeptHeaders, Upstream},
         },
         origin_error::{OriginError, host, transport_error},
     },
@@ -30,14 +29,19 @@ use crate::{
 pub(in crate::providers::files) struct Web {
     client: RedirectingClient,
     pub(super) webdav: Store,
+    /// Sends the requests instead of `client`, if this is the source of a mirror.
+    upstream: Option<Arc<dyn Upstream>>,
 }
 
 impl Web {
     pub(super) fn open(url: Url, config: &FilesConfig) -> Result<Self, String> {
-        let client = RedirectingClient::new(url, config)?;
+        Self::new(RedirectingClient::new(url, config)?, None)
+    }
+
+    pub(super) fn new(client: RedirectingClient, upstream: Option<Arc<dyn Upstream>>) -> Result<Self, String> {
         let webdav =
             Store::webdav(client.origin.clone(), HttpClient::new(client.clone())).map_err(|error| error.to_string())?;
-        Ok(Self { client, webdav })
+        Ok(Self { client, webdav, upstream })
     }
 
     pub(super) fn sends_credentials(&self) -> bool {
@@ -97,16 +101,13 @@ impl Web {
         path: &Key,
         headers: Vec<(HeaderName, HeaderValue)>,
     ) -> Result<(Url, HttpResponse), UpdateError> {
+        if let Some(upstream) = &self.upstream {
+            return upstream.send(method, path, headers.into_iter().collect()).await;
+        }
         let (url, mut request) = (self.url(path), Request::new(HttpRequestBody::empty()));
         *request.method_mut() = method;
         request.headers_mut().extend(headers);
-        let (response, mut redirects) = self.client.send(&url, request).await?;
-        if response.status().is_success() && is_substitute_page(&url, &redirects, response.status(), response.headers())
-        {
-            let reason = "returned HTML instead of the file, probably a sign-in page";
-            return Err(UpdateError::Forbidden(format!("{} {reason}", host(&url))));
-        }
-        Ok((redirects.pop().unwrap_or(url), response))
+        self.client.fetch(&url, request).await
     }
 
     fn url(&self, path: &Key) -> Url {
@@ -116,6 +117,8 @@ impl Web {
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.pop_if_empty().extend(path.components());
         }
+        // S3 reads a literal `+` as a space.
+        url.set_path(&url.path().replace('+', "%2B"));
         url
     }
 }
@@ -133,10 +136,12 @@ fn complete(url: Url, response: HttpResponse) -> Result<Content, UpdateError> {
 }
 
 pub(super) fn content_of(url: Url, response: HttpResponse) -> Content {
-    let (head, body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
     let bytes =
         body.bytes_stream().map_err(move |error| UpdateError::Unavailable(transport_error(&url, &error))).boxed();
-    Content { metadata: metadata_of(&head.headers), representation: representation_of(&head.headers), bytes }
+    let mut representation = Representation { filter: head.extensions.remove(), ..representation_of(&head.headers) };
+    representation.headers.extend(head.extensions.remove::<KeptHeaders>().unwrap_or_default().0);
+    Content { metadata: metadata_of(&head.headers), representation, bytes }
 }
 
 fn metadata_of(headers: &HeaderMap) -> Metadata {
@@ -154,6 +159,7 @@ fn representation_of(headers: &HeaderMap) -> Representation {
     Representation {
         content_type,
         is_exact: true,
+        filter: None,
         accepts_ranges,
         headers: kept.into_iter().filter_map(entry).collect(),
     }

@@ -25,9 +25,10 @@ pub(super) fn is_complete(status: StatusCode, headers: &HeaderMap) -> bool {
 /// Returns whether a server or proxy has replaced the file with a page, usually a sign-in form.
 pub(super) fn is_substitute_page(requested: &Url, redirects: &[Url], status: StatusCode, headers: &HeaderMap) -> bool {
     let is_indirect = !redirects.is_empty() || status == StatusCode::NON_AUTHORITATIVE_INFORMATION;
-    let expects_other_type = Path::new(requested.path())
-        .extension()
-        .is_some_and(|extension| !PAGE_EXTENSIONS.iter().any(|page| extension.eq_ignore_ascii_case(page)));
+    let expects_other_type = !requested.path().ends_with('/')
+        && Path::new(requested.path())
+            .extension()
+            .is_some_and(|extension| !PAGE_EXTENSIONS.iter().any(|page| extension.eq_ignore_ascii_case(page)));
     is_indirect
         && is_html(headers)
         && (expects_other_type || redirects.iter().any(|target| leads_to_sign_in(requested, target)))

@@ -1,0 +1,25 @@
+//! What a node mirrors.
+
+use serde::{Deserialize, Serialize};
+
+/// One entry of `GET /-/mirrors`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Mirror {
+    /// The first component of its paths. Empty for git, whose paths have no prefix.
+    pub name: String,
+    /// Its protocol, such as `git`, `npm` or `pypi`.
+    pub kind: String,
+    /// For git: the beginnings of repository URLs at the origins, each with the key prefix that replaces it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaces: Vec<(String, String)>,
+}
+
+impl Mirror {
+    /// Creates an entry.
+    #[must_use]
+    pub fn new(name: &str, kind: &str) -> Self {
+        Self { name: name.to_owned(), kind: kind.to_owned(), replaces: Vec::new() }
+    }
+}

@@ -1,0 +1,102 @@
+//! The part of a provider that runs on the node that receives a request, before routing.
+//!
+//! A mirror needs it, because one client request may involve several keys, and its response may depend on the client's host.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use http::{Request, Response, request::Parts};
+
+use super::{body::Body, errors::UpdateError};
+use crate::{
+    key::{Key, KeyError, NodeName},
+    route_error::RouteError,
+};
+
+/// An opaque handle to a mirror. A provider that wraps another one passes it on; see
+/// [`Provider::mounts`](super::Provider::mounts).
+#[derive(Clone)]
+pub struct Mount(pub(crate) Arc<dyn Frontend>);
+
+impl fmt::Debug for Mount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mount").field("name", &self.0.name()).field("kind", &self.0.kind()).finish()
+    }
+}
+
+/// Handles the client requests of one mirror.
+#[async_trait]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "the gateway uses the other methods"))]
+pub(crate) trait Frontend: Send + Sync {
+    /// Returns the first component of the mirror's keys. It is empty if they have no prefix.
+    fn name(&self) -> &str;
+
+    fn kind(&self) -> &'static str;
+
+    /// Connects the mirror to its node, at startup.
+    fn attach(&self, cluster: Arc<dyn Cluster>);
+
+    /// Returns whether clients request `key` before any package, so that every authenticated client may read it.
+    fn is_handshake(&self, key: &Key) -> bool;
+
+    fn counts(&self) -> MountCounts;
+
+    /// Responds to an authorized request.
+    async fn respond(&self, key: &Key, request: Parts) -> Result<Response<Body>, MountError>;
+}
+
+/// A request extension: anonymous clients may not read the key.
+#[cfg(any(feature = "files", feature = "gateway"))]
+#[cfg_attr(not(feature = "gateway"), allow(dead_code, reason = "only the gateway sets it"))]
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequiresLogin;
+
+/// The requests that this node has received for a mirror.
+#[derive(Debug, Clone, Copy, Default)]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only the metrics read them"))]
+pub(crate) struct MountCounts {
+    pub(crate) requests: u64,
+    pub(crate) misses: u64,
+    pub(crate) errors: u64,
+}
+
+/// Why a mirror has no response.
+#[derive(Debug, thiserror::Error)]
+#[cfg_attr(not(feature = "files"), allow(dead_code, reason = "only mirrors create it"))]
+pub(crate) enum MountError {
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    /// Carries the time to wait.
+    #[error("this client has exceeded its rate limit for uncached keys")]
+    Quota(Duration),
+}
+
+/// The node, as a mirror sees it.
+#[async_trait]
+#[cfg_attr(not(feature = "files"), allow(dead_code, reason = "only mirrors call it"))]
+pub(crate) trait Cluster: Send + Sync {
+    fn node(&self) -> &NodeName;
+
+    fn unix_ms(&self) -> u64;
+
+    /// Returns whether a live node can serve `key` without a fetch.
+    fn is_held(&self, key: &Key) -> bool;
+
+    fn is_held_or_fetching(&self, key: &Key) -> bool;
+
+    fn is_pinned(&self, key: &Key) -> bool;
+
+    /// Returns a live member that may own keys but does not have the mirror `name`.
+    fn member_without(&self, name: &str) -> Option<NodeName>;
+
+    /// Routes a request to a holder of `key`, which is fetched if there is none.
+    async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError>;
+
+    /// Waits until the rate limits allow an origin request outside of an update.
+    async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
+
+    /// Records the result of such a request. `None` is a success.
+    fn record(&self, key: &Key, error: Option<&UpdateError>);
+}

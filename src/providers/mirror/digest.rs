@@ -1,0 +1,116 @@
+//! Verifies artifacts against the digests that their URLs, headers or indexes give.
+
+use std::fmt;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use md5::{Digest as _, Md5};
+use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512};
+
+use crate::{provider::UpdateError, providers::parts::ByteStream};
+
+/// The supported algorithms and their lengths in bytes, the strongest first.
+pub(super) const ALGORITHMS: [(&str, usize); 5] =
+    [("sha512", 64), ("sha384", 48), ("sha256", 32), ("sha1", 20), ("md5", 16)];
+
+/// An expected hash. Its text is `ALGORITHM:HEX`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Digest {
+    pub(super) algorithm: &'static str,
+    pub(super) hex: String,
+    /// Hashed before the content.
+    prefix: String,
+}
+
+impl Digest {
+    pub(super) fn new(algorithm: &str, hex: &str) -> Option<Self> {
+        let (algorithm, bytes) = ALGORITHMS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(algorithm))?;
+        is_hex(hex, 2 * bytes).then(|| Self { algorithm, hex: hex.to_ascii_lowercase(), prefix: String::new() })
+    }
+
+    /// Parses `ALGORITHM:HEX` or `ALGORITHM=HEX`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        text.split_once([':', '=']).and_then(|(algorithm, hex)| Self::new(algorithm, hex))
+    }
+
+    /// Returns the strongest hash of a Subresource Integrity string.
+    pub(super) fn from_integrity(text: &str) -> Option<Self> {
+        let parse = |entry: &str| {
+            let (algorithm, encoded) = entry.split('?').next()?.split_once('-')?;
+            Self::new(algorithm, &hex::encode(STANDARD.decode(encoded).ok()?))
+        };
+        text.split_whitespace().filter_map(parse).max_by_key(|digest| digest.hex.len())
+    }
+
+    /// Parses the id of a git blob with `size` bytes.
+    pub(super) fn git_blob(hex: &str, size: u64) -> Option<Self> {
+        Some(Self { prefix: format!("blob {size}\0"), ..Self::new("sha1", hex)? })
+    }
+
+    /// Makes `bytes` fail at their end unless they match. The last chunk is withheld until then, so that no client receives a
+    /// complete wrong file.
+    pub(super) fn verify(&self, bytes: ByteStream<'static>) -> ByteStream<'static> {
+        let mut hasher = Hasher::new(self.algorithm).expect("the constructors check the algorithm");
+        hasher.update(self.prefix.as_bytes());
+        let bytes = bytes.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
+        let checked = stream::try_unfold(Some((self.clone(), hasher, bytes, Bytes::new())), |state| async move {
+            let Some((expected, mut hasher, mut bytes, withheld)) = state else { return Ok(None) };
+            if let Some(chunk) = bytes.try_next().await? {
+                hasher.update(&chunk);
+                return Ok(Some((withheld, Some((expected, hasher, bytes, chunk)))));
+            }
+            if hasher.finish() != expected.hex {
+                return Err(UpdateError::Unavailable(format!("the download does not match its digest {expected}")));
+            }
+            Ok(Some((withheld, None)))
+        });
+        checked.boxed()
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.algorithm, self.hex)
+    }
+}
+
+/// A running hash.
+pub(super) enum Hasher {
+    Sha(Box<Context>),
+    Md5(Md5),
+}
+
+impl Hasher {
+    pub(super) fn new(algorithm: &str) -> Option<Self> {
+        let algorithm = match algorithm {
+            "md5" => return Some(Self::Md5(Md5::new())),
+            "sha1" => &SHA1_FOR_LEGACY_USE_ONLY,
+            "sha256" => &SHA256,
+            "sha384" => &SHA384,
+            "sha512" => &SHA512,
+            _ => return None,
+        };
+        Some(Self::Sha(Context::new(algorithm).into()))
+    }
+
+    pub(super) fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Sha(context) => context.update(bytes),
+            Self::Md5(context) => context.update(bytes),
+        }
+    }
+
+    /// Returns the hash in hexadecimal.
+    pub(super) fn finish(self) -> String {
+        match self {
+            Self::Sha(context) => hex::encode(context.finish()),
+            Self::Md5(context) => hex::encode(context.finalize()),
+        }
+    }
+}
+
+/// Returns whether `text` has exactly this many hexadecimal digits.
+pub(super) fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

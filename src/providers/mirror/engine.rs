@@ -1,0 +1,175 @@
+//! Combines a preset with the operator's rules: which key a request has, how long it is fresh, and how it is fetched.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use http::{HeaderMap, HeaderName, Method, header};
+use object_store::client::HttpResponse;
+use url::Url;
+
+use super::{
+    accept,
+    config::{MirrorConfig, MirrorError, MirrorKind},
+    escape::{self, EMPTY},
+    exchange::{NO_STORE, Policy},
+    expiry,
+    fetch::{Fetch, Fetched},
+    preset::Preset,
+    presets,
+    resource::{with_header, with_query},
+    rules::{self, CacheRule, Lifetime},
+    site::{Site, base_name},
+};
+use crate::{
+    key::{Key, KeyError},
+    provider::UpdateError,
+    providers::{
+        AllowList,
+        files::{Redirects, Upstream},
+    },
+};
+
+/// The path of all requests that the preset does not mirror. It is not canonical, so it is never fetched.
+pub(super) const UNMIRRORED: &str = "%21unmirrored";
+
+pub(super) struct Engine {
+    pub(super) site: Site,
+    pub(super) kind: MirrorKind,
+    pub(super) preset: &'static dyn Preset,
+    pub(super) allow: AllowList,
+}
+
+impl Engine {
+    pub(super) fn new(config: &MirrorConfig) -> Result<Self, MirrorError> {
+        let (kind, allow) = (config.kind, config.files.allow.clone());
+        Ok(Self { site: Site::new(config)?, kind, preset: presets::of(kind), allow })
+    }
+
+    /// Returns the key of a URL, before any variant is chosen.
+    pub(super) fn key_of(&self, path: &str, query: Option<&str>) -> Result<Key, KeyError> {
+        let text = escape::from_url(path.strip_prefix('/').unwrap_or(path))?;
+        if text == EMPTY {
+            return Err(KeyError::Empty);
+        }
+        let outside = || KeyError::Refused(format!("the path is not below /{}", self.site.prefix));
+        let requested = text.strip_prefix(&self.site.prefix).ok_or_else(outside)?;
+        let Some(path) = self.preset.resolve(requested) else { return self.site.key(UNMIRRORED) };
+        let Some(query) = query else { return self.site.key(&path) };
+        let name = format!("{}{path}", self.site.prefix);
+        let query = rules::filter_query(&self.site.rules, &name, query, |name| self.preset.forwards_query(&path, name));
+        Key::new(with_query(name, &query))
+    }
+
+    /// Adds the forwarded headers to `key`. Also returns the names of all headers that select a variant.
+    pub(super) fn variant(&self, key: &Key, headers: &HeaderMap) -> Result<(Key, Vec<HeaderName>), KeyError> {
+        let value = |name: &HeaderName| {
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| String::from_utf8_lossy(value.as_bytes()))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let accept = value(&header::ACCEPT);
+        let media_type = self.preset.variant(self.site.resource(key).path, &accept).or_else(|| {
+            let offers: Vec<_> = self.rules(key).flat_map(|rule| &rule.media_types).map(String::as_str).collect();
+            (!offers.is_empty()).then(|| accept::best(&accept, offers).unwrap_or_default().to_owned())
+        });
+        let forwarded =
+            self.rules(key).flat_map(|rule| &rule.forwarded_headers).map(|name| (name.clone(), value(name)));
+        let (mut variant, mut names) = (key.clone(), Vec::new());
+        for (name, value) in media_type.map(|value| (header::ACCEPT, value)).into_iter().chain(forwarded) {
+            if !value.is_empty() && !names.contains(&name) {
+                variant = Key::new(with_header(variant.as_str(), &name, value))?;
+            }
+            names.push(name);
+        }
+        Ok((variant, names))
+    }
+
+    /// Returns the key of the package that `key` belongs to, or else `key` without its query and headers.
+    pub(super) fn owner(&self, key: &Key) -> Key {
+        let path = self.site.resource(key).path;
+        let length = self.site.prefix.len() + self.preset.package(path).unwrap_or(path).len();
+        let owner = key.as_str().get(..length).filter(|owner| owner.len() < key.as_str().len());
+        owner.and_then(|owner| Key::new(owner).ok()).unwrap_or_else(|| key.clone())
+    }
+
+    /// Checks that `key` may be fetched.
+    pub(super) fn check(&self, key: &Key) -> Result<(), UpdateError> {
+        if !self.site.resource(key).is_canonical() {
+            return Err(UpdateError::Forbidden("no URL of this mirror has that key".to_owned()));
+        }
+        if self.preset.handshake() == Some(self.site.resource(key).path) {
+            return Ok(());
+        }
+        self.allow.check(&self.owner(key))
+    }
+
+    fn rules<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a CacheRule> {
+        rules::matching(&self.site.rules, base_name(key))
+    }
+}
+
+impl Policy for Engine {
+    fn lifetime(&self, key: &Key) -> Lifetime {
+        match self.preset.lifetime(self.site.resource(key).path) {
+            Lifetime::Forever => Lifetime::Forever,
+            default => rules::lifetime(&self.site.rules, base_name(key))
+                .or_else(|| rules::lifetime(&self.site.rules, self.owner(key).as_str()))
+                .unwrap_or(default),
+        }
+    }
+
+    fn origin(&self) -> &dyn Upstream {
+        self
+    }
+}
+
+#[async_trait]
+impl Upstream for Engine {
+    async fn send(
+        &self,
+        method: Method,
+        key: &Key,
+        mut headers: HeaderMap,
+    ) -> Result<(Url, HttpResponse), UpdateError> {
+        self.check(key)?;
+        let (site, resource) = (&self.site, self.site.resource(key));
+        for (name, value) in resource.headers() {
+            if name != header::ACCEPT && !self.rules(key).any(|rule| rule.forwarded_headers.contains(&name)) {
+                return Err(UpdateError::Forbidden(format!("no cache rule forwards the header {name}")));
+            }
+            headers.insert(name, value);
+        }
+        let fetch = Fetch { site, path: resource.path, query: resource.query(), method, headers, scope: None };
+        let mut fetched = self.preset.fetch(fetch).await?;
+        self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
+        let Fetched { url, mut response } = fetched;
+        let Redirects(redirects) = response.extensions_mut().remove().unwrap_or_default();
+        if self.preset.lifetime(resource.path) == Lifetime::Forever {
+            response.headers_mut().insert(header::CACHE_CONTROL, expiry::IMMUTABLE);
+        } else {
+            expiry::record(response.headers_mut(), &redirects, site.now());
+        }
+        Ok((url, response))
+    }
+}
+
+/// The origin as the cache sees it: responses that must not be stored are errors.
+pub(super) struct Storable(pub(super) Arc<Engine>);
+
+#[async_trait]
+impl Upstream for Storable {
+    async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, HttpResponse), UpdateError> {
+        let Self(engine) = self;
+        let is_download = method == Method::GET;
+        let (url, response) = engine.send(method, key, headers).await?;
+        let is_refused = is_download
+            && response.status().is_success()
+            && expiry::is_no_store(response.headers())
+            && engine.lifetime(key) == Lifetime::Origin
+            && engine.site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
+        if is_refused { Err(UpdateError::Forbidden(NO_STORE.to_owned())) } else { Ok((url, response)) }
+    }
+}

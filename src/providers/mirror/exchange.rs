@@ -1,0 +1,343 @@
+//! One client request, and the ways in which a preset can answer it.
+//!
+//! Only a stored response tells how long it is fresh. So a key is first requested without a maximum age, which is the fast path.
+//! If that copy has expired, the request is repeated with one, and the cluster validates the key.
+
+use std::{sync::Arc, time::Duration};
+
+use headers::{ContentLength, HeaderMapExt};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts, uri::Authority};
+use http_body_util::{BodyExt, Limited};
+use tokio::time::Instant;
+
+use super::{
+    document::Stored,
+    escape::has_escapes,
+    expiry,
+    fetch::DOCUMENT,
+    rules::{Lifetime, matching},
+    site::{Confirmation, Site, base_name, request_for},
+};
+use crate::{
+    key::Key,
+    provider::{
+        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, ValidatedAge, body, empty, version_in,
+    },
+    providers::{files::Upstream, origin_error::OriginError},
+    request::{FetchQuota, Found, ServedBy},
+    route_error::{Attempt, AttemptError, RouteError},
+};
+
+/// The reason with which the fetch of a `no-store` response fails. The entry node recognizes it, so it is part of the protocol.
+pub(super) const NO_STORE: &str = "the origin forbids storing it (Cache-Control: no-store)";
+
+const CONDITIONS: [HeaderName; 6] = [
+    header::IF_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_NONE_MATCH,
+    header::IF_RANGE,
+    header::IF_UNMODIFIED_SINCE,
+    header::RANGE,
+];
+/// The headers of a response that is passed through, besides those that rules keep.
+const PASSED: [HeaderName; 11] = [
+    header::ACCEPT_RANGES,
+    header::AGE,
+    header::CACHE_CONTROL,
+    header::CONTENT_DISPOSITION,
+    header::CONTENT_ENCODING,
+    header::CONTENT_LANGUAGE,
+    header::CONTENT_LENGTH,
+    header::CONTENT_RANGE,
+    header::CONTENT_TYPE,
+    header::ETAG,
+    header::LAST_MODIFIED,
+];
+/// The size limit of an object that a preset reads as text, such as a release file.
+const TEXT_BYTES_MAX: usize = 16 << 20;
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) type Reply = Result<Response<Body>, MountError>;
+
+/// What an exchange needs from the engine.
+pub(super) trait Policy: Send + Sync {
+    fn lifetime(&self, key: &Key) -> Lifetime;
+
+    /// Returns the origin, without the check for `no-store`.
+    fn origin(&self) -> &dyn Upstream;
+}
+
+pub(super) struct Exchange<'a> {
+    pub(super) site: &'a Site,
+    pub(super) policy: &'a dyn Policy,
+    pub(super) cluster: Arc<dyn Cluster>,
+    pub(super) request: &'a Parts,
+    /// The requested key, with its query and headers.
+    pub(super) key: &'a Key,
+    /// Its path below the mirror.
+    pub(super) path: &'a str,
+}
+
+/// The parts of a client's request that go to the holders.
+#[derive(Default)]
+struct Selection {
+    method: Method,
+    headers: HeaderMap,
+}
+
+impl Exchange<'_> {
+    /// Serves `key` as it is stored, with the client's conditions and range.
+    pub(super) async fn serve(&self, key: &Key) -> Reply {
+        let selection = Selection { method: self.request.method.clone(), headers: self.client_headers(&CONDITIONS) };
+        match self.fresh(key, self.policy.lifetime(key), &selection).await {
+            Err(MountError::Route(error)) if is_no_store(&error) => Box::pin(self.pass_through(key, selection)).await,
+            reply => reply,
+        }
+    }
+
+    /// Serves the requested key, which is a document. Ranges do not apply.
+    pub(super) async fn serve_document(&self) -> Reply {
+        let headers = self.client_headers(&[header::IF_MATCH, header::IF_NONE_MATCH]);
+        let selection = Selection { method: Method::GET, headers };
+        let (mut head, stored) = self.fresh(self.key, self.policy.lifetime(self.key), &selection).await?.into_parts();
+        head.headers.remove(header::ACCEPT_RANGES);
+        if head.headers.remove(DOCUMENT).is_none() || head.status != StatusCode::OK {
+            return Ok(Response::from_parts(head, stored));
+        }
+        let base = self.mirror_url()?;
+        let rendered = async { Stored::open(stored).await?.render(base).await };
+        let (length, content) = rendered.await.map_err(|error| self.failure(error))?;
+        head.headers.typed_insert(ContentLength(length));
+        Ok(Response::from_parts(head, if self.request.method == Method::HEAD { empty() } else { content }))
+    }
+
+    /// Serves the path that `target` derives from the requested key, which is a pointer. The response is as fresh as the pointer.
+    pub(super) async fn serve_pointer(&self, target: impl FnOnce(&str) -> String) -> Reply {
+        let pointer = self.text(self.key, self.policy.lifetime(self.key)).await?;
+        let mut response = self.serve(&self.site.key(&target(pointer.body()))?).await?;
+        copy_freshness(pointer.headers(), response.headers_mut());
+        Ok(response)
+    }
+
+    /// Gets all of `key`, whatever the client asked for.
+    pub(super) async fn whole(&self, key: &Key, lifetime: Lifetime) -> Reply {
+        let response = self.fresh(key, lifetime, &Selection::default()).await?;
+        match response.status() {
+            StatusCode::OK => Ok(response),
+            status => Err(self.failure(format!("the holder of {key} responded with {status}"))),
+        }
+    }
+
+    /// Reads a small object.
+    pub(super) async fn text(&self, key: &Key, lifetime: Lifetime) -> Result<Response<String>, MountError> {
+        let (head, content) = self.whole(key, lifetime).await?.into_parts();
+        let bytes = Limited::new(content, TEXT_BYTES_MAX).collect().await.map_err(|error| self.failure(error))?;
+        Ok(Response::from_parts(head, String::from_utf8_lossy(&bytes.to_bytes()).into_owned()))
+    }
+
+    /// Returns the cluster's URL as this client reaches it, without a final slash.
+    pub(super) fn cluster_url(&self) -> Result<String, MountError> {
+        if let Some(url) = &self.site.public_url {
+            return Ok(url.as_str().trim_end_matches('/').to_owned());
+        }
+        let headers = &self.request.headers;
+        let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let host = host.or_else(|| self.request.uri.authority().cloned()).filter(|host| !host.as_str().contains('@'));
+        let host = host.ok_or_else(|| RouteError::Request("it has no valid Host header".to_owned()))?;
+        let is_https = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"));
+        Ok(format!("{}://{host}", if is_https { "https" } else { "http" }))
+    }
+
+    /// Returns the mirror's URL as this client reaches it, without a final slash.
+    pub(super) fn mirror_url(&self) -> Result<String, MountError> {
+        Ok(format!("{}/{}", self.cluster_url()?, self.site.name()).trim_end_matches('/').to_owned())
+    }
+
+    pub(super) fn not_found(&self) -> MountError {
+        RouteError::NotFound { key: self.key.clone() }.into()
+    }
+
+    /// Builds a 502.
+    pub(super) fn failure(&self, reason: impl ToString) -> MountError {
+        self.error(UpdateError::Unavailable(reason.to_string()))
+    }
+
+    fn error(&self, error: UpdateError) -> MountError {
+        let key = self.key.clone();
+        let (error, retry_after) = match error {
+            UpdateError::NotFound => return self.not_found(),
+            UpdateError::Forbidden(reason) => return RouteError::Forbidden { key, reason }.into(),
+            UpdateError::Later { reason, after } => (AttemptError::Later { reason, after }, after),
+            error => (AttemptError::FetchFailed(error.to_string()), RETRY_AFTER),
+        };
+        RouteError::Failed { key, attempts: vec![Attempt { node: self.cluster.node().clone(), error }], retry_after }
+            .into()
+    }
+
+    /// Returns a response within its lifetime, or one that is marked as stale.
+    async fn fresh(&self, key: &Key, lifetime: Lifetime, selection: &Selection) -> Reply {
+        self.admit(key)?;
+        let mut response = self.route(key, None, selection).await?;
+        let mut age = self.age(key, &response);
+        if let Some(max_age) = self.expired(lifetime, &response, age) {
+            drop(response);
+            response = Box::pin(self.validated(key, max_age, selection)).await?;
+            age = self.age(key, &response);
+        }
+        let (age, headers) = (age.unwrap_or_default(), response.headers_mut());
+        let shown = match lifetime {
+            Lifetime::Fixed(_) | Lifetime::AtMost(_) => {
+                expiry::set_max_age(headers, self.max_age(lifetime, headers, age).unwrap_or_default());
+                age.own
+            }
+            Lifetime::Forever | Lifetime::Origin => {
+                expiry::publish(headers);
+                age.own + age.initial
+            }
+        };
+        headers.insert(header::AGE, shown.as_secs().into());
+        Ok(response)
+    }
+
+    /// Returns the maximum age to validate with, if `response` is too old.
+    fn expired(&self, lifetime: Lifetime, response: &Response<Body>, age: Option<Age>) -> Option<Duration> {
+        let is_fetched = response.extensions().get::<ServedBy>().is_some_and(|served| served.found == Found::Fetched);
+        let max_age = self.max_age(lifetime, response.headers(), age.unwrap_or_default()).filter(|_| !is_fetched)?;
+        // A response without a version comes straight from the origin.
+        version_in(response.headers())?;
+        // A failed precondition lacks the headers that give its lifetime.
+        if expiry::has(&self.request.headers, "no-cache") || response.status().is_client_error() {
+            return Some(Duration::ZERO);
+        }
+        let Some(age) = age else { return Some(max_age) };
+        let max_age = if lifetime == Lifetime::Origin { max_age.saturating_sub(age.initial) } else { max_age };
+        (age.own >= max_age).then_some(max_age)
+    }
+
+    fn max_age(&self, lifetime: Lifetime, headers: &HeaderMap, age: Age) -> Option<Duration> {
+        let of_origin = || expiry::lifetime(headers, self.site.now() - age.own);
+        match lifetime {
+            Lifetime::Forever => None,
+            Lifetime::Fixed(max_age) => Some(max_age),
+            Lifetime::AtMost(limit) => Some(of_origin().min(limit)),
+            Lifetime::Origin => Some(of_origin()),
+        }
+    }
+
+    /// Returns the age of a copy, unless its fetch time is unknown or ahead of this node's clock.
+    fn age(&self, key: &Key, response: &Response<Body>) -> Option<Age> {
+        let version = version_in(response.headers())?;
+        let initial = expiry::initial_age(response.headers());
+        let fetched = version.age(self.cluster.unix_ms()).map(|own| Age { own, initial });
+        let validated = self.site.validations.get(key).filter(|known| known.version.is_same_data(version));
+        let validated = validated.map(|known| Age { own: known.age + known.at.elapsed(), initial: Duration::ZERO });
+        fetched.into_iter().chain(validated).min_by_key(|age| age.own)
+    }
+
+    async fn validated(&self, key: &Key, max_age: Duration, selection: &Selection) -> Reply {
+        let at = Instant::now();
+        match self.route(key, Some(max_age), selection).await {
+            Ok(response) => {
+                if let Some((version, &ValidatedAge(age))) =
+                    version_in(response.headers()).zip(response.extensions().get())
+                {
+                    self.site.validations.insert(key.clone(), Confirmation { version, age, at });
+                }
+                Ok(response)
+            }
+            // The origin has changed, but its new content is broken or cannot be downloaded.
+            Err(error @ RouteError::Failed { .. }) if !is_no_store(&error) && self.cluster.is_held(key) => {
+                tracing::debug!(%key, %error, "serving the previous copy");
+                let mut response = self.route(key, None, selection).await?;
+                response.headers_mut().insert(VALIDATION, HeaderValue::from_static("unavailable"));
+                Ok(response)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Checks that `key` is held, or that this client may cause its fetch now.
+    fn admit(&self, key: &Key) -> Result<(), MountError> {
+        let quota = self.request.extensions.get::<FetchQuota>();
+        // A member without this mirror would take the key for a path at another origin.
+        let needs_mirror = !self.site.prefix.is_empty() || has_escapes(key.as_str());
+        if (quota.is_none() && !needs_mirror) || self.cluster.is_held_or_fetching(key) {
+            return Ok(());
+        }
+        if needs_mirror && let Some(member) = self.cluster.member_without(self.site.name()) {
+            let reason = format!("{member} does not have this mirror yet; upgrade or reconfigure it");
+            return Err(self.error(UpdateError::Later { reason, after: RETRY_AFTER }));
+        }
+        quota.map_or(Ok(()), |FetchQuota(charge)| charge().map_err(MountError::Quota))
+    }
+
+    async fn route(
+        &self,
+        key: &Key,
+        max_age: Option<Duration>,
+        selection: &Selection,
+    ) -> Result<Response<Body>, RouteError> {
+        let mut request = request_for(key, max_age);
+        *request.method_mut() = selection.method.clone();
+        request.extensions_mut().clone_from(&self.request.extensions);
+        let headers = request.headers_mut();
+        headers.extend(selection.headers.clone());
+        for name in [CLIENT, AT_LEAST, HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")] {
+            if let Some(value) = self.request.headers.get(&name).filter(|_| name != AT_LEAST || key == self.key) {
+                headers.insert(name, value.clone());
+            }
+        }
+        self.cluster.request(key, request).await
+    }
+
+    /// Streams a response from the origin without storing it.
+    async fn pass_through(&self, key: &Key, selection: Selection) -> Reply {
+        self.cluster.pace(key).await.map_err(|error| self.error(error))?;
+        let sent = self.policy.origin().send(selection.method, key, selection.headers).await;
+        let sent = sent.and_then(|(url, response)| match response.status().as_u16() {
+            200..=299 | 304 | 412 | 416 => Ok(response),
+            _ => Err(OriginError::from_response(&url, response.status(), response.headers()).into()),
+        });
+        self.cluster.record(key, sent.as_ref().err());
+        let (head, content) = sent.map_err(|error| self.error(error))?.into_parts();
+        let mut response = Response::new(body(content));
+        *response.status_mut() = head.status;
+        let rules = matching(&self.site.rules, base_name(key));
+        let names: Vec<_> = PASSED.into_iter().chain(rules.flat_map(|rule| rule.kept_headers.clone())).collect();
+        *response.headers_mut() = select(&head.headers, &names);
+        expiry::publish(response.headers_mut());
+        response.headers_mut().insert("cache-status", HeaderValue::from_static("datad-gossip; fwd=bypass"));
+        Ok(response)
+    }
+
+    fn client_headers(&self, names: &[HeaderName]) -> HeaderMap {
+        select(&self.request.headers, names)
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Age {
+    /// The time since the last fetch or validation.
+    own: Duration,
+    /// The time that the response had spent in upstream caches by then.
+    initial: Duration,
+}
+
+/// Gives a derived response the age and the lifetime of its source.
+pub(super) fn copy_freshness(source: &HeaderMap, derived: &mut HeaderMap) {
+    derived.extend(select(source, &[header::AGE, header::CACHE_CONTROL, VALIDATION]));
+}
+
+fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
+    headers.iter().filter(|(name, _)| names.contains(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn is_no_store(error: &RouteError) -> bool {
+    match error {
+        RouteError::Forbidden { reason, .. } => reason == NO_STORE,
+        RouteError::Failed { attempts, .. } => attempts
+            .iter()
+            .any(|attempt| matches!(&attempt.error, AttemptError::FetchFailed(reason) if reason == NO_STORE)),
+        _ => false,
+    }
+}

@@ -1,0 +1,156 @@
+//! The freshness lifetime of a response (RFC 9111, section 4.2). Pure.
+//!
+//! What `Expires`, `Age` and redirects contribute is stored as extension directives of `Cache-Control`, because members of
+//! earlier releases refuse to copy objects with other headers. Clients do not see these directives.
+
+use std::time::{Duration, SystemTime};
+
+use headers::{Age, Date, Expires, HeaderMapExt, LastModified};
+use http::{
+    HeaderMap, HeaderValue,
+    header::{CACHE_CONTROL, EXPIRES},
+};
+
+/// The bounds of the heuristic lifetime, which is a tenth of the time since the last modification.
+pub(super) const HEURISTIC_MIN: Duration = Duration::from_secs(60);
+const HEURISTIC_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// The `Cache-Control` of artifacts.
+pub(super) const IMMUTABLE: HeaderValue = HeaderValue::from_static("max-age=31536000, immutable");
+
+const EXTENSION: &str = "datad-";
+const TTL: &str = "datad-ttl";
+const INITIAL_AGE: &str = "datad-age";
+
+/// Returns whether the origin forbids storing the response.
+pub(super) fn is_no_store(headers: &HeaderMap) -> bool {
+    has(headers, "no-store")
+}
+
+/// Folds all that determines the lifetime of an origin's response into its `Cache-Control`.
+pub(super) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: SystemTime) {
+    let mut all: Vec<String> = standard_directives(headers).map(str::to_owned).collect();
+    let explicit = |headers: &HeaderMap| max_age(headers).or_else(|| until_expires(headers, now));
+    let ttl = match redirects.iter().filter_map(explicit).min() {
+        Some(limit) => Some(limit.min(explicit(headers).unwrap_or_else(|| heuristic(headers, now)))),
+        None => until_expires(headers, now).filter(|_| max_age(headers).is_none()),
+    };
+    all.extend(ttl.map(|ttl| format!("{TTL}={}", ttl.as_secs())));
+    all.extend(headers.typed_get::<Age>().map(|age| format!("{INITIAL_AGE}={}", age.as_secs())));
+    replace(headers, &all.join(", "));
+}
+
+/// Returns the lifetime of a stored response that was last known to be current at `validated`.
+pub(super) fn lifetime(headers: &HeaderMap, validated: SystemTime) -> Duration {
+    seconds(headers, TTL).or_else(|| max_age(headers)).unwrap_or_else(|| heuristic(headers, validated))
+}
+
+/// Returns the age that a stored response had when it was fetched.
+pub(super) fn initial_age(headers: &HeaderMap) -> Duration {
+    seconds(headers, INITIAL_AGE).unwrap_or_default()
+}
+
+/// Replaces the extension directives with what clients understand.
+pub(super) fn publish(headers: &mut HeaderMap) {
+    if !directives(headers).any(|directive| directive.starts_with(EXTENSION)) {
+        return;
+    }
+    match seconds(headers, TTL) {
+        Some(ttl) => set_max_age(headers, ttl),
+        None => replace(headers, &standard_directives(headers).collect::<Vec<_>>().join(", ")),
+    }
+}
+
+/// Overrides the lifetime that clients and their caches apply.
+pub(super) fn set_max_age(headers: &mut HeaderMap, max_age: Duration) {
+    let is_lifetime = |directive| ["max-age", "s-maxage", "immutable"].iter().any(|name| is_named(directive, name));
+    let max_age = format!("max-age={}", max_age.as_secs());
+    let others = standard_directives(headers).filter(|directive| !is_lifetime(*directive));
+    let value = others.chain([max_age.as_str()]).collect::<Vec<_>>().join(", ");
+    replace(headers, &value);
+}
+
+/// Returns whether `Cache-Control` has this directive, without an argument.
+pub(super) fn has(headers: &HeaderMap, name: &str) -> bool {
+    directives(headers).any(|directive| directive.eq_ignore_ascii_case(name))
+}
+
+fn max_age(headers: &HeaderMap) -> Option<Duration> {
+    if has(headers, "no-cache") || is_no_store(headers) {
+        return Some(Duration::ZERO);
+    }
+    seconds(headers, "s-maxage").or_else(|| seconds(headers, "max-age"))
+}
+
+/// An invalid date, such as `0`, has already expired.
+fn until_expires(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    headers.get(EXPIRES)?;
+    let sent = headers.typed_get::<Date>().map_or(now, SystemTime::from);
+    let expires = headers.typed_get::<Expires>().map_or(sent, SystemTime::from);
+    Some(expires.duration_since(sent).unwrap_or_default())
+}
+
+fn heuristic(headers: &HeaderMap, now: SystemTime) -> Duration {
+    let unmodified = headers.typed_get::<LastModified>().and_then(|modified| now.duration_since(modified.into()).ok());
+    (unmodified.unwrap_or_default() / 10).clamp(HEURISTIC_MIN, HEURISTIC_MAX)
+}
+
+/// An invalid number counts as zero.
+fn seconds(headers: &HeaderMap, name: &str) -> Option<Duration> {
+    let (_, value) = directives(headers).find(|directive| is_named(directive, name))?.split_once('=')?;
+    let seconds = value.trim_matches('"').parse::<u64>().unwrap_or(0);
+    Some(Duration::from_secs(seconds.min(u32::MAX.into())))
+}
+
+fn is_named(directive: &str, name: &str) -> bool {
+    directive.split('=').next().is_some_and(|own| own.eq_ignore_ascii_case(name))
+}
+
+fn directives(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(CACHE_CONTROL).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+fn standard_directives(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    directives(headers).filter(|directive| !directive.starts_with(EXTENSION))
+}
+
+fn replace(headers: &mut HeaderMap, value: &str) {
+    match HeaderValue::from_str(value) {
+        Ok(value) if !value.is_empty() => headers.insert(CACHE_CONTROL, value),
+        _ => headers.remove(CACHE_CONTROL),
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(lines: &str) -> HeaderMap {
+        let fields = lines.lines().map(|line| line.split_once(": ").unwrap());
+        fields.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn the_lifetime_follows_the_response_and_its_redirects() {
+        let now = humantime::parse_rfc3339("2026-01-01T10:00:00Z").unwrap();
+        for (response, redirect, expected) in [
+            ("", "", 60),
+            ("last-modified: Thu, 01 Jan 2026 00:00:00 GMT", "", 3_600),
+            ("last-modified: Wed, 01 Jan 2025 00:00:00 GMT", "", 86_400),
+            ("cache-control: private, Max-Age=5\nexpires: 0", "", 5),
+            ("cache-control: max-age=5\ncache-control: s-maxage=7", "", 7),
+            ("cache-control: max-age=5, no-cache", "", 0),
+            ("expires: 0", "", 0),
+            ("date: Thu, 01 Jan 2026 00:00:00 GMT\nexpires: Thu, 01 Jan 2026 00:00:09 GMT", "", 9),
+            ("cache-control: max-age=500", "cache-control: no-store", 0),
+            ("", "cache-control: max-age=500", 60),
+        ] {
+            let mut stored = headers(response);
+            record(&mut stored, &[headers(redirect)], now);
+            assert_eq!(lifetime(&stored, now).as_secs(), expected, "{response} after {redirect}");
+            publish(&mut stored);
+            assert!(!format!("{stored:?}").contains(EXTENSION));
+        }
+    }
+}

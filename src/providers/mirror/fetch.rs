@@ -1,0 +1,254 @@
+//! One request to the origin, and the ways in which a preset can make it: as a file, a document, a link or a pointer.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use object_store::client::{HttpResponse, HttpResponseBody};
+use tokio::sync::Semaphore;
+use url::Url;
+
+use super::{
+    client::{read_body, request},
+    digest::Digest,
+    document::{Link, Stored},
+    escape::to_url,
+    resource::with_header,
+    rewrite::{Rewrite, Rewriting, invalid},
+    site::{Site, request_for},
+};
+use crate::{
+    provider::{UpdateError, body},
+    providers::{
+        files::{Filter, KeptHeaders, Redirects},
+        origin_error::{OriginError, transport_error},
+    },
+};
+
+/// Marks the stored form of a document.
+pub(super) const DOCUMENT: HeaderName = HeaderName::from_static("x-datad-document");
+/// Precedes the origin's `ETag` in the validator of a document, so that clients get a tag of the rewritten content instead.
+const ORIGIN_TAG: &str = "origin:";
+
+/// A document that has links.
+pub(super) struct Index {
+    /// Its path below the mirror.
+    pub(super) path: String,
+    pub(super) url: Url,
+    /// The media type of its variant, if it has one, and the `Accept` header that requests it.
+    pub(super) variant: Option<(&'static str, &'static str)>,
+    /// The `Accept` header for the default form.
+    pub(super) accept: &'static str,
+    pub(super) rewrite: Rewrite,
+}
+
+/// The request for one key.
+#[derive(Clone)]
+pub(super) struct Fetch<'a> {
+    pub(super) site: &'a Site,
+    pub(super) path: &'a str,
+    pub(super) query: Option<String>,
+    pub(super) method: Method,
+    pub(super) headers: HeaderMap,
+    /// The scope of a bearer token, if the origin may demand one.
+    pub(super) scope: Option<String>,
+}
+
+/// The origin's response, whatever its status.
+pub(super) struct Fetched {
+    /// After redirects.
+    pub(super) url: Url,
+    pub(super) response: HttpResponse,
+}
+
+impl Fetch<'_> {
+    /// Returns the URL of a key-encoded path below the origin, with the key's query.
+    pub(super) fn url(&self, path: &str) -> Url {
+        let mut url = self.site.client.http.origin.clone();
+        url.set_path(&format!("{}/{}", url.path().trim_end_matches('/'), to_url(path)));
+        url.set_query(self.query.as_deref());
+        url.set_fragment(None);
+        url
+    }
+
+    /// Requests a path below the origin.
+    pub(super) async fn file(&self, path: &str) -> Result<Fetched, UpdateError> {
+        self.send(&self.url(path)).await
+    }
+
+    /// Requests a URL that the origin's metadata names, and verifies the content.
+    pub(super) async fn follow(&self, link: &Link) -> Result<Fetched, UpdateError> {
+        let mut url = Url::parse(&link.url).map_err(|error| invalid(&self.url(""), format!("bad link: {error}")))?;
+        url.set_fragment(None);
+        self.site.client.http.check_link(&url)?;
+        Ok(self.send(&url).await?.verified(link.digest.clone()))
+    }
+
+    /// Requests the artifact that `index` lists as `name`.
+    pub(super) async fn artifact(&self, index: &Index, name: &str) -> Result<Fetched, UpdateError> {
+        if let Some(link) = self.cached_link(index, name).await {
+            let fetched = self.follow(&link).await?;
+            // A signed link may have expired since the index was stored.
+            if !matches!(fetched.response.status().as_u16(), 400..=404 | 410) {
+                return Ok(fetched);
+            }
+        }
+        self.follow(&self.current_link(index, name).await?).await
+    }
+
+    /// Looks up a link, in the cluster's copy of `index` if possible.
+    pub(super) async fn link(&self, index: &Index, name: &str) -> Result<Link, UpdateError> {
+        match self.cached_link(index, name).await {
+            Some(link) => Ok(link),
+            None => self.current_link(index, name).await,
+        }
+    }
+
+    /// Requests a document. It is rewritten only if its body is read, which a validation does not do.
+    pub(super) async fn document(mut self, index: &Index) -> Result<Fetched, UpdateError> {
+        let variant = index.variant.filter(|_| self.headers.contains_key(header::ACCEPT));
+        self.set(header::ACCEPT, variant.map_or(index.accept, |(_, accept)| accept));
+        self.set(header::ACCEPT_ENCODING, "gzip");
+        self.headers.remove(header::RANGE);
+        if let Some(held) = self.headers.remove(header::IF_NONE_MATCH)
+            && let Some(tag) = held.to_str().ok().and_then(|held| held.strip_prefix(ORIGIN_TAG))
+        {
+            self.set(header::IF_NONE_MATCH, tag);
+        }
+        let mut fetched = self.send(&index.url).await?;
+        if fetched.response.status().is_success() {
+            fetched.rewrite(index, self.site.rewrites.clone());
+        }
+        Ok(fetched)
+    }
+
+    /// Returns an unconditional request with the same `Accept` header.
+    pub(super) fn unconditional(&self, method: Method) -> Self {
+        let accept = self.headers.get(header::ACCEPT).map(|value| (header::ACCEPT, value.clone()));
+        Self { method, headers: accept.into_iter().collect(), ..self.clone() }
+    }
+
+    pub(super) fn set(&mut self, name: HeaderName, value: &str) {
+        self.headers.extend(HeaderValue::from_str(value).ok().map(|value| (name, value)));
+    }
+
+    async fn send(&self, url: &Url) -> Result<Fetched, UpdateError> {
+        let request = request(self.method.clone(), self.headers.clone());
+        let (url, response) = Box::pin(self.site.client.send(url, request, self.scope.as_ref())).await?;
+        Ok(Fetched { url, response })
+    }
+
+    /// Reads only copies that exist. Causing a fetch could deadlock, because the caller occupies an updater.
+    async fn cached_link(&self, index: &Index, name: &str) -> Option<Link> {
+        /// Covers a holder that dies or evicts the index in between.
+        const TIMEOUT: Duration = Duration::from_secs(5);
+        let cluster = self.site.cluster()?;
+        let variant = index.variant.map(|(name, _)| with_header(&index.path, &header::ACCEPT, name));
+        for resource in variant.into_iter().chain([index.path.clone()]) {
+            let Some(key) = self.site.key(&resource).ok().filter(|key| cluster.is_held(key)) else { continue };
+            let read = async {
+                let response = cluster.request(&key, request_for(&key, None)).await.ok()?;
+                Stored::open(response.into_body()).await.ok()?.find(name).await.ok()?
+            };
+            if let Ok(Some(link)) = tokio::time::timeout(TIMEOUT, read).await {
+                return Some(link);
+            }
+        }
+        None
+    }
+
+    async fn current_link(&self, index: &Index, name: &str) -> Result<Link, UpdateError> {
+        let mut fetch = self.unconditional(Method::GET);
+        fetch.set(header::ACCEPT, index.variant.map_or(index.accept, |(name, _)| name));
+        let Fetched { url, response } = fetch.document(index).await?.successful()?;
+        let (mut head, content) = response.into_parts();
+        let Filter(rewrite) = head.extensions.remove().expect("a successful document has a filter");
+        let failed = move |error| UpdateError::Unavailable(transport_error(&url, &error));
+        let stored = rewrite(content.bytes_stream().map_err(failed).boxed()).map_ok(Frame::data);
+        let found = async { Stored::open(body(StreamBody::new(stored))).await?.find(name).await };
+        found.await.map_err(|error| UpdateError::Unavailable(error.to_string()))?.ok_or(UpdateError::NotFound)
+    }
+}
+
+impl Fetched {
+    /// Returns a header of the first response in the chain of redirects that has it.
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        let redirects = self.response.extensions().get::<Redirects>().map_or(&[][..], |redirects| &redirects.0);
+        redirects.iter().chain([self.response.headers()]).find_map(|headers| headers.get(name)?.to_str().ok())
+    }
+
+    /// Turns an error status into an error.
+    pub(super) fn successful(self) -> Result<Self, UpdateError> {
+        match self.response.status() {
+            status if status.is_success() => Ok(self),
+            status => Err(OriginError::from_response(&self.url, status, self.response.headers()).into()),
+        }
+    }
+
+    /// Reads a body of at most `limit` bytes.
+    pub(super) async fn bytes(self, limit: usize) -> Result<Bytes, UpdateError> {
+        let Self { url, response } = self.successful()?;
+        read_body(&url, response.into_body(), limit).await
+    }
+
+    /// Stores a header with the object.
+    pub(super) fn store(&mut self, name: &str, value: String) {
+        self.response.extensions_mut().get_or_insert_default::<KeptHeaders>().0.insert(name.to_owned(), value);
+    }
+
+    /// Stores a header of the origin with the object.
+    pub(super) fn keep(&mut self, name: &str) {
+        if let Some(value) = self.header(name) {
+            self.store(name, value.to_owned());
+        }
+    }
+
+    /// Stores the query of the next page, as a relative link.
+    pub(super) fn paged(mut self) -> Self {
+        let values = self.response.headers().get_all(header::LINK).iter().filter_map(|value| value.to_str().ok());
+        let mut links = values.flat_map(|value| value.split('<')).filter_map(|link| link.split_once('>'));
+        let next = links.find(|(_, parameters)| parameters.replace('"', "").contains("rel=next"));
+        if let Some((_, query)) = next.and_then(|(target, _)| target.split_once('?')) {
+            self.store("link", format!("<?{query}>; rel=\"next\""));
+        }
+        self
+    }
+
+    /// Makes the download fail unless it has this digest.
+    pub(super) fn verified(mut self, digest: Option<Digest>) -> Self {
+        if let Some(digest) = digest {
+            self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes))));
+        }
+        self
+    }
+
+    /// Creates the object for a mutable name, such as a tag, that stands for the immutable `target`.
+    pub(super) fn pointer(url: Url, target: &str) -> Result<Self, UpdateError> {
+        let response = Response::builder().status(StatusCode::OK).header(header::ETAG, format!("W/\"{target}\""));
+        let response =
+            response.body(HttpResponseBody::from(target.to_owned())).map_err(|error| invalid(&url, error))?;
+        Ok(Self { url, response })
+    }
+
+    /// Makes the headers and the body those of the stored form of a document.
+    fn rewrite(&mut self, index: &Index, permits: Arc<Semaphore>) {
+        let headers = self.response.headers_mut();
+        let mut take =
+            |name| headers.remove(name).and_then(|value: HeaderValue| value.to_str().map(str::to_owned).ok());
+        let is_gzip = take(header::CONTENT_ENCODING).is_some_and(|encoding| encoding.eq_ignore_ascii_case("gzip"));
+        let validator = match [header::ETAG, header::LAST_MODIFIED, header::CONTENT_LENGTH].map(&mut take) {
+            [Some(tag), ..] => Some(format!("{ORIGIN_TAG}{tag}")),
+            [None, Some(date), Some(length)] => Some(format!("{length} bytes of {date}")),
+            _ => None,
+        };
+        headers.remove(header::ACCEPT_RANGES);
+        headers.extend(validator.and_then(|text| text.parse().ok()).map(|value: HeaderValue| (header::ETAG, value)));
+        self.store(DOCUMENT.as_str(), "1".to_owned());
+        let job =
+            Rewriting { path: index.path.clone(), url: self.url.clone(), rewrite: index.rewrite, is_gzip, permits };
+        self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| job.clone().apply(bytes))));
+    }
+}

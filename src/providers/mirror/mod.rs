@@ -1,0 +1,53 @@
+//! A pull-through mirror of a web server or a package registry: one engine, and a preset for each ecosystem.
+//!
+//! ```text
+//!   client -> frontend -> Preset::respond -> exchange            on the node that receives the request
+//!                                               | routing
+//!             provider -> Files                 v                on a holder
+//!                           | update, validation
+//!             engine -> Preset::fetch -> fetch -> client -> origin
+//! ```
+//!
+//! A key alone determines the request to the origin, so any node can fetch, repair or validate it.
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `config`, `provider` | settings, and the `Provider` implementation |
+//! | `escape`, `resource` | from URLs to keys and back (pure) |
+//! | `rules`, `accept`, `expiry` | cache rules, content negotiation and HTTP freshness (pure) |
+//! | `preset`, `presets` | what distinguishes the ecosystems |
+//! | `engine`, `site` | the state of one mirror |
+//! | `frontend`, `exchange` | a client's request |
+//! | `fetch`, `client` | a request to the origin; bearer tokens |
+//! | `document`, `rewrite`, `html` | metadata with rewritten links |
+//! | `digest` | verification of artifacts |
+//! | `registries` | the choice among several OCI mirrors |
+
+mod accept;
+mod client;
+mod config;
+mod digest;
+mod document;
+mod engine;
+mod escape;
+mod exchange;
+mod expiry;
+mod fetch;
+mod frontend;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_targets;
+mod html;
+mod preset;
+mod presets;
+mod provider;
+mod registries;
+mod resource;
+mod rewrite;
+mod rules;
+mod site;
+
+pub use self::{
+    config::{MirrorConfig, MirrorError, MirrorKind},
+    provider::Mirror,
+    rules::CacheRule,
+};

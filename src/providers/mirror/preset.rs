@@ -1,0 +1,98 @@
+//! What distinguishes one kind of mirror from another.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::{HeaderValue, Response, StatusCode, header};
+
+use super::{
+    exchange::{Exchange, Reply},
+    fetch::{Fetch, Fetched},
+    rules::Lifetime,
+};
+use crate::{
+    provider::{Body, UpdateError},
+    providers::parts::plain,
+};
+
+/// The default lifetime of mutable metadata.
+pub(super) const INDEX: Lifetime = Lifetime::AtMost(Duration::from_secs(60));
+
+/// An ecosystem's protocol. All paths are relative to the mirror, and encoded as in keys.
+///
+/// Only [`lifetime`](Self::lifetime) is required. By default a path means the same at the origin, and is served unchanged.
+#[async_trait]
+pub(super) trait Preset: Send + Sync {
+    /// Returns how long a copy is fresh. Rules override all but [`Lifetime::Forever`].
+    fn lifetime(&self, path: &str) -> Lifetime;
+
+    /// Maps a requested path to that of its key, or to `None` if it is not mirrored.
+    fn resolve(&self, requested: &str) -> Option<String> {
+        Some(requested.to_owned())
+    }
+
+    /// Returns the leading components of `path` that name its package. Rights, pins and forgets follow that key.
+    fn package<'p>(&self, _path: &'p str) -> Option<&'p str> {
+        None
+    }
+
+    /// Returns whether a query parameter is forwarded.
+    fn forwards_query(&self, _path: &str, _parameter: &str) -> bool {
+        false
+    }
+
+    /// Maps an `Accept` header to one of a fixed list of values, where the empty one is the default form. Returns `None` if the
+    /// path has no variants.
+    fn variant(&self, _path: &str, _accept: &str) -> Option<String> {
+        None
+    }
+
+    /// Returns the path that clients request before any package.
+    fn handshake(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns whether clients may read a download before it is verified.
+    fn streams(&self, _path: &str) -> bool {
+        true
+    }
+
+    /// Explains why a request other than GET or HEAD is refused, if it is not an upload.
+    fn unsupported(&self, _url_path: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Builds an error in the format that the ecosystem's clients display. With `None`, they get problem details.
+    fn error(&self, _status: StatusCode, _message: &str) -> Option<Response<Body>> {
+        None
+    }
+
+    /// Requests a key from the origin. Its path may come from a pin, so it need not be one that `resolve` returns.
+    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        fetch.file(fetch.path).await
+    }
+
+    /// Responds to a GET or HEAD.
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        exchange.serve(exchange.key).await
+    }
+}
+
+pub(super) fn json_response(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
+    let mut response = plain(status, value.to_string());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+pub(super) fn segments(path: &str) -> Vec<&str> {
+    path.split('/').collect()
+}
+
+pub(super) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns whether `text` consists of ASCII letters, digits and these other characters.
+pub(super) fn is_name(text: &str, others: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+}

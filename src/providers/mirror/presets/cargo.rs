@@ -1,0 +1,149 @@
+//! Cargo's sparse index protocol.
+//!
+//! | request | key |
+//! | --- | --- |
+//! | `config.json` | the same, but clients get a generated one |
+//! | `se/rd/serde` | `serde` |
+//! | `crates/serde/1.0.0/download` | `serde/1.0.0` |
+
+use async_trait::async_trait;
+use http::{Response, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+use url::Url;
+
+use crate::{
+    provider::{Body, RequiresLogin, UpdateError},
+    providers::mirror::{
+        digest::Digest,
+        document::{Editor, Link},
+        escape::to_url,
+        exchange::{Exchange, Reply},
+        fetch::{Fetch, Fetched, Index},
+        preset::{INDEX, Preset, is_name, json_response, segments},
+        rewrite::{Rewrite, json},
+        rules::Lifetime,
+    },
+};
+
+const CONFIG: &str = "config.json";
+
+pub(super) struct Cargo;
+
+#[async_trait]
+impl Preset for Cargo {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        if path.contains('/') { Lifetime::Forever } else { INDEX }
+    }
+
+    fn resolve(&self, requested: &str) -> Option<String> {
+        match segments(requested)[..] {
+            [CONFIG] => Some(CONFIG.to_owned()),
+            ["crates", name, version, "download"] if is_crate(name) => {
+                Some(format!("{}/{version}", name.to_lowercase()))
+            }
+            [.., name] if is_crate(name) && to_url(requested) == format!("{}/{name}", prefix(name)) => {
+                Some(name.to_lowercase())
+            }
+            _ => None,
+        }
+    }
+
+    fn package<'p>(&self, path: &'p str) -> Option<&'p str> {
+        path.split('/').next()
+    }
+
+    fn handshake(&self) -> Option<&'static str> {
+        Some(CONFIG)
+    }
+
+    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+        Some(json_response(status, &json!({ "errors": [{ "detail": message }] })))
+    }
+
+    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        let config = index(CONFIG, fetch.url(CONFIG), read_config);
+        let (name, version) = match segments(fetch.path)[..] {
+            [CONFIG] => return fetch.document(&config).await,
+            [name] if is_crate(name) => (name, None),
+            [name, version] if is_crate(name) => (name, Some(version)),
+            _ => return Err(UpdateError::NotFound),
+        };
+        let versions = index(name, fetch.url(&format!("{}/{name}", prefix(name))), list_versions);
+        let Some(version) = version else { return fetch.document(&versions).await };
+        let Link { url: spelling, digest } = fetch.link(&versions, version).await?;
+        let checksum = digest.as_ref().map_or("", |digest| &digest.hex);
+        let url = download_url(&fetch.link(&config, "dl").await?.url, &spelling, version, checksum);
+        fetch.follow(&Link { url, digest }).await
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        match exchange.path {
+            CONFIG => serve_config(exchange).await,
+            path if path.contains('/') => exchange.serve(exchange.key).await,
+            _ => exchange.serve_document().await,
+        }
+    }
+}
+
+async fn serve_config(exchange: &Exchange<'_>) -> Reply {
+    // Keeps the origin's `dl` current for the downloads that follow.
+    exchange.whole(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
+    let (url, requires_login) = (exchange.mirror_url()?, exchange.request.extensions.get::<RequiresLogin>().is_some());
+    let config = json!({ "dl": format!("{url}/crates"), "api": url, "auth-required": requires_login });
+    Ok(json_response(StatusCode::OK, &config))
+}
+
+fn index(path: &str, url: Url, rewrite: Rewrite) -> Index {
+    Index { path: path.to_owned(), url, variant: None, accept: "*/*", rewrite }
+}
+
+pub(in crate::providers::mirror) fn read_config(editor: &mut Editor<'_>, _: &str, _: &Url) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Config {
+        dl: String,
+    }
+    editor.link("dl", &json::<Config>(editor.text)?.dl, None);
+    Ok(())
+}
+
+/// Records each version's checksum, and in place of a URL the crate's exact spelling.
+pub(in crate::providers::mirror) fn list_versions(editor: &mut Editor<'_>, _: &str, _: &Url) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Version {
+        name: String,
+        vers: String,
+        cksum: String,
+    }
+    for line in editor.text.lines().filter(|line| !line.trim().is_empty()) {
+        let Version { name, vers, cksum } = json(line)?;
+        if is_crate(&name) && is_name(&vers, ".+-") {
+            editor.link(&vers, &name, Digest::new("sha256", &cksum).as_ref());
+        }
+    }
+    Ok(())
+}
+
+/// Expands the `dl` template.
+fn download_url(template: &str, name: &str, version: &str, checksum: &str) -> String {
+    let url = template
+        .replace("{crate}", name)
+        .replace("{version}", version)
+        .replace("{prefix}", &prefix(name))
+        .replace("{lowerprefix}", &prefix(name).to_lowercase())
+        .replace("{sha256-checksum}", checksum);
+    if url == template { format!("{template}/{name}/{version}/download") } else { url }
+}
+
+/// Returns the index folder of a crate.
+fn prefix(name: &str) -> String {
+    match name.len() {
+        length @ ..=2 => length.to_string(),
+        3 => format!("3/{}", &name[..1]),
+        _ => format!("{}/{}", &name[..2], &name[2..4]),
+    }
+}
+
+fn is_crate(name: &str) -> bool {
+    is_name(name, "-_")
+}

@@ -1,0 +1,63 @@
+//! The `GOPROXY` protocol, including the checksum database if the origin proxies it.
+//!
+//! Keys are the paths, except that a module's version list has the module's own key. Go's hashes cover the files in a zip, not
+//! the zip, so verification is left to the client.
+
+use async_trait::async_trait;
+use http::{Response, StatusCode};
+
+use crate::{
+    provider::{Body, UpdateError},
+    providers::{
+        mirror::{
+            fetch::{Fetch, Fetched},
+            preset::{INDEX, Preset},
+            rules::Lifetime,
+        },
+        parts::plain,
+    },
+};
+
+const LIST: &str = "/@v/list";
+const SUMDB: &str = "sumdb/";
+
+pub(super) struct Go;
+
+#[async_trait]
+impl Preset for Go {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        let is_immutable = match path.strip_prefix(SUMDB) {
+            Some(rest) => rest.split('/').nth(1) == Some("tile"),
+            None => {
+                path.split_once("/@v/").and_then(|(_, file)| file.rsplit_once('.')).is_some_and(|(v, _)| is_version(v))
+            }
+        };
+        if is_immutable { Lifetime::Forever } else { INDEX }
+    }
+
+    fn resolve(&self, requested: &str) -> Option<String> {
+        (!is_module(requested)).then(|| requested.strip_suffix(LIST).unwrap_or(requested).to_owned())
+    }
+
+    fn package<'p>(&self, path: &'p str) -> Option<&'p str> {
+        path.split("/@").next()
+    }
+
+    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+        Some(plain(status, format!("{message}\n")))
+    }
+
+    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        fetch.file(&[fetch.path, if is_module(fetch.path) { LIST } else { "" }].concat()).await
+    }
+}
+
+fn is_module(path: &str) -> bool {
+    !path.contains("/@") && !path.starts_with(SUMDB)
+}
+
+/// Distinguishes a canonical version from a query, such as a branch or `v1.2`.
+fn is_version(text: &str) -> bool {
+    let core = text.strip_prefix('v').and_then(|rest| rest.split(['-', '+']).next()).unwrap_or_default();
+    core.split('.').count() == 3 && core.split('.').all(|number| number.parse::<u64>().is_ok())
+}

@@ -1,0 +1,218 @@
+//! Downloads from a Hugging Face hub. `REPO` is `[datasets/|spaces/][OWNER/]NAME`.
+//!
+//! | request | key |
+//! | --- | --- |
+//! | `REPO/resolve/COMMIT/FILE` | `REPO/@resolve/COMMIT/FILE` |
+//! | `REPO/resolve/BRANCH/FILE` | `REPO/@resolve/BRANCH/FILE`, a pointer to a commit |
+//! | `api/models/REPO` | `REPO` |
+//! | `api/models/REPO/tree/...` | `REPO/@tree/...`; likewise `revision`, `refs` and `commits` |
+//!
+//! Clients that learn a file's Xet hash download it from the hub's storage directly, so no header or listing passes it on.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use headers::{ContentLength, HeaderMapExt};
+use http::{HeaderMap, Method, Response, StatusCode};
+use serde_json::{Value, json};
+use url::Url;
+
+use crate::{
+    provider::{Body, MountError, UpdateError},
+    providers::mirror::{
+        digest::{Digest, is_hex},
+        document::Editor,
+        exchange::{Exchange, Reply},
+        fetch::{Fetch, Fetched, Index},
+        preset::{INDEX, Preset, is_name, json_response, segments},
+        rewrite::{invalid, json},
+        rules::Lifetime,
+    },
+    route_error::RouteError,
+};
+
+const COMMIT: &str = "x-repo-commit";
+const LINKED_ETAG: &str = "x-linked-etag";
+const LINKED_SIZE: &str = "x-linked-size";
+const ERROR_CODE: &str = "x-error-code";
+const API_SECTIONS: [&str; 4] = ["revision", "tree", "refs", "commits"];
+/// Clients wait ten seconds for a HEAD.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Hf;
+
+#[async_trait]
+impl Preset for Hf {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        let Location { section, revision, .. } = Location::of(path);
+        if matches!(section, "resolve" | "tree") && is_hex(revision, 40) { Lifetime::Forever } else { INDEX }
+    }
+
+    fn resolve(&self, requested: &str) -> Option<String> {
+        let all = segments(requested);
+        let (is_api, names) = match &all[..] {
+            ["api", "models", "datasets" | "spaces", ..] => return None,
+            ["api", "models", names @ ..] => (true, names),
+            ["api", "datasets" | "spaces", ..] => (true, &all[1..]),
+            names => (false, names),
+        };
+        (1..=3).rev().find_map(|length| {
+            let (repository, rest) = names.split_at_checked(length)?;
+            let repository = Some(repository.join("/")).filter(|name| is_repository(name))?;
+            match rest {
+                [] if is_api => Some(repository),
+                [section, ..] if is_api && API_SECTIONS.contains(section) => {
+                    Some(format!("{repository}/@{}", rest.join("/")))
+                }
+                ["resolve", _, _, ..] if !is_api => Some(format!("{repository}/@{}", rest.join("/"))),
+                _ => None,
+            }
+        })
+    }
+
+    fn package<'p>(&self, path: &'p str) -> Option<&'p str> {
+        Some(Location::of(path).repository)
+    }
+
+    fn forwards_query(&self, path: &str, _parameter: &str) -> bool {
+        Location::of(path).section != "resolve"
+    }
+
+    fn unsupported(&self, url_path: &str) -> Option<&'static str> {
+        url_path.contains("/paths-info/").then_some("paths-info requests")
+    }
+
+    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+        Some(json_response(status, &json!({ "error": message })))
+    }
+
+    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        let (location, path) = (Location::of(fetch.path), fetch.path.replacen("/@", "/", 1));
+        match location.section {
+            _ if !is_repository(location.repository) => Err(UpdateError::NotFound),
+            "resolve" if is_hex(location.revision, 40) => {
+                Ok(describe_file(request_file(&fetch, &path).await?, location.revision))
+            }
+            "resolve" => resolve_branch(request_file(&fetch.unconditional(Method::HEAD), &path).await?),
+            section if section.is_empty() || API_SECTIONS.contains(&section) => {
+                let models = if path.starts_with("datasets/") || path.starts_with("spaces/") { "" } else { "models/" };
+                let url = fetch.url(&format!("api/{models}{path}"));
+                let index = Index { path, url, variant: None, accept: "application/json", rewrite };
+                Ok(fetch.document(&index).await?.paged())
+            }
+            _ => Err(UpdateError::NotFound),
+        }
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        let Location { repository, section, revision, file } = Location::of(exchange.path);
+        let reply = match section {
+            "resolve" if is_hex(revision, 40) => exchange.serve(exchange.key).await,
+            "resolve" => exchange.serve_pointer(|commit| format!("{repository}/@resolve/{commit}/{file}")).await,
+            _ => exchange.serve_document().await,
+        };
+        match reply {
+            Err(MountError::Route(error @ (RouteError::NotFound { .. } | RouteError::Failed { .. }))) => {
+                let explained = tokio::time::timeout(EXPLAIN_TIMEOUT, explain(exchange)).await;
+                explained.ok().flatten().ok_or(error.into())
+            }
+            reply => reply,
+        }
+    }
+}
+
+/// The parts of a key's path. Missing ones are empty.
+struct Location<'a> {
+    repository: &'a str,
+    section: &'a str,
+    revision: &'a str,
+    file: &'a str,
+}
+
+impl<'a> Location<'a> {
+    fn of(path: &'a str) -> Self {
+        let (repository, rest) = path.split_once("/@").unwrap_or((path, ""));
+        let mut parts = rest.splitn(3, '/');
+        let [section, revision, file] = [(); 3].map(|()| parts.next().unwrap_or_default());
+        Self { repository, section, revision, file }
+    }
+}
+
+fn is_repository(name: &str) -> bool {
+    let is_shaped = match segments(name)[..] {
+        ["api", ..] | ["datasets" | "spaces"] => false,
+        [_] | [_, _] | ["datasets" | "spaces", _, _] => true,
+        _ => false,
+    };
+    is_shaped && is_name(name, "._-/")
+}
+
+/// Falls back to the hub's redirect for a HEAD, which a URL that is signed for GET refuses.
+async fn request_file(fetch: &Fetch<'_>, path: &str) -> Result<Fetched, UpdateError> {
+    let mut fetched = fetch.file(path).await?;
+    if fetch.method == Method::HEAD
+        && fetched.response.status().is_client_error()
+        && let Some(size) = fetched.header(LINKED_SIZE).and_then(|size| size.parse().ok())
+    {
+        *fetched.response.status_mut() = StatusCode::OK;
+        fetched.response.headers_mut().clear();
+        fetched.response.headers_mut().typed_insert(ContentLength(size));
+    }
+    Ok(fetched)
+}
+
+/// Keeps the headers that clients need, and verifies the file by its tag: a SHA-256 for large files, else a git blob id.
+fn describe_file(mut fetched: Fetched, commit: &str) -> Fetched {
+    fetched.store(COMMIT, commit.to_owned());
+    fetched.keep(LINKED_SIZE);
+    let Some(tag) = fetched.header(LINKED_ETAG).or(fetched.header("etag")).map(str::to_owned) else { return fetched };
+    let (hex, size) =
+        (tag.trim_start_matches("W/").trim_matches('"'), fetched.response.headers().typed_get::<ContentLength>());
+    let digest = Digest::new("sha256", hex).or_else(|| Digest::git_blob(hex, size?.0));
+    fetched.store(LINKED_ETAG, tag);
+    fetched.verified(digest)
+}
+
+fn resolve_branch(head: Fetched) -> Result<Fetched, UpdateError> {
+    if !head.response.status().is_success() {
+        return Ok(head);
+    }
+    let commit = head.header(COMMIT).filter(|commit| is_hex(commit, 40));
+    Fetched::pointer(head.url.clone(), commit.ok_or_else(|| invalid(&head.url, "X-Repo-Commit is missing"))?)
+}
+
+/// Asks the origin for its error code, by which clients tell an optional file from a missing or gated repository.
+async fn explain(exchange: &Exchange<'_>) -> Option<Response<Body>> {
+    exchange.cluster.pace(exchange.key).await.ok()?;
+    let (_, origin) = exchange.policy.origin().send(Method::HEAD, exchange.key, HeaderMap::new()).await.ok()?;
+    let code = origin.headers().get(ERROR_CODE).filter(|_| origin.status().is_client_error())?.to_str().ok()?;
+    // A 401 would be about the node's token, not the client's.
+    let status = if code.ends_with("NotFound") { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
+    let mut response = Hf.error(status, &format!("the origin reports {code}"))?;
+    for name in [ERROR_CODE, COMMIT] {
+        if let Some(value) = origin.headers().get(name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    Some(response)
+}
+
+pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, _: &str, _: &Url) -> Result<(), String> {
+    let mut document: Value = json(editor.text)?;
+    if editor.text.contains("\"xetHash\"") {
+        remove_xet(&mut document);
+        editor.replace(editor.text, document.to_string());
+    }
+    Ok(())
+}
+
+fn remove_xet(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_xet),
+        Value::Object(fields) => {
+            fields.remove("xetHash");
+            fields.values_mut().for_each(remove_xet);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,46 @@
+//! Maven repositories. Releases and timestamped snapshots are immutable.
+//!
+//! The checksum files of a mutable file are computed from the cached copy, so they always change together.
+
+use async_trait::async_trait;
+use futures::TryStreamExt;
+use http::StatusCode;
+use http_body_util::BodyExt;
+
+use crate::providers::{
+    mirror::{
+        digest::Hasher,
+        exchange::{Exchange, Reply, copy_freshness},
+        preset::{INDEX, Preset, segments},
+        rules::Lifetime,
+    },
+    parts::plain,
+};
+
+pub(super) struct Maven;
+
+#[async_trait]
+impl Preset for Maven {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        let [_, .., artifact, version, file] = segments(path)[..] else { return INDEX };
+        let is_artifact = file.starts_with(&format!("{artifact}-{}", version.trim_end_matches("SNAPSHOT")));
+        if is_artifact && !file.contains("SNAPSHOT") { Lifetime::Forever } else { INDEX }
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        let checksum = exchange.path.rsplit_once('.').filter(|(file, _)| self.lifetime(file) != Lifetime::Forever);
+        let Some((file, mut hasher)) = checksum.and_then(|(file, suffix)| Some((file, Hasher::new(suffix)?))) else {
+            return exchange.serve(exchange.key).await;
+        };
+        let key = exchange.site.key(file)?;
+        let (head, content) = exchange.whole(&key, exchange.policy.lifetime(&key)).await?.into_parts();
+        let mut chunks = content.into_data_stream();
+        while let Some(chunk) = chunks.try_next().await.map_err(|error| exchange.failure(error))? {
+            hasher.update(&chunk);
+        }
+        let mut response = plain(StatusCode::OK, hasher.finish());
+        copy_freshness(&head.headers, response.headers_mut());
+        *response.extensions_mut() = head.extensions;
+        Ok(response)
+    }
+}

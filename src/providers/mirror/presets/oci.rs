@@ -1,0 +1,161 @@
+//! The pull side of the OCI distribution specification.
+//!
+//! | request | key |
+//! | --- | --- |
+//! | `v2/REPOSITORY/tags/list` | `REPOSITORY` |
+//! | `v2/REPOSITORY/manifests/TAG` | `REPOSITORY/@tags/TAG`, a pointer to a digest |
+//! | `v2/REPOSITORY/SECTION/DIGEST` | `REPOSITORY/@SECTION/DIGEST`, for manifests, blobs and referrers |
+//!
+//! Tags are resolved by HEAD, which registries do not count as a pull. Repositories share no blobs, so rights apply to them too.
+
+use async_trait::async_trait;
+use http::{HeaderValue, Method, Response, StatusCode, header};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    provider::{Body, UpdateError},
+    providers::mirror::{
+        accept,
+        digest::Digest,
+        escape::EMPTY,
+        exchange::{Exchange, Reply},
+        fetch::{Fetch, Fetched},
+        preset::{INDEX, Preset, is_name, json_response, segments},
+        registries::namespace,
+        rules::Lifetime,
+    },
+};
+
+const PING: &str = "@ping";
+const CONTENT_DIGEST: &str = "docker-content-digest";
+const MANIFEST_BYTES_MAX: usize = 4 << 20;
+const MANIFEST_TYPES: [&str; 4] = [
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+];
+
+pub(super) struct Oci;
+
+#[async_trait]
+impl Preset for Oci {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        if matches!(split(path), (_, "manifests" | "blobs", _)) { Lifetime::Forever } else { INDEX }
+    }
+
+    fn resolve(&self, requested: &str) -> Option<String> {
+        let (repository, section, reference) = match &segments(requested)[..] {
+            ["v2"] | ["v2", EMPTY] => return Some(PING.to_owned()),
+            ["v2", repository @ .., section, reference] => (repository.join("/"), *section, *reference),
+            _ => return None,
+        };
+        match (section, Digest::parse(reference)) {
+            _ if !is_repository(&repository) => None,
+            ("tags", _) if reference == "list" => Some(repository),
+            ("manifests" | "blobs" | "referrers", Some(digest)) => Some(format!("{repository}/@{section}/{digest}")),
+            ("manifests", None) if is_name(reference, "._-") => Some(format!("{repository}/@tags/{reference}")),
+            _ => None,
+        }
+    }
+
+    fn package<'p>(&self, path: &'p str) -> Option<&'p str> {
+        Some(split(path).0)
+    }
+
+    fn forwards_query(&self, path: &str, parameter: &str) -> bool {
+        matches!(split(path).1, "" | "referrers") && parameter != "ns"
+    }
+
+    /// Current clients accept all types, and share the default form.
+    fn variant(&self, path: &str, accept: &str) -> Option<String> {
+        (split(path).1 == "tags").then(|| {
+            let types: Vec<_> = MANIFEST_TYPES.into_iter().filter(|name| accept::quality(accept, name) > 0.0).collect();
+            if types == MANIFEST_TYPES { String::new() } else { types.join(",") }
+        })
+    }
+
+    fn handshake(&self) -> Option<&'static str> {
+        Some(PING)
+    }
+
+    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+        let code = match status.as_u16() {
+            404 if message.contains("/@blobs/") => "BLOB_UNKNOWN",
+            404 if message.contains("/@") => "MANIFEST_UNKNOWN",
+            404 => "NAME_UNKNOWN",
+            403 => "DENIED",
+            405 => "UNSUPPORTED",
+            _ => "UNAVAILABLE",
+        };
+        Some(json_response(status, &json!({ "errors": [{ "code": code, "message": message }] })))
+    }
+
+    async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        let (repository, section, reference) = split(fetch.path);
+        fetch.scope = Some(format!("repository:{repository}:pull"));
+        if matches!(section, "tags" | "manifests") && !fetch.headers.contains_key(header::ACCEPT) {
+            fetch.set(header::ACCEPT, &MANIFEST_TYPES.join(", "));
+        }
+        let has_root = segments(fetch.site.client.http.origin.path()).contains(&"v2");
+        let base = if has_root { repository.to_owned() } else { format!("v2/{repository}") };
+        match (section, Digest::parse(reference)) {
+            _ if !is_repository(repository) => Err(UpdateError::NotFound),
+            ("", _) => Ok(fetch.file(&format!("{base}/tags/list")).await?.paged()),
+            ("tags", _) if is_name(reference, "._-") => {
+                resolve_tag(&fetch, &format!("{base}/manifests/{reference}")).await
+            }
+            ("referrers", Some(digest)) => {
+                let mut fetched = fetch.file(&format!("{base}/referrers/{digest}")).await?.paged();
+                fetched.keep("oci-filters-applied");
+                Ok(fetched)
+            }
+            ("manifests" | "blobs", Some(digest)) => {
+                let mut fetched = fetch.file(&format!("{base}/{section}/{digest}")).await?;
+                fetched.store(CONTENT_DIGEST, digest.to_string());
+                Ok(fetched.verified(Some(digest)))
+            }
+            _ => Err(UpdateError::NotFound),
+        }
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        let mut response = match split(exchange.path) {
+            (PING, ..) => json_response(StatusCode::OK, &json!({})),
+            (repository, "tags", _) => {
+                exchange.serve_pointer(|digest| format!("{repository}/@manifests/{digest}")).await?
+            }
+            _ => exchange.serve(exchange.key).await?,
+        };
+        let headers = response.headers_mut();
+        headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
+        if let Some(namespace) = namespace(&exchange.request.uri).and_then(|name| name.parse().ok()) {
+            headers.insert("oci-namespace", namespace);
+        }
+        Ok(response)
+    }
+}
+
+async fn resolve_tag(fetch: &Fetch<'_>, path: &str) -> Result<Fetched, UpdateError> {
+    let head = fetch.unconditional(Method::HEAD).file(path).await?.successful()?;
+    let digest = match head.header(CONTENT_DIGEST).and_then(Digest::parse) {
+        Some(digest) => digest.to_string(),
+        None => {
+            let manifest = fetch.unconditional(Method::GET).file(path).await?.bytes(MANIFEST_BYTES_MAX).await?;
+            format!("sha256:{}", hex::encode(Sha256::digest(manifest)))
+        }
+    };
+    Fetched::pointer(head.url, &digest)
+}
+
+/// Splits a key's path into repository, section and reference.
+fn split(path: &str) -> (&str, &str, &str) {
+    let (repository, rest) = path.split_once("/@").unwrap_or((path, ""));
+    let (section, reference) = rest.split_once('/').unwrap_or((rest, ""));
+    (repository, section, reference)
+}
+
+fn is_repository(name: &str) -> bool {
+    is_name(name, "._-/") && !name.contains(char::is_uppercase)
+}

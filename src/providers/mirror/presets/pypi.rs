@@ -1,0 +1,212 @@
+//! Python's simple repository API: HTML (PEP 503), JSON (PEP 691) and metadata files (PEP 658).
+//!
+//! | request | key |
+//! | --- | --- |
+//! | `simple/` | `@projects` |
+//! | `simple/Some_Name/` | `some-name`, with a variant for JSON |
+//! | `files/some-name/HASH/FILE` | `some-name/HASH/FILE` |
+//!
+//! `HASH` is the start of the file's SHA-256, so a file that a private index replaces gets a new key.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use http::{StatusCode, header};
+use serde::Deserialize;
+use serde_json::{Value, value::RawValue};
+use url::Url;
+
+use crate::{
+    provider::UpdateError,
+    providers::{
+        mirror::{
+            accept,
+            digest::{ALGORITHMS, Digest},
+            document::Editor,
+            escape::{EMPTY, from_url, to_url},
+            exchange::{Exchange, Reply},
+            fetch::{Fetch, Fetched, Index},
+            html::{Tag, visit_tags},
+            preset::{INDEX, Preset, file_name, is_name, segments},
+            rewrite::json,
+            rules::Lifetime,
+        },
+        parts::plain,
+    },
+};
+
+const JSON: &str = "application/vnd.pypi.simple.v1+json";
+const PREFER_JSON: &str =
+    "application/vnd.pypi.simple.v1+json, application/vnd.pypi.simple.v1+html; q=0.1, text/html; q=0.01";
+const PROJECTS: &str = "@projects";
+/// The names of the field with the hash of a metadata file.
+const METADATA: [&str; 3] = ["core-metadata", "dist-info-metadata", "data-dist-info-metadata"];
+
+pub(super) struct Pypi;
+
+#[async_trait]
+impl Preset for Pypi {
+    fn lifetime(&self, path: &str) -> Lifetime {
+        if path.contains('/') { Lifetime::Forever } else { INDEX }
+    }
+
+    fn resolve(&self, requested: &str) -> Option<String> {
+        match segments(requested)[..] {
+            ["simple"] | ["simple", EMPTY] => Some(PROJECTS.to_owned()),
+            ["simple", project] | ["simple", project, EMPTY] => normalize(project),
+            ["files", project, hash, file] => Some(format!("{}/{hash}/{file}", normalize(project)?)),
+            _ => None,
+        }
+    }
+
+    fn package<'p>(&self, path: &'p str) -> Option<&'p str> {
+        path.split('/').next()
+    }
+
+    fn variant(&self, path: &str, accept: &str) -> Option<String> {
+        let offers =
+            [JSON, "application/vnd.pypi.simple.latest+json", "application/vnd.pypi.simple.v1+html", "text/html"];
+        let is_json = || accept::best(accept, offers).is_some_and(|best| best.ends_with("json"));
+        (!path.contains('/')).then(|| if is_json() { JSON.to_owned() } else { String::new() })
+    }
+
+    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        let (project, file) = fetch.path.split_once('/').unwrap_or((fetch.path, ""));
+        let root = if file_name(fetch.site.client.http.origin.path().trim_end_matches('/')).ends_with("simple") {
+            ""
+        } else {
+            "simple/"
+        };
+        let page = match project {
+            PROJECTS => root.to_owned(),
+            _ if normalize(project).as_deref() == Some(project) => format!("{root}{project}/"),
+            _ => return Err(UpdateError::NotFound),
+        };
+        let (path, variant) = (project.to_owned(), Some((JSON, PREFER_JSON)));
+        let index = Index { path, url: fetch.url(&page), variant, accept: "text/html", rewrite };
+        if file.is_empty() { fetch.document(&index).await } else { fetch.artifact(&index, file).await }
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        let requested = exchange.request.uri.path();
+        if exchange.path.contains('/') {
+            return exchange.serve(exchange.key).await;
+        }
+        if requested.ends_with('/') {
+            return exchange.serve_document().await;
+        }
+        // The relative links need the final slash.
+        let location = format!("{}/", file_name(requested)).parse().map_err(|error| exchange.failure(error))?;
+        let mut response = plain(StatusCode::MOVED_PERMANENTLY, "");
+        response.headers_mut().insert(header::LOCATION, location);
+        Ok(response)
+    }
+}
+
+fn normalize(project: &str) -> Option<String> {
+    let words: Vec<_> = project.split(['-', '_', '.']).filter(|word| !word.is_empty()).collect();
+    let ends_well = project.trim_matches(['-', '_', '.']) == project;
+    (is_name(project, "-_.") && ends_well).then(|| words.join("-").to_ascii_lowercase())
+}
+
+pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, project: &str, url: &Url) -> Result<(), String> {
+    let mut page = Page { editor, project, base: url.clone() };
+    match page.editor.text.trim_start().chars().next() {
+        Some('{') if project == PROJECTS => json::<&RawValue>(page.editor.text).map(drop),
+        Some('{') => page.rewrite_json(),
+        Some('<') => Ok(visit_tags(page.editor.text, |tag| page.rewrite_tag(&tag))?),
+        _ => Err("the page is neither HTML nor JSON".to_owned()),
+    }
+}
+
+struct Page<'e, 'a> {
+    editor: &'e mut Editor<'a>,
+    project: &'e str,
+    base: Url,
+}
+
+impl<'a> Page<'_, 'a> {
+    fn rewrite_json(&mut self) -> Result<(), String> {
+        #[derive(Deserialize)]
+        struct Project<'a> {
+            #[serde(borrow)]
+            files: Vec<BTreeMap<String, &'a RawValue>>,
+        }
+        for file in json::<Project<'a>>(self.editor.text)?.files {
+            let digest = |field: &str| {
+                let hashes: Value = json(file.get(field)?.get()).ok()?;
+                let mut algorithms = ["sha256"].into_iter().chain(ALGORITHMS.map(|(name, _)| name));
+                algorithms.find_map(|name| Digest::new(name, hashes[name].as_str()?))
+            };
+            let url = file.get("url").ok_or("a file has no `url`")?.get();
+            let link = self.link(&json::<String>(url)?, digest("hashes"), METADATA.into_iter().find_map(digest));
+            self.editor.replace(url, Value::from(link.ok_or("a file has an invalid `url`")?).to_string());
+            if let Some(provenance) = file.get("provenance") {
+                self.editor.replace(provenance.get(), "null");
+            }
+        }
+        Ok(())
+    }
+
+    fn rewrite_tag(&mut self, tag: &Tag<'a>) {
+        let Some(href) = tag.attribute("href") else { return };
+        let link = if tag.name.eq_ignore_ascii_case("base") {
+            self.base = self.base.join(&href.value()).unwrap_or_else(|_| self.base.clone());
+            None
+        } else if !tag.name.eq_ignore_ascii_case("a") {
+            None
+        } else if self.project == PROJECTS {
+            normalize(file_name(href.value().trim_end_matches('/'))).map(|project| project + "/")
+        } else {
+            let metadata =
+                METADATA.iter().find_map(|name| Digest::parse(&tag.attribute(&format!("data-{name}"))?.value()));
+            self.link(&href.value(), None, metadata)
+        };
+        let attribute = link.map(|link| format!("href=\"{}\"", link.replace('&', "&amp;")));
+        self.editor.replace(href.source, attribute.unwrap_or_default());
+        if let Some(provenance) = tag.attribute("data-provenance") {
+            self.editor.replace(provenance.source, "");
+        }
+    }
+
+    /// Records a file and its metadata file, and returns the relative link to it.
+    fn link(&mut self, href: &str, digest: Option<Digest>, metadata: Option<Digest>) -> Option<String> {
+        let mut url = self.base.join(href).ok()?;
+        let digest = digest.or_else(|| url.fragment()?.split('&').find_map(Digest::parse));
+        let fragment = url[url::Position::AfterQuery..].to_owned();
+        url.set_fragment(None);
+        let hash =
+            digest.as_ref().filter(|digest| digest.algorithm == "sha256").map_or("_", |digest| &digest.hex[..16]);
+        let name =
+            format!("{hash}/{}", from_url(url.path_segments()?.next_back().filter(|file| !file.is_empty())?).ok()?);
+        self.editor.link(&name, url.as_str(), digest.as_ref());
+        url.set_path(&format!("{}.metadata", url.path()));
+        self.editor.link(&format!("{name}.metadata"), url.as_str(), metadata.as_ref());
+        Some(format!("../../files/{}/{}{fragment}", self.project, to_url(&name)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(text: &str) -> Result<String, String> {
+        let mut editor = Editor::new(text);
+        rewrite(&mut editor, "a", &Url::parse("https://index.example/simple/a/").unwrap())?;
+        Ok(editor.finish().body)
+    }
+
+    #[test]
+    fn only_the_links_of_a_page_change() {
+        let page = "<base href=//cdn.example/><!-- <a href=x> --><A data-requires-python='>=3' HREF = 'a+b.whl?x&amp;y#egg=a' data-yanked>";
+        let expected = "<base ><!-- <a href=x> --><A data-requires-python='>=3' href=\"../../files/a/_/a%2Bb.whl#egg=a\" data-yanked>";
+        assert_eq!(rewritten(page).unwrap(), expected);
+    }
+
+    #[test]
+    fn broken_pages_are_errors() {
+        for page in ["", "Bad Gateway", "<a href=\"a.wh", "{\"files\":[", "{}", "{\"files\":[{}]}"] {
+            assert!(rewritten(page).is_err(), "{page}");
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Implements `Provider` for a mirror. `Files` stores, replicates and serves the objects.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use http::{Request, Response, Uri, request::Parts};
+use percent_encoding::percent_decode_str;
+
+use super::{
+    config::{MirrorConfig, MirrorError, MirrorKind},
+    engine::{Engine, Storable, UNMIRRORED},
+    escape::has_escapes,
+    exchange::{NO_STORE, Policy},
+    expiry::HEURISTIC_MIN,
+    frontend::MirrorFrontend,
+    registries::Registries,
+    rules::Lifetime,
+    site::MAX_AGE,
+};
+use crate::{
+    key::{Key, KeyError},
+    provider::{
+        BlockSource, Body, Capacity, DataVersion, Description, Freshness, MissPolicy, Mount, Provider, ProviderError,
+        ScrubThrottle, ServeError, StalePolicy, UpdateContext, UpdateError, Validation,
+    },
+    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory},
+};
+
+/// A mirror of one origin; see the [module](super). Send requests through the gateway or the
+/// [`PathTransport`](crate::transport::PathTransport) of a member: that node applies expiry and renders links.
+///
+/// ```
+/// use datad_gossip::{
+///     provider::Provider,
+///     providers::{FilesConfig, mirror::{Mirror, MirrorConfig, MirrorKind}},
+/// };
+///
+/// let folder = tempfile::tempdir()?;
+/// let files = FilesConfig::new("https://python.example/simple", folder.path());
+/// let mirror = Mirror::open(MirrorConfig::new(MirrorKind::Pypi, files))?;
+/// assert_eq!(mirror.key_of("/pypi/simple/Typing_Extensions/")?.as_str(), "pypi/typing-extensions");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Mirror {
+    engine: Arc<Engine>,
+    files: Files,
+    mount: Mount,
+}
+
+impl Mirror {
+    /// Validates the settings and opens the cache directory. Blocks.
+    ///
+    /// # Errors
+    /// See [`MirrorError`].
+    pub fn open(config: MirrorConfig) -> Result<Self, MirrorError> {
+        config.check()?;
+        let engine = Arc::new(Engine::new(&config)?);
+        // The engine applies the allow list, by package.
+        let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
+        let files = Files::through(storage, engine.site.client.http.clone(), Arc::new(Storable(engine.clone())))?;
+        Ok(Self { mount: Mount(Arc::new(MirrorFrontend::new(engine.clone()))), engine, files })
+    }
+
+    /// Applies the builder methods of [`Files`] to the mirror's cache.
+    #[must_use]
+    pub fn with_storage(self, configure: impl FnOnce(Files) -> Files) -> Self {
+        Self { files: configure(self.files), ..self }
+    }
+
+    /// Serves mirrors with distinct names beside the provider of all other keys, and container registries also at `/v2/`. The
+    /// result has the [kind](Provider::kind) of `others`, so that a rolling restart can add a mirror.
+    #[must_use]
+    pub fn mount(mirrors: Vec<Self>, others: Option<Arc<dyn Provider>>) -> ByPrefix {
+        let oci = mirrors.iter().filter(|mirror| mirror.engine.kind == MirrorKind::Oci);
+        let registries = Registries::new(oci.map(|mirror| &mirror.engine.site));
+        let others = others.unwrap_or_else(|| Arc::new(Memory::new(|_| async { Err(UpdateError::NotFound) })));
+        let all = ByPrefix::new(others).with_alias(Arc::new(move |uri| registries.alias(uri)));
+        mirrors.into_iter().fold(all, |all, mirror| all.with(mirror.engine.site.prefix.clone(), Arc::new(mirror)))
+    }
+
+    /// Returns the file that a block belongs to, or `key` itself.
+    fn file_of(&self, key: &Key) -> Key {
+        self.files.parent_of(key).unwrap_or_else(|| key.clone())
+    }
+}
+
+impl fmt::Debug for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Mirror").field(&self.mount).finish()
+    }
+}
+
+/// Addresses a request to the key's own object.
+fn for_object<B>(mut request: Request<B>) -> Request<B> {
+    *request.uri_mut() = Uri::default();
+    request
+}
+
+#[async_trait]
+impl Provider for Mirror {
+    /// Accepts a key as well as a URL path, because operators name both.
+    fn key_of(&self, path: &str) -> Result<Key, KeyError> {
+        let site = &self.engine.site;
+        let literal = Key::new(percent_decode_str(path.strip_prefix('/').unwrap_or(path)).decode_utf8_lossy());
+        match (
+            literal.ok().filter(|key| site.resource(&self.file_of(key)).is_canonical()),
+            self.engine.key_of(path, None),
+        ) {
+            (Some(literal), _) if has_escapes(literal.as_str()) => Ok(literal),
+            (Some(literal), Ok(key)) if site.resource(&key).path == UNMIRRORED => Ok(literal),
+            (_, key) => key,
+        }
+    }
+
+    fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
+        self.engine.key_of(uri.path(), uri.query())
+    }
+
+    fn parent_of(&self, key: &Key) -> Option<Key> {
+        Some(self.engine.owner(&self.file_of(key))).filter(|owner| owner != key)
+    }
+
+    fn origin_of(&self, _key: &Key) -> String {
+        self.engine.site.name().to_owned()
+    }
+
+    fn kind(&self) -> Option<String> {
+        Some(self.engine.kind.to_string())
+    }
+
+    fn mounts(&self) -> Vec<Mount> {
+        vec![self.mount.clone()]
+    }
+
+    fn mount_of(&self, _key: &Key) -> Option<&Mount> {
+        Some(&self.mount)
+    }
+
+    fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {
+        self.files.block_source(key)
+    }
+
+    fn may_fetch(&self, key: &Key) -> Result<(), String> {
+        self.engine.check(&self.file_of(key)).map_err(|error| error.to_string())
+    }
+
+    fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
+        self.engine.allow.check_pattern(pattern)
+    }
+
+    fn is_shared(&self, request: &Parts) -> bool {
+        self.files.is_cacheable(request)
+    }
+
+    fn freshness(&self, key: &Key, request: &Parts, _body: &[u8]) -> Freshness {
+        let max_age = match request.headers.get(MAX_AGE) {
+            Some(stated) => stated.to_str().ok().and_then(|text| text.parse().ok()).map(Duration::from_millis),
+            None if self.files.parent_of(key).is_some() => None,
+            // The request comes from an observer or an earlier release.
+            None => match self.engine.lifetime(key) {
+                Lifetime::Forever => None,
+                Lifetime::Fixed(max_age) | Lifetime::AtMost(max_age) => Some(max_age),
+                Lifetime::Origin => Some(HEURISTIC_MIN),
+            },
+        };
+        max_age.map_or(Freshness::Any, |max_age| Freshness::MaxAge(max_age, StalePolicy::Serve))
+    }
+
+    async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
+        match self.files.validate(key).await {
+            Err(UpdateError::Denied(reason)) if reason == NO_STORE => Ok(Validation::Changed(None)),
+            result => result,
+        }
+    }
+
+    async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+        self.engine.check(&self.file_of(key))?;
+        match self.files.update(key, context).await {
+            Err(UpdateError::Denied(reason)) if reason == NO_STORE => Err(UpdateError::Forbidden(reason)),
+            result => result,
+        }
+    }
+
+    async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        self.files.serve(key, for_object(request)).await
+    }
+
+    async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+        self.engine.check(&self.file_of(key))?;
+        let (request, ()) = for_object(Request::from_parts(request.clone(), ())).into_parts();
+        self.files.head_from_origin(key, &request).await
+    }
+
+    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
+        let streams = self.engine.preset.streams(self.engine.site.resource(key).path);
+        if streams { self.files.miss_policy(key, request, body) } else { MissPolicy::WaitOn }
+    }
+
+    async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
+        self.files.serve_part(key, for_object(request)).await
+    }
+
+    async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
+        self.files.has(key).await
+    }
+
+    fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
+        self.files.keys()
+    }
+
+    async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
+        self.files.version(key).await
+    }
+
+    async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
+        self.files.verify(key, throttle).await
+    }
+
+    async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
+        self.files.remove(key).await
+    }
+
+    async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
+        self.files.is_at_origin(key).await
+    }
+
+    async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
+        self.files.describe(key).await
+    }
+
+    async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
+        self.files.capacity().await
+    }
+
+    async fn probe_storage(&self) -> std::io::Result<()> {
+        self.files.probe_storage().await
+    }
+
+    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
+        self.files.upgrade_storage().await
+    }
+
+    async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        self.files.export(key, request).await
+    }
+}

@@ -1,0 +1,109 @@
+//! The state of one mirror that does not depend on its kind.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use arc_swap::ArcSwapOption;
+use http::Request;
+use percent_encoding::utf8_percent_encode;
+use quick_cache::sync::Cache;
+use tokio::{sync::Semaphore, time::Instant};
+use url::Url;
+
+use super::{
+    client::OriginClient,
+    config::{MirrorConfig, MirrorError},
+    escape::IN_PATH,
+    resource::Resource,
+    rules::CacheRule,
+};
+use crate::{
+    key::{Key, KeyError},
+    provider::{Body, Cluster, DataVersion, empty},
+    providers::files::RedirectingClient,
+};
+
+/// The request header by which the entry node states a maximum age: milliseconds, or `any`.
+pub(super) const MAX_AGE: http::HeaderName = http::HeaderName::from_static("x-datad-max-age");
+/// Forgetting a validation costs one call to a holder.
+const VALIDATIONS_MAX: usize = 65_536;
+/// Bounds the CPU time and the memory that rewriting takes.
+const REWRITES_MAX: usize = 2;
+
+pub(super) struct Site {
+    /// `NAME/`, or empty.
+    pub(super) prefix: String,
+    pub(super) client: OriginClient,
+    pub(super) rules: Vec<CacheRule>,
+    pub(super) public_url: Option<Url>,
+    pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
+    /// The last validations that this node has asked for.
+    pub(super) validations: Cache<Key, Confirmation>,
+    pub(super) rewrites: Arc<Semaphore>,
+}
+
+/// A version that had this age at a moment.
+#[derive(Clone, Copy)]
+pub(super) struct Confirmation {
+    pub(super) version: DataVersion,
+    pub(super) age: Duration,
+    pub(super) at: Instant,
+}
+
+impl Site {
+    pub(super) fn new(config: &MirrorConfig) -> Result<Self, MirrorError> {
+        let http = RedirectingClient::new(config.url()?, &config.files).map_err(MirrorError::Origin)?;
+        Ok(Self {
+            prefix: config.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default(),
+            client: OriginClient::new(http),
+            rules: config.rules.clone(),
+            public_url: config.public_url.clone(),
+            cluster: ArcSwapOption::empty(),
+            validations: Cache::new(VALIDATIONS_MAX),
+            rewrites: Semaphore::new(REWRITES_MAX).into(),
+        })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.prefix.trim_end_matches('/')
+    }
+
+    /// Returns the origin's URL without credentials or a final slash.
+    pub(super) fn origin(&self) -> &str {
+        self.client.http.origin[..url::Position::AfterPath].trim_end_matches('/')
+    }
+
+    /// Returns the node, once it has started.
+    pub(super) fn cluster(&self) -> Option<Arc<dyn Cluster>> {
+        self.cluster.load().as_deref().cloned()
+    }
+
+    pub(super) fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.cluster().map_or(0, |cluster| cluster.unix_ms()))
+    }
+
+    pub(super) fn key(&self, resource: &str) -> Result<Key, KeyError> {
+        Key::new([&self.prefix, resource].concat())
+    }
+
+    pub(super) fn resource<'k>(&self, key: &'k Key) -> Resource<'k> {
+        Resource::parse(key.as_str().strip_prefix(&self.prefix).unwrap_or_default())
+    }
+}
+
+/// Returns a key without its query and headers.
+pub(super) fn base_name(key: &Key) -> &str {
+    Resource::parse(key.as_str()).path
+}
+
+/// Builds a GET for the holders of `key`. Members of earlier releases need the key in its path.
+pub(super) fn request_for(key: &Key, max_age: Option<Duration>) -> Request<Body> {
+    let request = Request::get(format!("/{}", utf8_percent_encode(key.as_str(), IN_PATH)));
+    let request = match max_age {
+        Some(max_age) => request.header(MAX_AGE, u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX)),
+        None => request.header(MAX_AGE, http::HeaderValue::from_static("any")),
+    };
+    request.body(empty()).expect("the path is percent-encoded")
+}
