@@ -52,7 +52,7 @@ pub(crate) struct DevOptions {
 }
 
 const EXAMPLES: &str = "\
-Serves the current folder unless --git, --files or --exec is given.
+Serves the current folder unless --git, --files, --mirror or --exec is given.
 
 Examples:
   datad-gossip dev
@@ -66,7 +66,7 @@ Ctrl-C stops all of them.";
 /// Runs the cluster until it is stopped or all nodes have exited.
 pub(crate) async fn run(mut options: DevOptions, log: &LogOptions) -> Result<(), Failure> {
     let given = [&options.provider.git, &options.provider.files, &options.provider.exec];
-    if given.into_iter().all(Option::is_none) {
+    if given.into_iter().all(Option::is_none) && options.provider.web.mirror.is_none() {
         options.provider.files = Some(".".to_owned());
     }
     let origin = options.provider.origin()?;

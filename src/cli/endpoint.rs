@@ -153,6 +153,11 @@ impl Endpoint {
         self.send(Method::GET, path, query, Some(RESPONSE_TIMEOUT)).await?.json().await
     }
 
+    /// Returns the address at which the node is reached, without a final slash.
+    pub(super) async fn url(&self) -> String {
+        self.at(&running::all()).await.text()
+    }
+
     /// Opens the event stream at `/-/{path}`.
     pub(super) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Response> {
         self.send(Method::GET, path, query, None).await?.successful().await

@@ -34,6 +34,9 @@ fn text(origin: &Origin, url: &str, program: &str) -> String {
             (format!("curl -i {url}/{}", utf8_percent_encode(&path, IN_PATH)), key)
         }
         Origin::Both { git, .. } => return text(git, url, program),
+        Origin::Mirrors { mirrors, .. } => {
+            (format!("{} setup --at {url}", shell_quote(program)), format!("{}/PACKAGE", mirrors[0].name))
+        }
         Origin::Exec { .. } => (format!("curl -i {url}/KEY"), "KEY".to_owned()),
     };
     let at = if url == AT { String::new() } else { format!(" --at {url}") };

@@ -10,6 +10,7 @@
 //! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
 //! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | the admin API client, and output formatting |
 //! | `status`, `top`, `events`, `wait`, `members`, `keys`, `locate`, `update`, `intents`, `plan`, `drain` | admin commands |
+//! | `mirror_options`, `client_setup` | package mirrors, and the configuration of their clients |
 //! | `record` | records a workload for the simulator |
 //! | `doctor` | diagnostics |
 //! | `manual` | shell completions and man pages |
@@ -22,6 +23,7 @@ mod ask;
 mod auth;
 mod block_options;
 mod child;
+mod client_setup;
 mod clusters;
 mod dev;
 mod doctor;
@@ -46,6 +48,7 @@ mod manual;
 mod members;
 #[cfg(feature = "etcd")]
 mod migrate;
+mod mirror_options;
 mod output;
 mod plan;
 mod progress;
@@ -123,6 +126,8 @@ enum Command {
     },
     /// Generates an access token for a client
     Token(auth::Token),
+    /// Prints the configuration that points git and package managers at the cluster
+    Setup(client_setup::Setup),
     /// Shows a summary of the cluster's state
     Status(ask::Ask),
     /// Shows a live view of the cluster
@@ -285,6 +290,7 @@ fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
             Command::Pin(pin) => intents::pin(&pin).await,
             Command::Unpin(unpin) => intents::unpin(&unpin).await,
             Command::Forget(forget) => intents::forget(&forget).await,
+            Command::Setup(setup) => client_setup::setup(&setup).await,
             Command::Pins(ask) => intents::pins(&ask).await,
             Command::Export(export) => intents::export(&export).await,
             Command::Import(import) => intents::import(&import).await,

@@ -8,24 +8,31 @@ use std::{
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use datad_gossip::{
+    api,
     key::Key,
     provider::Provider,
     providers::{
         AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials,
         files::{BlockConfig, Symlinks},
         git::PushPolicy,
+        mirror::{CacheRule, Mirror},
     },
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    block_options::BlockOptions, failure::Failure, git_options::MirrorOptions, limits, secret,
+    block_options::BlockOptions,
+    failure::Failure,
+    git_options::MirrorOptions,
+    limits,
+    mirror_options::{HttpOptions, HttpPolicy, MirrorSpec},
+    secret,
     store_options::StoreOptions,
 };
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
-#[command(next_help_heading = "Data (--git, --files, both, or --exec)")]
+#[command(next_help_heading = "Data (--git, --files, --mirror or --exec)")]
 pub(crate) struct ProviderOptions {
     /// Mirror git repositories from this URL template, such as `https://github.com/{key}.git`,
     /// `ssh://git@host/{key}.git` or `https://{key}.git` (keys begin with the host)
@@ -37,6 +44,9 @@ pub(crate) struct ProviderOptions {
     /// With --git and --files: keys below these folders are files, all others are repositories
     #[arg(long, env = "DATAD_FILES_PREFIX", value_name = "FOLDER", num_args = 1.., value_delimiter = ',')]
     pub(crate) files_prefix: Option<Vec<String>>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) web: HttpOptions,
     /// Fetch and store keys with an external program, run as `PROGRAM has|keys|update|remove|describe KEY`; see
     /// docs/exec.md
     #[arg(long, env = "DATAD_EXEC", value_name = "PROGRAM", conflicts_with_all = ["git", "files"])]
@@ -81,8 +91,8 @@ pub(crate) struct ProviderOptions {
     /// system's configuration]
     #[arg(long, env = "DATAD_GIT_SSH_CONFIG", value_name = "FILE")]
     pub(crate) git_ssh_config: Option<PathBuf>,
-    /// File with credentials for origins, readable only by its owner: a netrc file, or lines of `HOST USER PASSWORD`
-    /// and, for git, `HOST helper COMMAND` or `HOST app ID KEY_FILE`. The variable may contain the lines instead of a
+    /// File with credentials for origins, readable only by its owner: a netrc file, or lines of `HOST USER PASSWORD`,
+    /// `HOST bearer TOKEN` and, for git, `HOST helper COMMAND` or `HOST app ID KEY_FILE`. The variable may contain the lines instead of a
     /// path
     #[arg(long, env = "DATAD_ORIGIN_CREDENTIALS", value_name = "FILE", hide_env_values = true)]
     pub(crate) origin_credentials: Option<String>,
@@ -139,11 +149,48 @@ pub(crate) enum Origin {
         files: Box<Origin>,
         folders: Vec<String>,
     },
+    /// Mirrors below their names, and the source of all other keys.
+    Mirrors {
+        mirrors: Vec<MirrorSpec>,
+        others: Option<Box<Origin>>,
+    },
     Exec {
         program: String,
         data_url: Option<String>,
         key_depth: Option<usize>,
     },
+}
+
+impl Origin {
+    /// Returns the single sources outside all mirrors.
+    pub(crate) fn sources(&self) -> Vec<&Self> {
+        match self {
+            Self::Both { git, files, .. } => vec![git, files],
+            Self::Mirrors { others, .. } => others.iter().flat_map(|others| others.sources()).collect(),
+            one => vec![one],
+        }
+    }
+
+    pub(crate) fn mirrors(&self) -> &[MirrorSpec] {
+        if let Self::Mirrors { mirrors, .. } = self { mirrors } else { &[] }
+    }
+
+    /// Lists what `setup` can point clients at.
+    pub(crate) fn listing(&self) -> Vec<api::Mirror> {
+        let git = self.sources().into_iter().find_map(|source| {
+            let Self::Git { template, others, .. } = source else { return None };
+            let templates = others.iter().cloned().chain([(String::new(), template.clone())]);
+            let mut git = api::Mirror::new("", "git");
+            git.replaces.extend(templates.filter_map(|(prefix, template)| {
+                let start = without_user(&template).split_once("{key}")?.0.to_owned();
+                (start.contains(':') && !start.starts_with("file:")).then_some((start, prefix))
+            }));
+            Some(git)
+        });
+        git.into_iter()
+            .chain(self.mirrors().iter().map(|spec| api::Mirror::new(&spec.name, spec.kind.as_str())))
+            .collect()
+    }
 }
 
 /// The credentials and policies for access to origins.
@@ -156,6 +203,7 @@ pub(crate) struct Upstream {
     push: PushPolicy,
     blocks: BlockConfig,
     store: StoreOptions,
+    web: HttpPolicy,
     mirrors: MirrorOptions,
     /// `None`: depends on the allow list.
     symlinks: Option<Symlinks>,
@@ -167,6 +215,20 @@ impl Upstream {
         Self { symlinks: self.symlinks.or(has_rights.then_some(Symlinks::WithinFolder)), ..self }
     }
 
+    fn files_config(&self, source: &str, data: PathBuf, allow: AllowList) -> FilesConfig {
+        let (credentials, private_origins) = (self.credentials.clone(), self.private);
+        FilesConfig { credentials, private_origins, allow, ..FilesConfig::new(source, data) }
+    }
+
+    /// Applies the settings that all caches of files share.
+    fn tune(&self, files: Files) -> Files {
+        let files = self.store.apply(files.with_blocks(self.blocks));
+        match self.symlinks {
+            Some(symlinks) => files.with_symlinks(symlinks),
+            None => files,
+        }
+    }
+
     /// Replaces the credentials of the running provider with those of `other`.
     pub(crate) fn take_credentials(&self, other: &Self) {
         self.credentials.replace(&other.credentials);
@@ -176,9 +238,29 @@ impl Upstream {
 impl ProviderOptions {
     /// Validates the combination of options.
     pub(crate) fn origin(&self) -> Result<Origin, Failure> {
+        let folders = self.folders(None)?.into_iter().map(|folder| ("--files-prefix", folder));
+        let prefixes = self.other_origins()?.into_iter().map(|(prefix, _)| ("--git-origin", prefix));
+        let mirrors = self.web.mirrors(&Vec::from_iter(folders.chain(prefixes))).map_err(Failure::Usage)?;
+        self.web.policy().map_err(Failure::Usage)?;
+        match self.main_origin()? {
+            others if !mirrors.is_empty() => Ok(Origin::Mirrors { mirrors, others: others.map(Box::new) }),
+            _ if self.web.cache_rule.is_some() && self.files.is_none() => {
+                Err(Failure::Usage("--cache-rule requires --files or --mirror".into()))
+            }
+            Some(origin) => Ok(origin),
+            None => Err(Failure::Usage(
+                "choose the data: --git 'https://{key}.git', --files with a directory or URL, --mirror KIND=URL, or \
+                 --exec with a program"
+                    .into(),
+            )),
+        }
+    }
+
+    /// Returns the source of the keys outside all mirrors.
+    fn main_origin(&self) -> Result<Option<Origin>, Failure> {
         let invalid = |text: &str| Err(Failure::Usage(text.into()));
         let key_depth = self.key_depth.map(usize::from);
-        match (&self.git, &self.files, &self.exec) {
+        let origin = match (&self.git, &self.files, &self.exec) {
             (Some(template), Some(source), None) if self.files_prefix.is_some() => {
                 let folders = self.folders(key_depth)?;
                 Ok(Origin::Both { git: self.git(template)?.into(), files: self.files(source).into(), folders })
@@ -187,7 +269,7 @@ impl ProviderOptions {
             (None, _, None) if self.data_url.is_some() => invalid("--data-url requires --exec"),
             (None, ..) if self.git_origin.is_some() => invalid("--git-origin requires --git"),
             (_, None, _) if self.files_hidden.is_some() => invalid("--files-hidden requires --files"),
-            (Some(_), None, None) if self.key_depth.is_some() => {
+            (_, None, None) if self.key_depth.is_some() => {
                 invalid("--key-depth requires --files or --exec; with --git each repository is a key")
             }
             (Some(template), None, None) => self.git(template),
@@ -195,14 +277,13 @@ impl ProviderOptions {
             (None, None, Some(program)) => {
                 Ok(Origin::Exec { program: program.clone(), data_url: self.data_url.clone(), key_depth })
             }
-            (None, None, None) => invalid(
-                "choose the data: --git 'https://{key}.git', --files with a directory or URL, or --exec with a program",
-            ),
+            (None, None, None) => return Ok(None),
             (Some(_), Some(_), None) => {
                 invalid("--git and --files together need --files-prefix: the folders with files")
             }
             _ => invalid("--exec cannot be used together with --git or --files"),
-        }
+        };
+        origin.map(Some)
     }
 
     fn git(&self, template: &str) -> Result<Origin, Failure> {
@@ -253,6 +334,7 @@ impl ProviderOptions {
             push,
             blocks: self.blocks.config()?,
             store: self.store,
+            web: self.web.policy().map_err(Failure::Usage)?,
             mirrors: self.mirrors.clone(),
             symlinks,
         })
@@ -276,7 +358,11 @@ impl ProviderOptions {
 
     /// Returns whether any option contains a password.
     pub(crate) fn hold_secret(&self) -> bool {
-        [&self.git, &self.files].into_iter().flatten().chain(self.git_origin.iter().flatten()).any(|url| has_user(url))
+        [&self.git, &self.files]
+            .into_iter()
+            .flatten()
+            .chain(self.git_origin.iter().chain(&self.web.mirror).flatten())
+            .any(|url| has_user(url))
             || self.origin_credentials.as_deref().is_some_and(are_credentials)
     }
 
@@ -285,7 +371,9 @@ impl ProviderOptions {
         let bare = |text: &Option<String>| text.as_deref().map(without_user);
         let origin_credentials = self.origin_credentials.clone().filter(|text| !are_credentials(text));
         let git_origin = self.git_origin.as_ref().map(|all| all.iter().map(|text| without_user(text)).collect());
-        Self { git: bare(&self.git), files: bare(&self.files), git_origin, origin_credentials, ..self.clone() }
+        let mirror = self.web.mirror.as_ref().map(|all| all.iter().map(|text| without_user(text)).collect());
+        let web = HttpOptions { mirror, ..self.web.clone() };
+        Self { git: bare(&self.git), web, files: bare(&self.files), git_origin, origin_credentials, ..self.clone() }
     }
 
     /// Converts the options to variables for a child process. Arguments would expose passwords to other users.
@@ -345,16 +433,21 @@ pub(crate) fn open(
             Ok(Arc::new(git.context("cannot serve git repositories")?.with_push(upstream.push)))
         }
         Origin::Files { source, key_depth, hidden } => {
-            let mut config = FilesConfig::new(source, data.join("files"));
-            (config.hidden, config.credentials) = (hidden, upstream.credentials);
-            config.private_origins = upstream.private;
-            (config.allow, config.key_depth, config.except) = (allow, key_depth, except);
-            let files = Files::open(config).context("cannot serve files")?.with_blocks(upstream.blocks);
-            let files = upstream.store.apply(files);
-            Ok(Arc::new(match upstream.symlinks {
-                Some(symlinks) => files.with_symlinks(symlinks),
-                None => files,
-            }))
+            let config =
+                FilesConfig { hidden, key_depth, except, ..upstream.files_config(&source, data.join("files"), allow) };
+            open_files(config, &upstream).context("cannot serve files")
+        }
+        Origin::Mirrors { mirrors, others } => {
+            let open_mirror = |spec: &MirrorSpec| {
+                // Another kind would misread the stored metadata.
+                let folder = data.join("mirrors").join(format!("{}.{}", spec.name, spec.kind));
+                let config = upstream.web.config(Some(spec), upstream.files_config(&spec.url, folder, allow.clone()));
+                let mirror = Mirror::open(config).with_context(|| format!("cannot open the mirror {}", spec.name))?;
+                Ok(mirror.with_storage(|files| upstream.tune(files)))
+            };
+            let mirrors = mirrors.iter().map(open_mirror).collect::<anyhow::Result<_>>()?;
+            let others = others.map(|others| open(*others, allow, upstream, data, except)).transpose()?;
+            Ok(Arc::new(Mirror::mount(mirrors, others)))
         }
         Origin::Both { git, files, folders } => {
             let git = open(*git, allow.clone(), upstream.clone(), data, except.clone())?;
@@ -369,6 +462,15 @@ pub(crate) fn open(
             Ok(Arc::new(Exec::open(config).context("cannot use the program")?))
         }
     }
+}
+
+fn open_files(config: FilesConfig, upstream: &Upstream) -> anyhow::Result<Arc<dyn Provider>> {
+    if config.key_depth.is_none() && Files::is_web_source(&config.source) {
+        let mirror = Mirror::open(upstream.web.config(None, config))?;
+        return Ok(Arc::new(mirror.with_storage(|files| upstream.tune(files))));
+    }
+    let rules = upstream.web.rules.clone();
+    Ok(Arc::new(upstream.tune(Files::open(config)?).with_freshness(move |file| CacheRule::freshness(&rules, file))))
 }
 
 /// Returns a path to this executable that survives an upgrade of its file.
@@ -432,6 +534,8 @@ mod tests {
             )
             .unwrap(),
             store: toml::from_str("files_memory_bytes = 1\nfiles_commit_wait = '1s'").unwrap(),
+            web: toml::from_str("mirror.npm.url = 'http://a'\ncache_rule = ['* immutable']\npublic_url = 'http://b'")
+                .unwrap(),
             origin_ca: Some("ca.pem".into()),
             private_origins: Some(true),
             origin_credentials: Some("host user password".into()),

@@ -295,7 +295,7 @@ fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>) -> GatewayBuil
     if let Some(settings) = plan.origin_rights {
         gateway = gateway.origin_rights(settings);
     }
-    gateway
+    gateway.mirrors(plan.origin.listing())
 }
 
 /// Announces readiness, then waits for a stop signal or a node failure.

@@ -46,12 +46,14 @@ pub(super) async fn look(plan: &Plan) -> Vec<Finding> {
         let wrong = format!("the kernel limits socket buffers to {bytes} bytes, which causes packet loss");
         found.push(Finding::new(wrong, "set net.core.rmem_max and net.core.wmem_max to 4194304"));
     }
-    if matches!(plan.origin, Origin::Git { .. } | Origin::Both { .. }) {
-        found.extend(git().await);
+    for source in plan.origin.sources() {
+        if matches!(source, Origin::Git { .. }) {
+            found.extend(git().await);
+        }
+        found.extend(origin(source).await);
     }
-    match &plan.origin {
-        Origin::Both { git, files, .. } => found.extend(origin(git).await.into_iter().chain(origin(files).await)),
-        one => found.extend(origin(one).await),
+    for mirror in plan.origin.mirrors() {
+        found.extend(reach(&format!("the origin of {}", mirror.name), &mirror.url).await);
     }
     found
 }

@@ -180,13 +180,18 @@ impl Settings {
             node.entry("updaters").or_insert(DOWNLOAD_UPDATERS.into());
         }
         let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
+        settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();
             settings.node.refresh.insert(String::new(), policy);
-            // Files are not validated at request time, so idle ones have to be polled too.
+            // Files may not be validated at request time, so idle ones have to be polled too.
             policy.idle = None;
             let folders = settings.own.provider.files_prefix.iter().flatten();
             settings.node.refresh.extend(folders.map(|folder| (format!("{}/", folder.trim_matches('/')), policy)));
+            // Mirrors are not polled. Invalid ones are reported later.
+            for mirror in settings.own.provider.web.mirrors(&[]).unwrap_or_default() {
+                settings.node.refresh.insert(format!("{}/", mirror.name), RefreshPolicy::every(Duration::ZERO));
+            }
         }
         Ok(settings)
     }

@@ -45,6 +45,16 @@ pub(super) fn kind(option: &Arg) -> Value {
         |parsers: &[ValueParser]| parsers.iter().any(|parser| parser.type_id() == option.get_value_parser().type_id());
     match option.get_id().as_str() {
         "prefix_replicas" => table(json!({ "type": "integer" })),
+        "mirror" => json!({
+            "type": ["object", "array"],
+            "items": { "type": "string" },
+            "additionalProperties": {
+                "type": "object",
+                "additionalProperties": false,
+                "required": ["url"],
+                "properties": { "kind": { "type": "string" }, "url": { "type": "string" }, "max_age": { "type": "string" } },
+            },
+        }),
         "refresh" => table(json!({
             "type": "object",
             "additionalProperties": false,
