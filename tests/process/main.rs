@@ -27,6 +27,7 @@
 //! | `lifeline` | the programs of a node end with it |
 //! | `input` | hostile requests |
 //! | `redirects` | which redirects are followed, and with which credentials |
+//! | `packages` | web origins and package mirrors, with real clients |
 //! | `page` | the page of a node, and hostile files, in a real browser |
 //! | `monitoring` | metrics and the dashboard with a real Prometheus |
 //! | `networks` | packets that get lost between machines |
@@ -82,6 +83,7 @@ mod monitoring;
 mod networks;
 mod origin_state;
 mod origins;
+mod packages;
 mod page;
 mod patience;
 mod private;

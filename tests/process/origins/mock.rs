@@ -11,31 +11,31 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::harness::{Upstream, send};
 
-pub(super) struct Mock {
-    pub(super) url: String,
+pub(crate) struct Mock {
+    pub(crate) url: String,
     requests: Arc<Mutex<Vec<Received>>>,
     _server: AbortOnDropHandle<()>,
 }
 
 #[derive(Clone)]
-pub(super) struct Received {
-    pub(super) head: Parts,
-    pub(super) body: Bytes,
+pub(crate) struct Received {
+    pub(crate) head: Parts,
+    pub(crate) body: Bytes,
 }
 
 impl Received {
-    pub(super) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         self.head.uri.path()
     }
 
-    pub(super) fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         self.head.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 }
 
 impl Mock {
     /// Starts the server. Requests for which `script` returns `None` go to `fallback`, or get 404.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         fallback: Option<&Upstream>,
         script: impl Fn(&Received) -> Option<Response> + Send + Sync + 'static,
     ) -> Self {
@@ -52,18 +52,18 @@ impl Mock {
         Self { url, requests, _server: AbortOnDropHandle::new(tokio::spawn(serve(listener, router))) }
     }
 
-    pub(super) fn git_template(&self) -> String {
+    pub(crate) fn git_template(&self) -> String {
         format!("{}/git/{{key}}.git", self.url)
     }
 
-    pub(super) fn count(&self, filter: impl Fn(&Received) -> bool) -> usize {
+    pub(crate) fn count(&self, filter: impl Fn(&Received) -> bool) -> usize {
         self.requests.lock().unwrap().iter().filter(|request| filter(request)).count()
     }
 }
 
 type Script = dyn Fn(&Received) -> Option<Response> + Send + Sync;
 
-pub(super) fn response(status: u16, headers: &[(&str, &str)], body: impl Into<Body>) -> Response {
+pub(crate) fn response(status: u16, headers: &[(&str, &str)], body: impl Into<Body>) -> Response {
     let builder =
         headers.iter().fold(Response::builder().status(status), |builder, (name, value)| builder.header(*name, *value));
     builder.body(body.into()).unwrap()

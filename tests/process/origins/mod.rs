@@ -2,7 +2,7 @@
 
 mod directory;
 mod lfs;
-mod mock;
+pub(crate) mod mock;
 mod push;
 mod s3;
 mod templates;

@@ -1,0 +1,31 @@
+publish() {
+  mkdir -p demo/DEBIAN "$ROOT"/{pool,dists/stable/main/binary-amd64}
+  printf 'Package: demo\nVersion: %s+a~b\nArchitecture: all\nMaintainer: tests\nDescription: demo\n' "$1" >demo/DEBIAN/control
+  echo "$1" >demo/version
+  dpkg-deb --build demo "$ROOT/pool"
+  cd "$ROOT"
+  apt-ftparchive packages pool | tee dists/stable/main/binary-amd64/Packages | gzip >dists/stable/main/binary-amd64/Packages.gz
+  export GNUPGHOME=$ROOT/gnupg
+  trap 'gpgconf --kill gpg-agent' EXIT
+  if [ ! -e key.gpg ]; then
+    mkdir -m 700 gnupg
+    gpg --batch --passphrase '' --quick-generate-key tests ed25519
+    gpg --export >key.gpg
+  fi
+  apt-ftparchive -o APT::FTPArchive::Release::Suite=stable release dists/stable | gpg --clearsign >InRelease
+  # nginx derives its ETag from the size and the second of the last change.
+  touch --date "@$((1700000000 + ${1//./}))" InRelease
+  mv InRelease dists/stable
+}
+
+with_apt() {
+  mkdir -p etc/apt/{apt.conf.d,preferences.d} var/lib/apt/lists/partial var/cache/apt/archives/partial
+  touch status
+  echo "Dir \"$PWD\"; Dir::State::status \"$PWD/status\"; APT::Architecture amd64; APT::Sandbox::User \"$(id -un)\";" >apt.conf
+  echo "deb [signed-by=$ROOT/key.gpg] http://$NODE/apt stable main" >etc/apt/sources.list
+  echo "machine http://$NODE/apt login ci password $TOKEN" >etc/apt/auth.conf
+  export APT_CONFIG=$PWD/apt.conf
+  apt-get update --error-on=any
+  apt-get install --yes --download-only demo
+  dpkg-deb --fsys-tarfile var/cache/apt/archives/*.deb | tar xO ./version
+}

@@ -1,0 +1,23 @@
+publish() {
+  mkdir -p "demo-$1/src" "$ROOT/de/mo"
+  printf '[package]\nname = "demo"\nversion = "%s"\n' "$1" >"demo-$1/Cargo.toml"
+  echo "$1" >"demo-$1/src/lib.rs"
+  tar czf "$ROOT/demo-$1.crate" "demo-$1"
+  echo "{\"dl\":\"$ORIGIN/{crate}-{version}.crate\",\"api\":\"$ORIGIN\"}" >"$ROOT/config.json"
+  printf '{"name":"demo","vers":"%s","deps":[],"features":{},"cksum":"%s"}\n' "$1" "$(sha256 "$ROOT/demo-$1.crate")" >>"$ROOT/de/mo/demo"
+}
+
+with_cargo() {
+  mkdir src .cargo
+  touch src/lib.rs
+  printf '[package]\nname = "app"\nedition = "2021"\n[dependencies]\ndemo = "1"\n' >Cargo.toml
+  cat >.cargo/config.toml <<END
+[source.crates-io]
+replace-with = "datad"
+[registries.datad]
+index = "sparse+http://$NODE/cargo/"
+credential-provider = "cargo:token"
+END
+  PATH=$(dirname "$CARGO"):$PATH CARGO_REGISTRIES_DATAD_TOKEN=$TOKEN cargo fetch
+  cat .cargo/registry/src/*/demo-*/src/lib.rs
+}

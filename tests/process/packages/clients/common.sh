@@ -1,0 +1,22 @@
+# What the scripts of all kinds share; see ../installs.rs.
+set -o pipefail
+PATH=$PATH:/usr/sbin
+mkdir -p "$ROOT"
+
+sha256() { sha256sum "$1" | cut -d' ' -f1; }
+
+# Further directives for the server.
+nginx_rules=
+
+serve() {
+  cat >nginx.conf <<END
+daemon off; master_process off; pid nginx.pid;
+events {}
+http {
+  access_log off; log_not_found off;
+  $(printf '%s_temp_path temp; ' client_body proxy fastcgi uwsgi scgi)
+  server { listen 127.0.0.1:$PORT; root $ROOT; $nginx_rules }
+}
+END
+  exec nginx -e stderr -p "$PWD" -c nginx.conf
+}

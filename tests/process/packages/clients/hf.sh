@@ -1,0 +1,28 @@
+serve() { exec python3 "$SCRIPTS/hub.py"; }
+
+publish() {
+  local commit
+  commit=$(sha1sum <<<"$1" | cut -c-40)
+  mkdir "$ROOT/$commit"
+  echo "$1" >"$ROOT/$commit/version"
+  head -c 3M /dev/urandom >"$ROOT/$commit/model.bin"
+  ln -sfn "$commit" "$ROOT/main"
+}
+
+with_huggingface_hub() {
+  HF_ENDPOINT=http://$NODE/hf HF_TOKEN=$TOKEN HF_HUB_DISABLE_TELEMETRY=1 python3 - <<'END'
+import os, pathlib
+import huggingface_hub as hub
+
+files = list(hub.list_repo_tree("team/demo"))
+assert [(file.path, file.xet_hash) for file in files] == [("model.bin", None), ("version", None)], files
+snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
+version = pathlib.Path(hub.hf_hub_download("team/demo", "version", cache_dir="single")).read_text().strip()
+assert (snapshot / "model.bin").read_bytes() == pathlib.Path(os.environ["ROOT"], snapshot.name, "model.bin").read_bytes()
+hub.hf_hub_download("team/demo", "model.bin", cache_dir="single")
+# Only the origin can confirm an absence, and it is down for the last install.
+if version == "1.0.0":
+    assert not hub.file_exists("team/demo", "optional.json")
+print(version)
+END
+}

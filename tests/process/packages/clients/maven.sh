@@ -1,0 +1,39 @@
+# The project has a build extension, which Maven resolves without any plugin.
+coordinates() { echo "<groupId>$1</groupId><artifactId>$2</artifactId><version>$3</version>"; }
+
+publish() {
+  publish_jar test demo "$1"
+  # Maven 3.8 adds this dependency to every extension.
+  publish_jar org.codehaus.plexus plexus-utils 1.1
+}
+
+publish_jar() { # GROUP ARTIFACT VERSION
+  local folder=$ROOT/${1//.//}/$2
+  [ ! -d "$folder/$3" ] || return 0
+  mkdir -p "$folder/$3"
+  echo "$3" >version
+  zip -q "$folder/$3/$2-$3.jar" version
+  echo "<project><modelVersion>4.0.0</modelVersion>$(coordinates "$@")</project>" >"$folder/$3/$2-$3.pom"
+  echo "<version>$3</version>" >>"$folder/versions"
+  echo "<metadata><versioning><release>$3</release><versions>$(cat "$folder/versions")</versions></versioning></metadata>" \
+    >"$folder/maven-metadata.xml"
+  for file in "$folder/$3"/* "$folder/maven-metadata.xml"; do sha1sum <"$file" | cut -c-40 >"$file.sha1"; done
+}
+
+with_mvn() {
+  cat >settings.xml <<END
+<settings>
+  <localRepository>$PWD/repository</localRepository>
+  <mirrors><mirror><id>maven</id><mirrorOf>*</mirrorOf><url>http://$NODE/maven</url></mirror></mirrors>
+  <servers><server><id>maven</id><username>ci</username><password>$TOKEN</password></server></servers>
+</settings>
+END
+  cat >pom.xml <<END
+<project>
+  <modelVersion>4.0.0</modelVersion>$(coordinates test app 1)
+  <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
+</project>
+END
+  MAVEN_OPTS=-XX:TieredStopAtLevel=1 mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
+  unzip -p repository/test/demo/*/*.jar version
+}

@@ -1,0 +1,36 @@
+serve() {
+  cat >registry.yaml <<END
+version: 0.1
+log: { level: error, accesslog: { disabled: true } }
+storage: { filesystem: { rootdirectory: $ROOT } }
+http: { addr: "127.0.0.1:$PORT" }
+END
+  exec docker-registry serve registry.yaml
+}
+
+publish() {
+  echo "$1" >version
+  head -c 2M /dev/urandom >filler
+  tar czf layer.tgz version filler
+  skopeo --insecure-policy copy --dest-tls-verify=false tarball:layer.tgz "docker://127.0.0.1:$PORT/team/demo:latest"
+}
+
+print_version() { tar xzOf "$(find "$1" -type f -size +1M)" version; }
+
+with_skopeo() {
+  skopeo login --authfile auth.json --tls-verify=false --username ci --password "$TOKEN" "$NODE"
+  skopeo --insecure-policy copy --authfile auth.json --src-tls-verify=false "docker://$NODE/team/demo:latest" dir:image
+  print_version image
+}
+
+# Runs a daemon of its own, which needs root.
+with_containerd() {
+  mkdir -p hosts/registry.invalid
+  echo "server = \"http://$NODE/oci\"" >hosts/registry.invalid/hosts.toml
+  printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >config.toml
+  containerd --config config.toml --root "$PWD/root" --state "$PWD/state" --address "$PWD/socket" >log 2>&1 &
+  trap 'kill $!; wait' EXIT
+  until [ -S socket ]; do kill -0 $!; sleep 0.1; done
+  ctr --address "$PWD/socket" content fetch --hosts-dir hosts --user "ci:$TOKEN" registry.invalid/team/demo:latest
+  print_version root/io.containerd.content.v1.content
+}

@@ -1,0 +1,26 @@
+nginx_rules='types { application/vnd.pypi.simple.v1+json json; } index index.json;'
+
+serve_pypiserver() { exec pypi-server run --host 127.0.0.1 --port "$PORT" --disable-fallback "$ROOT"; }
+
+publish() {
+  local info=demo-$1+cpu.dist-info wheel=demo-$1+cpu-py3-none-any.whl
+  mkdir -p "$info" "$ROOT/simple/demo"
+  echo "$1" >demo.txt
+  printf 'Metadata-Version: 2.1\nName: demo\nVersion: %s+cpu\n' "$1" | tee "$ROOT/$wheel.metadata" >"$info/METADATA"
+  printf 'Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n' >"$info/WHEEL"
+  printf '%s,,\n' demo.txt "$info"/{METADATA,WHEEL,RECORD} >"$info/RECORD"
+  python3 -m zipfile -c "$ROOT/$wheel" demo.txt "$info"
+  printf '{"filename":"%s","url":"%s","hashes":{"sha256":"%s"},"core-metadata":{"sha256":"%s"}}\n' \
+    "$wheel" "$ORIGIN/$wheel" "$(sha256 "$ROOT/$wheel")" "$(sha256 "$info/METADATA")" >>"$ROOT/files"
+  printf '{"meta":{"api-version":"1.0"},"name":"demo","files":[%s]}' "$(paste -sd, "$ROOT/files")" >"$ROOT/simple/demo/index.json"
+}
+
+with_pip() {
+  PIP_CONFIG_FILE=/dev/null pip3 install --disable-pip-version-check --index-url "http://ci:$TOKEN@$NODE/pypi/simple/" --target site Demo
+  cat site/demo.txt
+}
+
+with_uv() {
+  uv pip install --no-config --no-python-downloads --default-index "http://ci:$TOKEN@$NODE/pypi/simple/" --target site Demo
+  cat site/demo.txt
+}

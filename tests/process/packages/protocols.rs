@@ -1,0 +1,153 @@
+//! What well-behaved clients and origins do not show: wrong content, broken metadata and token services.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{
+    config, get,
+    harness::{Cluster, eventually},
+    mock::{Mock, response},
+    request,
+};
+
+fn sha256(text: &str) -> String {
+    hex::encode(Sha256::digest(text))
+}
+
+#[tokio::test]
+async fn an_artifact_with_a_wrong_digest_is_never_kept() {
+    let origin = Mock::start(None, |request| {
+        let hash = sha256("right");
+        let body = match request.path() {
+            "/simple/a/" => format!("<a href='/a.whl#sha256={hash}' data-core-metadata='sha256={hash}'>"),
+            "/a" => json!({ "versions": { "1": { "dist": { "tarball": "/t", "shasum": hash[..40] } } } }).to_string(),
+            "/config.json" => json!({ "dl": format!("http://{}/dl", request.header("host")) }).to_string(),
+            "/1/a" => json!({ "name": "a", "vers": "1", "cksum": hash }).to_string(),
+            "/dists/a/InRelease" => format!("SHA256:\n {hash} 5 main/Packages\n"),
+            _ => "wrong".to_owned(),
+        };
+        Some(response(200, &[("x-linked-etag", &hash)], body))
+    })
+    .await;
+    let mirrors = ["pypi", "npm", "oci", "hf", "cargo", "apt"].map(|kind| format!("{kind}={}", origin.url)).join(",");
+    let cluster = Cluster::start(1, &config(), &["--mirror", &mirrors]).await;
+    let hash = sha256("right");
+    for path in [
+        format!("/pypi/files/a/{}/a.whl", &hash[..16]),
+        format!("/pypi/files/a/{}/a.whl.metadata", &hash[..16]),
+        "/npm/a/-/a-1.tgz".to_owned(),
+        format!("/v2/a/blobs/sha256:{hash}"),
+        format!("/hf/a/b/resolve/{}/c", &hash[..40]),
+        "/cargo/crates/a/1/download".to_owned(),
+        format!("/apt/dists/a/main/by-hash/SHA256/{hash}"),
+        "/apt/dists/a/main/Packages".to_owned(),
+    ] {
+        let refused = get(cluster.nodes[0].http, &path).await;
+        assert!(refused.status == 502 && refused.text().contains("does not match its digest"), "{path}: {refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn npm_metadata_names_each_clients_host_and_survives_a_broken_origin() {
+    let (is_broken, other) = (Arc::new(AtomicBool::new(false)), Mock::start(None, |_| None).await);
+    let (broken, elsewhere) = (is_broken.clone(), format!("{}/t", other.url));
+    let origin = Mock::start(None, move |request| {
+        let versions =
+            json!({ "1": { "dist": { "tarball": "/t?signed" } }, "2": { "dist": { "tarball": elsewhere } } });
+        Some(match request.path() {
+            _ if request.header("authorization") != "Bearer secret" => response(401, &[], ""),
+            _ if broken.load(SeqCst) => response(200, &[], "{\"versions\":"),
+            "/@s%2Fa" => response(200, &[("etag", "\"1\"")], json!({ "versions": versions }).to_string()),
+            _ => response(200, &[], request.head.uri.to_string()),
+        })
+    })
+    .await;
+    let settings = format!("{}[mirror.js]\nkind = 'npm'\nurl = '{}'\nmax_age = '0s'", config(), origin.url);
+    let credentials = "127.0.0.1 bearer secret";
+    let cluster =
+        Cluster::start_with(1, &settings, &[], |node| node.with_variable("DATAD_ORIGIN_CREDENTIALS", credentials))
+            .await;
+    let port = cluster.nodes[0].http;
+    assert_eq!(get(port, "/js/@s/a/-/a-1.tgz").await.text(), "/t?signed");
+    for (path, status) in [("/js/@s/a/-/a-2.tgz", 502), ("/js/@s/a/-/a-3.tgz", 404), ("/js/-/whoami", 404)] {
+        assert_eq!(get(port, path).await.status, status, "{path}");
+    }
+    assert_eq!(other.count(|_| true), 0);
+    for (host, path) in [("localhost:1", "/js/@s%2fa"), ("127.0.0.1:22222", "/js/%40s/a")] {
+        let found = request(port, "GET", path, &[("host", host)]).await;
+        let document: Value = serde_json::from_slice(&found.body).unwrap();
+        assert_eq!(document["versions"]["1"]["dist"]["tarball"], format!("http://{host}/js/@s/a/-/a-1.tgz"));
+        assert_eq!(request(port, "GET", path, &[("if-none-match", found.header("etag"))]).await.status, 304);
+        is_broken.store(true, SeqCst);
+    }
+    for (method, path, status, reason) in [
+        ("GET", "/js/b", 502, "malformed JSON"),
+        ("PUT", "/js/b", 405, &*format!("publish to {}", origin.url)),
+        ("POST", "/js/-/npm/v1/security/advisories/bulk", 405, "audit"),
+    ] {
+        let refused = request(port, method, path, &[]).await;
+        assert!(refused.status == status && refused.text().contains(reason), "{refused:?}");
+    }
+    cluster.nodes[0].ask(&["forget", "js/@s/a"]).await.unwrap();
+    eventually("the tarball is gone", || async { get(port, "/js/@s/a/-/a-1.tgz").await.status == 502 }).await;
+}
+
+#[tokio::test]
+async fn a_registry_gets_its_token_and_its_storage_does_not() {
+    let storage = Mock::start(None, |_| Some(response(200, &[], "layer"))).await;
+    let signed = format!("{}/blob?signature", storage.url);
+    let origin = Mock::start(None, move |request| {
+        let challenge = format!("Bearer realm=\"http://{}/token\",service=\"s\"", request.header("host"));
+        Some(match request.path() {
+            "/token" => response(200, &[], json!({ "access_token": request.head.uri.query() }).to_string()),
+            _ if request.header("authorization") != "Bearer service=s&scope=repository%3Aa%2Fb%3Apull" => {
+                response(401, &[("www-authenticate", &challenge)], "")
+            }
+            "/v2/a/b/tags/list" => response(200, &[("link", "</v2/a/b/tags/list?last=x>; rel=\"next\"")], "{}"),
+            path if path.contains("/blobs/") => response(307, &[("location", &signed)], ""),
+            _ => response(200, &[("docker-content-digest", &format!("sha256:{}", sha256("manifest")))], "manifest"),
+        })
+    })
+    .await;
+    let mirrors = format!("one.example:oci={} max-age=0s,two.example:oci={}", origin.url, storage.url);
+    let cluster = Cluster::start(1, &config(), &["--mirror", &mirrors, "--private-origins"]).await;
+    let port = cluster.nodes[0].http;
+    for path in
+        ["/v2/a/b/manifests/v1?ns=one.example", "/v2/one.example/a/b/manifests/v1", "/one.example/v2/a/b/manifests/v1"]
+    {
+        assert_eq!(get(port, path).await.text(), "manifest");
+    }
+    assert_eq!(get(port, &format!("/v2/one.example/a/b/blobs/sha256:{}", sha256("layer"))).await.text(), "layer");
+    let next = format!("<http://127.0.0.1:{port}/v2/one.example/a/b/tags/list?last=x>; rel=\"next\"");
+    assert_eq!(get(port, "/v2/one.example/a/b/tags/list").await.header("link"), next);
+    assert_eq!(get(port, "/v2/a/b/manifests/v1?ns=three.example").await.status, 400);
+    assert_eq!(origin.count(|request| request.path() == "/token"), 1);
+    assert_eq!(origin.count(|request| request.head.method == "GET" && request.path().contains("/manifests/")), 1);
+    assert_eq!(storage.count(|request| !request.header("authorization").is_empty()), 0);
+}
+
+#[tokio::test]
+async fn files_that_describe_each_other_change_together() {
+    let is_new = Arc::new(AtomicBool::new(false));
+    let new = is_new.clone();
+    let origin = Mock::start(None, move |request| {
+        let content = if new.load(SeqCst) { "new" } else { "old" };
+        let release = format!("SHA256:\n {0} 3 a/Packages\n {0} 3 b/Packages\n", sha256(content));
+        Some(response(200, &[], if request.path().ends_with("InRelease") { release } else { content.to_owned() }))
+    })
+    .await;
+    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("apt={0},maven={0}", origin.url)]).await;
+    let text = async |path: &str| get(cluster.nodes[0].http, path).await.text();
+    for _ in 0..2 {
+        assert_eq!([text("/apt/dists/s/a/Packages").await, text("/maven/g/a/maven-metadata.xml").await], ["old"; 2]);
+        is_new.store(true, SeqCst);
+    }
+    assert_eq!(text("/maven/g/a/maven-metadata.xml.sha256").await, sha256("old"));
+    assert_eq!([text("/apt/dists/s/b/Packages").await, text("/apt/dists/s/a/Packages").await], ["new"; 2]);
+    assert!(text("/apt/dists/s/InRelease").await.contains(&sha256("new")));
+}
