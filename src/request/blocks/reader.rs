@@ -9,6 +9,7 @@ use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, info, warn};
 
@@ -18,7 +19,10 @@ use super::{
 };
 use crate::{
     provider::{self, AtLeast, BlockMap, Body, BodyError, Segment},
-    request::fetch_missing::renew,
+    request::{
+        fetch_missing::renew,
+        fetch_on_miss::{Wanted, ensure},
+    },
     route_error::RouteError,
     runtime::Shared,
 };
@@ -162,6 +166,9 @@ fn for_file(mut error: RouteError, map: &BlockMap) -> RouteError {
 /// by all downloads and rate-limited.
 async fn refresh(shared: &Arc<Shared>, outdated: &BlockMap) -> Result<(), RouteError> {
     let (file, part) = (&outdated.version().file, AtLeast::Part(hex::encode(Sha256::digest(outdated.to_string()))));
+    // The map may have come from a fetch that has not been claimed yet.
+    let deadline = Instant::now() + shared.context.config.request_patience;
+    let _ = Box::pin(ensure(shared, &Wanted { deadline, ..Wanted::for_request(file, 0) })).await;
     let holders = shared.lookup.holders_by_preference(file);
     Box::pin(renew(shared, file, &part, holders, shared.context.config.request_patience)).await?;
     shared.lookup.index.count_change(file);

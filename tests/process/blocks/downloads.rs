@@ -11,7 +11,10 @@ use super::{
 #[tokio::test]
 async fn a_cold_file_is_fetched_in_parallel_and_each_block_once() {
     let origin = Origin::start().await;
-    let (cluster, size) = (cluster(3, &origin).await, 11 * MIB + 5);
+    // With a quicker failure detector, a busy node may be taken for dead, and its blocks fetched again.
+    let config = QUICK.replace("\"local\"", "\"wan\"");
+    let cluster = Cluster::start_with(3, &config, &["--files", &origin.url], use_small_blocks).await;
+    let size = 11 * MIB + 5;
     let content = origin.put("model", size);
     origin.stall(0..size);
     let downloads = join_all(cluster.nodes.iter().cycle().take(6).map(|node| assert_serves(node, "model", &content)));

@@ -26,6 +26,8 @@ const MIB: usize = 1 << 20;
 
 /// Uses variables, which earlier releases ignore.
 fn use_small_blocks(node: &mut Serve) {
+    // Stubs are then served before they are durable, as on a slow disk.
+    node.with_variable("DATAD_FILES_COMMIT_WAIT", "0s");
     node.with_variable("DATAD_BLOCK_BYTES", &MIB.to_string());
     node.with_variable("DATAD_BLOCK_THRESHOLD_BYTES", &(4 * MIB).to_string());
 }
