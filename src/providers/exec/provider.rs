@@ -148,8 +148,9 @@ fn sync(durable: &Durable, path: &Path, top: &Path) -> io::Result<()> {
 #[async_trait]
 impl Provider for Exec {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        let whole = Key::from_path(path)?;
-        let Some(depth) = self.key_depth else { return Ok(whole) };
+        let Some(depth) = self.key_depth else { return Key::from_path(path) };
+        // Clients such as hg keep the trailing slash of a repository's URL.
+        let whole = Key::from_path(path.strip_suffix('/').unwrap_or(path))?;
         Key::new(whole.components().take(depth).collect::<Vec<_>>().join("/"))
     }
 

@@ -4,6 +4,7 @@ mod clients;
 mod contents;
 mod forge;
 mod freshness;
+mod mercurial;
 mod origin_errors;
 
 use std::path::Path;
