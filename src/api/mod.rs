@@ -16,6 +16,7 @@
 //! | `mirrors` | `/-/mirrors` |
 //! | `plan` | `/-/plan` |
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
+//! | `repository` | `REPOSITORY/-/tree` and the other routes that read a git repository |
 //! | `problem` | everything that goes wrong (RFC 9457) |
 //!
 //! The `schema` module adds the constraints that `/-/openapi.json` cannot derive.
@@ -26,6 +27,9 @@ mod mirrors;
 mod plan;
 mod problem;
 mod recording;
+#[cfg(any(feature = "gateway", feature = "git"))]
+#[cfg_attr(not(feature = "git"), allow(dead_code, reason = "the gateway only describes these types"))]
+pub(crate) mod repository;
 #[cfg(feature = "gateway")]
 mod schema;
 mod status;

@@ -1,6 +1,6 @@
 //! The options that control how fresh git mirrors are, and what they contain.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, num::NonZeroUsize, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum};
 use datad_gossip::{
@@ -26,6 +26,10 @@ pub(crate) struct MirrorOptions {
     #[arg(long, env = "DATAD_GIT_FETCH_BY_ID", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     git_fetch_by_id: Option<bool>,
+    /// With --git: the number of path components in every repository's key, such as 2 for OWNER/REPO. Enables GitHub's
+    /// URLs OWNER/REPO/raw/... and OWNER/REPO/archive/... Use the same value on all nodes
+    #[arg(long, env = "DATAD_GIT_REPO_DEPTH", value_name = "N")]
+    git_repo_depth: Option<NonZeroUsize>,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +52,9 @@ impl MirrorOptions {
         }
         if self.git_stale == Some(Stale::Refuse) {
             git = git.with_stale_policy(StalePolicy::Refuse);
+        }
+        if let Some(depth) = self.git_repo_depth {
+            git = git.with_repository_depth(depth);
         }
         Ok(git.with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
     }

@@ -530,7 +530,8 @@ mod tests {
             files_symlinks: Some(SymlinkScope::Source),
             git_push: Some(PushMode::Refuse),
             mirrors: toml::from_str(
-                "git_max_age = '1s'\ngit_stale = 'refuse'\ngit_exclude_refs = ['refs/a']\ngit_fetch_by_id = false",
+                "git_max_age = '1s'\ngit_stale = 'refuse'\ngit_exclude_refs = ['refs/a']\ngit_fetch_by_id = false\n\
+                 git_repo_depth = 2",
             )
             .unwrap(),
             store: toml::from_str("files_memory_bytes = 1\nfiles_commit_wait = '1s'").unwrap(),

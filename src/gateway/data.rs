@@ -19,7 +19,7 @@ use super::{
         rules::Right,
     },
     client_limits::Caller,
-    headers,
+    headers, internal_redirect,
     problem::Problem,
     server::slow_senders::IdleTimeoutBody,
     state::State,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Re
             return Problem::overloaded(detail).into_response();
         }
     };
-    match route(state, principal, request).await {
+    match internal_redirect::follow(request, |request| route(state, principal, request)).await {
         Ok(response) => response.map(|body| Body::new(GuardedBody::new(body, permit))),
         Err(problem) => problem.into_response(),
     }

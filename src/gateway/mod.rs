@@ -21,6 +21,7 @@ mod builder;
 mod client_limits;
 mod data;
 mod headers;
+mod internal_redirect;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod problem;

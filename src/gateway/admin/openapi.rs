@@ -12,7 +12,7 @@ use super::{
     queries::{KeysParams, LocateParams},
 };
 use crate::{
-    api,
+    api::{self, repository},
     key::{Key, NodeName},
 };
 
@@ -63,6 +63,43 @@ impl Operation {
         });
         self.parameters().extend(described);
         self
+    }
+
+    fn parameter(mut self, name: &str, schema: Value, description: &str) -> Self {
+        self.parameters().push(json!({ "name": name, "in": "query", "description": description, "schema": schema }));
+        self
+    }
+
+    /// Makes the last parameter required.
+    fn required(mut self) -> Self {
+        self.parameters().last_mut().expect("a parameter was added")["required"] = true.into();
+        self
+    }
+
+    fn string(self, name: &str, description: &str) -> Self {
+        self.parameter(name, json!({ "type": "string" }), description)
+    }
+
+    fn flag(self, name: &str, default: bool, description: &str) -> Self {
+        self.parameter(name, json!({ "type": "boolean", "default": default }), description)
+    }
+
+    fn number(self, name: &str, minimum: u32, description: &str) -> Self {
+        self.parameter(name, json!({ "type": "integer", "minimum": minimum }), description)
+    }
+
+    fn paths(self, description: &str) -> Self {
+        self.parameter("path", json!({ "type": "array", "items": { "type": "string" } }), description)
+    }
+
+    fn limit(self, default: u32) -> Self {
+        let schema = json!({ "type": "integer", "minimum": 1, "maximum": default * 10, "default": default });
+        self.parameter("limit", schema, "The page size; `next` in the response is the URL of the next page")
+    }
+
+    /// Adds the responses of a download with an `ETag` and ranges.
+    fn download(self, media: &str) -> Self {
+        self.response(200, media, Schema::default()).response(206, media, Schema::default()).empty(304)
     }
 
     /// Adds `T` as a possible response body for `status`.
@@ -158,6 +195,73 @@ fn changes(schemas: &mut Schemas) -> Vec<Operation> {
     ]
 }
 
+/// Describes the routes that read the files of a git repository.
+fn contents(s: &mut Schemas) -> Vec<Operation> {
+    let get = |path, summary| Operation::new("get", path, summary);
+    let archive = |path| get(path, "Download a reproducible archive").paths("Include only these files or directories");
+    vec![
+        get("/{repository}/-/raw/{rev}/{path}", "Download a file")
+            .flag("lfs", true, "Return the content of an LFS file instead of its pointer")
+            .download("text/plain")
+            .download("application/octet-stream"),
+        archive("/{repository}/-/archive/{rev}.tar.gz").download("application/gzip"),
+        archive("/{repository}/-/archive/{rev}.zip").download("application/zip"),
+        get("/{repository}/-/tree/{rev}/{path}", "List a directory")
+            .flag("recursive", false, "Include subdirectories")
+            .string("after", "The cursor from `next`")
+            .limit(1_000)
+            .json::<repository::Tree>(s, 200),
+        get("/{repository}/-/grep/{rev}", "Search text files; the response has one JSON record per line")
+            .string("q", "The text to search for")
+            .required()
+            .flag("regex", false, "Treat `q` as a POSIX extended regular expression")
+            .flag("ignore_case", false, "Ignore the case of ASCII letters")
+            .paths("Search only these directories or patterns, such as `*.rs`")
+            .number("context", 0, "Lines before and after each match, at most 20")
+            .number("skip", 0, "Matches to skip")
+            .limit(1_000)
+            .response(200, "application/x-ndjson", s.responses.subschema_for::<repository::GrepRecord>()),
+    ]
+}
+
+/// Describes the routes that read the history of a git repository.
+fn history(s: &mut Schemas) -> Vec<Operation> {
+    let get = |path, summary| Operation::new("get", path, summary);
+    let mut diff = |path, summary| {
+        get(path, summary)
+            .parameter("format", json!({ "enum": ["patch", "json"], "default": "patch" }), "Only JSON is paged")
+            .paths("Compare only these files or directories")
+            .flag("binary", false, "Include binary changes in a patch")
+            .flag("patch", true, "Include each file's patch in JSON")
+            .number("skip", 0, "Files to skip")
+            .limit(1_000)
+            .text("text/plain")
+            .json::<repository::Diff>(s, 200)
+    };
+    vec![
+        diff("/{repository}/-/diff/{base}..{rev}", "Compare two commits"),
+        diff("/{repository}/-/diff/{base}...{rev}", "Compare a commit with the merge base"),
+        get("/{repository}/-/merge-base/{base}..{rev}", "Get the best common ancestor")
+            .json::<repository::MergeBase>(s, 200),
+        get("/{repository}/-/refs", "List branches and tags")
+            .string("after", "The cursor from `next`")
+            .limit(1_000)
+            .json::<repository::Refs>(s, 200),
+        get("/{repository}/-/commit/{rev}", "Get a commit").json::<repository::Commit>(s, 200),
+        get("/{repository}/-/commits/{rev}", "List commits, newest first")
+            .string("base", "Exclude the commits that this revision reaches")
+            .paths("List only commits that change these files or directories")
+            .number("skip", 0, "Commits to skip")
+            .limit(100)
+            .json::<repository::Commits>(s, 200),
+        get("/{repository}/-/blame/{rev}/{path}", "Get the commit that last changed each line")
+            .number("start", 1, "The first line")
+            .number("end", 1, "The last line")
+            .limit(1_000)
+            .json::<repository::Blame>(s, 200),
+    ]
+}
+
 /// Builds the document.
 pub(super) fn document() -> Value {
     let settings = || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = SCHEMAS.into());
@@ -167,9 +271,19 @@ pub(super) fn document() -> Value {
     };
     schemas.responses.subschema_for::<api::Problem>();
     let (key, name) = (schemas.requests.subschema_for::<Key>(), schemas.requests.subschema_for::<NodeName>());
+    let rev = schemars::json_schema!({ "type": "string", "minLength": 1, "description": "A branch, a tag, HEAD or a commit id" });
+    let file =
+        schemars::json_schema!({ "type": "string", "description": "A path in the repository; empty for its root" });
     let mut paths = Map::new();
-    for mut operation in queries(&mut schemas).into_iter().chain(changes(&mut schemas)) {
-        for (part, schema) in [("key", &key), ("name", &name)] {
+    for mut operation in queries(&mut schemas)
+        .into_iter()
+        .chain(changes(&mut schemas))
+        .chain(contents(&mut schemas))
+        .chain(history(&mut schemas))
+    {
+        for (part, schema) in
+            [("key", &key), ("name", &name), ("repository", &key), ("base", &rev), ("rev", &rev), ("path", &file)]
+        {
             if operation.path.contains(&format!("{{{part}}}")) {
                 let parameter = json!({ "name": part, "in": "path", "required": true, "schema": schema });
                 operation.parameters().push(parameter);
@@ -208,7 +322,8 @@ mod tests {
         let document = document();
         let mut routes = routes();
         routes.sort_unstable();
-        let described: Vec<&String> = document["paths"].as_object().unwrap().keys().collect();
+        let described: Vec<&String> =
+            document["paths"].as_object().unwrap().keys().filter(|path| path.starts_with("/-/")).collect();
         assert!(routes.iter().eq(described), "{routes:?}");
     }
 

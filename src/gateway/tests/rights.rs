@@ -95,7 +95,8 @@ async fn every_endpoint_checks_rights() {
     assert_eq!(front.post("/-/update/x/held?wait=true").await.status(), StatusCode::OK);
     let description = json_of(&front.get("/-/openapi.json").await);
     let mut endpoints = 0;
-    for (path, methods) in description["paths"].as_object().unwrap() {
+    for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|(path, _)| path.starts_with("/-/"))
+    {
         for method in methods.as_object().unwrap().keys() {
             let (method, path) = (method.to_uppercase(), path.replace("{key}", "x/held").replace("{name}", "n1"));
             let open = ["/-/healthz", "/-/readyz", "/-/openapi.json"].contains(&path.as_str());

@@ -1,4 +1,4 @@
-//! The maximum age of each request. Only reference listings have one; objects are named by their hash. Pure.
+//! The maximum age of each request. Only those that read references have one; objects are named by their hash. Pure.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,9 +23,10 @@ pub(super) struct FreshnessPolicy {
 
 impl FreshnessPolicy {
     pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
-        if !is_listing(request, body) {
-            return Freshness::Any;
-        }
+        if is_listing(request, body) { self.of_references(key) } else { Freshness::Any }
+    }
+
+    pub(super) fn of_references(&self, key: &Key) -> Freshness {
         // Among the prefixes of one key, the longest sorts last.
         let longest = self.max_ages.iter().rfind(|(prefix, _)| key.as_str().starts_with(*prefix));
         Freshness::MaxAge(longest.map_or(Duration::ZERO, |(_, max_age)| *max_age), self.stale)

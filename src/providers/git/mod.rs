@@ -14,12 +14,14 @@
 //! | `process` | git as a child process |
 //! | `mirror` | cloning, refreshing and maintaining mirrors |
 //! | `serve` | `git http-backend`, the pack cache, bundles and early responses |
+//! | `browse` | files, archives, history and search without a clone |
 //! | `lfs` | Git LFS objects, each under its own key |
 //!
 //! Clones and fetches are supported, including shallow and partial ones. Mirrors are read-only, and the dumb HTTP
 //! protocol is not served.
 
 mod app;
+mod browse;
 mod config;
 mod freshness;
 #[cfg(any(test, fuzzing))]

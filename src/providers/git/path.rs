@@ -25,7 +25,19 @@ pub(crate) fn key_of(path: &str, origins: &Origins) -> Result<Key, KeyError> {
     let whole = Key::from_path(&without_last_slashes(path))?;
     let rooted = format!("/{whole}");
     let (repository, tail) = rooted.split_at(without_tail(&rooted).len());
-    let repository = repository.trim_start_matches('/');
+    let key = key_of_name(repository.trim_start_matches('/'), origins)?;
+    match tail.strip_prefix(OBJECTS).and_then(Pointer::parse) {
+        Some(object) => object.key_in(&key),
+        None => Ok(key),
+    }
+}
+
+/// Returns the key of a percent-encoded path that names only a repository.
+pub(crate) fn key_of_repository(path: &str, origins: &Origins) -> Result<Key, KeyError> {
+    key_of_name(Key::from_path(path.trim_end_matches('/'))?.as_str(), origins)
+}
+
+fn key_of_name(repository: &str, origins: &Origins) -> Result<Key, KeyError> {
     let name = repository.strip_suffix(".git").unwrap_or(repository);
     let key = match name.split_once('/') {
         Some((host, rest)) if origins.host_in_key() => Key::new(format!("{}/{rest}", host.to_ascii_lowercase()))?,
@@ -33,10 +45,7 @@ pub(crate) fn key_of(path: &str, origins: &Origins) -> Result<Key, KeyError> {
     };
     check(&key)?;
     origins.remote(&key)?;
-    match tail.strip_prefix(OBJECTS).and_then(Pointer::parse) {
-        Some(object) => object.key_in(&key),
-        None => Ok(key),
-    }
+    Ok(key)
 }
 
 /// Removes extra slashes after the repository name, which result from a URL such as `org/repo/`.
@@ -139,7 +148,10 @@ pub(crate) fn classify(method: &Method, path: &str, query: Option<&str>) -> GitR
         None if without_tail(path).len() < path.len() => {
             GitRequest::Refused(StatusCode::FORBIDDEN, "git's dumb HTTP protocol is not served here\n")
         }
-        None => GitRequest::Refused(StatusCode::NOT_FOUND, "this is a git repository: use git clone\n"),
+        None => GitRequest::Refused(
+            StatusCode::NOT_FOUND,
+            "this is a git repository: use git clone, or append /-/tree/HEAD\n",
+        ),
     }
 }
 

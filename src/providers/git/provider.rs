@@ -30,7 +30,10 @@ const NO_LFS: &str = "this mirror serves no Git LFS, because it does not reach t
 #[async_trait]
 impl Provider for Git {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        path::key_of(path, &self.origin.origins)
+        match self.browser.split(path) {
+            Some(split) => path::key_of_repository(split.repository, &self.origin.origins),
+            None => path::key_of(path, &self.origin.origins),
+        }
     }
 
     /// Matches the URLs against the templates. Falls back to the path, unless keys include a host.
@@ -65,11 +68,17 @@ impl Provider for Git {
         body: &[u8],
         has_cluster_token: bool,
     ) -> Option<Response<Body>> {
+        if self.browser.split(request.uri.path()).is_some() {
+            return None;
+        }
         Some(Write::parse(key, request, body)?.respond(self.origin.allowed(key), self.push, has_cluster_token))
     }
 
-    /// Refuses everything except smart HTTP fetches and LFS downloads, so that crawlers and pushes create no mirrors.
+    /// Refuses everything except fetches, LFS downloads and valid browsing, so that crawlers and pushes create no mirrors.
     fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
+        if let Some(route) = self.browser.route(request) {
+            return route.err()?.into_response().ok();
+        }
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle => None,
             GitRequest::Batch | GitRequest::Object if self.has_http_origin(&self.read_as(key)) => None,
@@ -127,7 +136,11 @@ impl Provider for Git {
     }
 
     fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
-        self.freshness.of(key, request, body)
+        match self.browser.route(request) {
+            Some(Ok(route)) if !route.is_immutable() => self.freshness.of_references(key),
+            Some(_) => Freshness::Any,
+            None => self.freshness.of(key, request, body),
+        }
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
@@ -155,16 +168,25 @@ impl Provider for Git {
     }
 
     fn is_shared(&self, request: &http::request::Parts) -> bool {
-        path::classify(&request.method, request.uri.path(), request.uri.query()) != GitRequest::Object
-            && request.method == Method::GET
+        let is_streamed = match self.browser.split(request.uri.path()) {
+            Some(split) => split.is_streamed(),
+            None => path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::Object,
+        };
+        !is_streamed && request.method == Method::GET
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.resource(key).serve(Caller::Client, request).await
+        let (head, body) = request.into_parts();
+        match self.browser.route(&head) {
+            Some(Ok(route)) => Box::pin(self.browser.serve(&self.mirrors, key, route, head)).await,
+            Some(Err(error)) => error.into_response(),
+            None => self.resource(key).serve(Caller::Client, Request::from_parts(head, body)).await,
+        }
     }
 
     fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
+            _ if self.browser.split(request.uri.path()).is_some() => MissPolicy::Wait,
             GitRequest::Object if request.method == Method::GET => MissPolicy::Part { on: true },
             _ => early::miss_policy(request, body),
         }

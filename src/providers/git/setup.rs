@@ -1,17 +1,21 @@
 //! Constructs and configures the git provider.
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::sync::OnceCell;
 
 use super::{
     app::Tokens,
+    browse::Browser,
     config::{GitConfig, GitError},
     freshness::FreshnessPolicy,
     lfs::LfsObjects,
-    mirror::{indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers, store::Mirrors},
+    mirror::{
+        indexing::Indexing, objects::Objects, pending::PendingClones, queries::RepoQueries, readers::Readers,
+        store::Mirrors,
+    },
     origin::{client::OriginClient, templates::Origins},
-    process::{program::Program, system::System, tools::Tools},
+    process::{cat_file::CatFilePool, program::Program, system::System, tools::Tools},
     protocol::ref_filter::RefFilter,
     push::PushPolicy,
     resource::Caller,
@@ -26,6 +30,8 @@ use crate::{
 
 /// 1/N of the serving processes are reserved for peers.
 const EXPORT_SHARE: usize = 4;
+/// There is one long-lived `git cat-file` for every N serving processes.
+const CAT_FILE_SHARE: usize = 2;
 
 /// A provider that mirrors git repositories; see the [module documentation](super).
 ///
@@ -42,6 +48,7 @@ pub struct Git {
     pub(super) mirrors: Mirrors,
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
+    pub(super) browser: Browser,
     pub(super) freshness: FreshnessPolicy,
     pub(super) lfs: LfsObjects,
     pub(super) push: PushPolicy,
@@ -101,7 +108,9 @@ impl Git {
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
         let indexing = Indexing::new(&program, &store, &readers);
+        let pool = CatFilePool::new(program.clone(), config.serving_max / CAT_FILE_SHARE);
         let mirrors = Mirrors {
+            objects: Arc::new(Objects::new(store.clone(), pool)),
             program,
             store,
             pack_cache,
@@ -115,7 +124,16 @@ impl Git {
             indexing,
         };
         let (freshness, push, empty_repositories) = Default::default();
-        Ok(Self { origin, mirrors, backend, exports, freshness, lfs, push, empty_repositories })
+        let browser = Browser::new(&mirrors, backend.queue.clone());
+        Ok(Self { origin, mirrors, backend, exports, browser, freshness, lfs, push, empty_repositories })
+    }
+
+    /// Declares that the key of every repository has `depth` components, including the host if keys have one. GitHub's
+    /// `REPOSITORY/raw/...` and `REPOSITORY/archive/...` then work without `/-/`. Use the same depth on all nodes.
+    #[must_use]
+    pub fn with_repository_depth(mut self, depth: NonZeroUsize) -> Self {
+        self.browser.depth = Some(depth);
+        self
     }
 
     /// Sets what happens to pushes, LFS uploads and LFS locks. By default they are redirected to the origin.

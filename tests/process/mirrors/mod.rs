@@ -1,5 +1,6 @@
 //! Git mirrors compared with their origin: freshness, contents, and the origin's errors.
 
+mod browse;
 mod clients;
 mod contents;
 mod forge;

@@ -16,6 +16,9 @@ use crate::{
 
 /// Separates the repository from the object's name.
 pub(in crate::providers::git) const OBJECTS: &str = "/info/lfs/objects/";
+/// A pointer file is smaller than this, and starts with this line.
+const FILE_BYTES_MAX: usize = 1_024;
+const FILE_VERSION: &str = "version https://git-lfs.github.com/spec/v1";
 
 /// The name of an object: its SHA-256 in lowercase hexadecimal, and its size in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,6 +55,17 @@ impl Pointer {
         let (oid, size) = text.split_once('/')?;
         let pointer = Self::try_from(Unchecked { oid: oid.to_owned(), size: size.parse().ok()? }).ok()?;
         (pointer.to_string() == text).then_some(pointer)
+    }
+
+    /// Parses a pointer file. One with extensions does not count, because only a client can decode its object.
+    pub(crate) fn in_file(content: &[u8]) -> Option<Self> {
+        if content.len() >= FILE_BYTES_MAX {
+            return None;
+        }
+        let [FILE_VERSION, oid, size] = str::from_utf8(content).ok()?.lines().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Self::parse(&format!("{}/{}", oid.strip_prefix("oid sha256:")?, size.strip_prefix("size ")?))
     }
 
     /// Returns the repository and the object of a key, or `None` for the key of a repository.

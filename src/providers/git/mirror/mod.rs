@@ -5,6 +5,7 @@ mod clone;
 mod copy_from_bundle;
 pub(super) mod indexing;
 mod inspect;
+pub(super) mod objects;
 mod packs;
 pub(super) mod pending;
 mod prune;

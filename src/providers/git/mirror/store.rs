@@ -2,7 +2,7 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use super::{indexing::Indexing, pending::PendingClones, queries::RepoQueries, readers::Readers};
+use super::{indexing::Indexing, objects::Objects, pending::PendingClones, queries::RepoQueries, readers::Readers};
 use crate::{
     key::Key,
     provider::UpdateContext,
@@ -31,6 +31,7 @@ pub(crate) struct Mirrors {
     pub(crate) fetch_by_id: bool,
     pub(crate) pending: PendingClones,
     pub(crate) queries: RepoQueries,
+    pub(crate) objects: Arc<Objects>,
     pub(crate) indexing: Indexing,
 }
 
@@ -38,6 +39,8 @@ impl Mirrors {
     /// Drops everything that is cached about a mirror, after it was removed or replaced, or has lost objects.
     pub(crate) fn invalidate(&self, key: &Key) {
         self.pack_cache.forget(&self.store.key_dir(key));
+        self.pack_cache.forget_immutable(&self.store.key_dir(key));
+        self.objects.invalidate(key);
         self.queries.invalidate(key);
     }
 }

@@ -1,5 +1,6 @@
 //! Runs git as a child process, monitors it, and interprets its errors.
 
+pub(super) mod cat_file;
 pub(super) mod program;
 pub(super) mod progress;
 pub(super) mod ssh;

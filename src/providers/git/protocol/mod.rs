@@ -3,6 +3,7 @@
 pub(super) mod advertisement;
 pub(super) mod cgi;
 pub(super) mod listing;
+pub(super) mod object;
 pub(super) mod packets;
 pub(super) mod ref_filter;
 pub(super) mod references;

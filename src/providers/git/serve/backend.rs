@@ -63,7 +63,7 @@ pub(crate) struct Backend {
     pub(super) caller: Caller,
     program: Program,
     durable: Durable,
-    queue: FairQueue,
+    pub(crate) queue: FairQueue,
     readers: Readers,
 }
 

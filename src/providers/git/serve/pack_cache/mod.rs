@@ -7,8 +7,8 @@
 //!     otherwise:        git runs, for this client and all that join
 //! ```
 //!
-//! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings are cached too. The
-//! least recently used responses are evicted first.
+//! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings, archives and
+//! large files are cached too. The least recently used responses are evicted first.
 
 mod spool;
 #[cfg(test)]
@@ -32,7 +32,8 @@ use quick_cache::{
     sync::{Cache, DefaultLifecycle},
 };
 use sha2::{Digest, Sha256};
-use spool::{Reader, Space, Writer};
+pub(crate) use spool::Reader;
+use spool::{Space, Writer};
 use tracing::Instrument;
 
 use super::backend::{Backend, PREBUFFER_BYTES_MAX};
@@ -53,6 +54,8 @@ const MEMORY_SHARE: u64 = 1_024;
 const ENTRY_BYTES: u64 = 1_000;
 /// Cached responses may use 1/N of the free disk space, and responses in progress the same amount again.
 const FREE_SHARE: u64 = 10;
+/// Responses that depend on no reference are filed under this directory of their mirror, so that they outlive updates.
+const OBJECTS: &str = "objects";
 
 /// Identifies a response: the mirror, who reads it, and a hash of its version and of all input to git.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,6 +66,11 @@ pub(crate) struct CacheKey {
 }
 
 impl CacheKey {
+    /// Returns the key of a response that `name` identifies in every version of a mirror.
+    pub(crate) fn immutable(key_dir: &Path, name: &str) -> Self {
+        Self { key_dir: key_dir.join(OBJECTS), caller: Caller::Client, hash: Sha256::digest(name).into() }
+    }
+
     /// Returns the key of a request for this version of a mirror.
     pub(crate) fn new<'b>(
         key_dir: &Path,
@@ -200,36 +208,50 @@ impl PackCache {
         priority: impl FnOnce() -> Priority,
         produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
     ) -> Result<Response<Body>, ServeError> {
+        self.reader(cache_key, priority, produce).response().await
+    }
+
+    /// Like [`Self::share`], but returns a reader, which can also serve a range.
+    pub(crate) fn reader(
+        &self,
+        cache_key: CacheKey,
+        priority: impl FnOnce() -> Priority,
+        produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
+    ) -> Reader {
+        // Locked first, or a response that completes right now would be found in neither place.
+        let mut in_progress = self.0.in_progress();
         match self.0.in_memory.get(&cache_key).or_else(|| self.0.on_disk.get(&cache_key)) {
             Some(known) if known.is_damaged() => _ = self.0.on_disk.remove(&cache_key),
             Some(known) => {
                 self.0.reused.fetch_add(1, Ordering::Relaxed);
-                return known.response().await;
+                return known;
             }
             None => {}
         }
-        let reader = {
-            let (mut in_progress, priority) = (self.0.in_progress(), priority());
-            let joined = in_progress.get(&cache_key).filter(|in_progress| in_progress.priority >= priority);
-            match joined.and_then(|in_progress| in_progress.writer.upgrade()?.reader()) {
-                Some(reader) => {
-                    self.0.reused.fetch_add(1, Ordering::Relaxed);
-                    reader
-                }
-                None => {
-                    let (path, space) = (self.0.file(), self.0.space.clone());
-                    let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
-                    let reader = writer.reader().expect("nothing was written yet");
-                    in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority });
-                    tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
-                    reader
-                }
+        let priority = priority();
+        let joined = in_progress.get(&cache_key).filter(|in_progress| in_progress.priority >= priority);
+        match joined.and_then(|in_progress| in_progress.writer.upgrade()?.reader()) {
+            Some(reader) => {
+                self.0.reused.fetch_add(1, Ordering::Relaxed);
+                reader
             }
-        };
-        reader.response().await
+            None => {
+                let (path, space) = (self.0.file(), self.0.space.clone());
+                let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
+                let reader = writer.reader().expect("nothing was written yet");
+                in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority });
+                tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
+                reader
+            }
+        }
     }
 
-    /// Drops all responses of a mirror. Current readers are not affected.
+    /// Drops the [immutable](CacheKey::immutable) responses of a mirror.
+    pub(crate) fn forget_immutable(&self, key_dir: &Path) {
+        self.forget(&key_dir.join(OBJECTS));
+    }
+
+    /// Drops the packs and listings of a mirror. Current readers are not affected.
     pub(crate) fn forget(&self, key_dir: &Path) {
         self.0.in_progress().retain(|cache_key, _| cache_key.key_dir != key_dir);
         self.0.in_memory.retain(|cache_key, _| cache_key.key_dir != key_dir);

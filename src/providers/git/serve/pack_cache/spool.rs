@@ -261,7 +261,7 @@ impl Writer {
 
 /// The reading end. A clone starts at the same position.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(crate) struct Reader {
     state: watch::Receiver<State>,
     next: Arc<AtomicUsize>,
     /// Shared with the writer.
@@ -292,12 +292,68 @@ impl Reader {
     ///
     /// # Errors
     /// git failed or was cancelled.
-    pub(super) async fn response(mut self) -> Result<Response<Body>, ServeError> {
-        let head = match self.state.wait_for(|state| state.head.is_some()).await {
+    pub(crate) async fn response(mut self) -> Result<Response<Body>, ServeError> {
+        Ok(self.head().await?.map(|()| body(StreamBody::new(self.frames()))))
+    }
+
+    /// Like [`Self::response`], but a successful response has only `range` of its body. The head is unchanged.
+    pub(crate) async fn range(mut self, range: Range<u64>) -> Result<Response<Body>, ServeError> {
+        let head = self.head().await?;
+        if !head.status().is_success() {
+            return self.response().await;
+        }
+        let frames = stream::try_unfold((self, range), |(mut reader, range)| async move {
+            if range.is_empty() {
+                return Ok::<_, BoxError>(None);
+            }
+            let start = reader.skip_to(range.start).await;
+            let chunk = reader.chunk().await?.ok_or("the response ends before the requested range")?;
+            let end = range.end.min(start + chunk.len() as u64);
+            // A client leaves after its last byte. If the writer had not finished by then, nothing would be cached.
+            reader.skip_to(end).await;
+            let bytes = chunk.slice((range.start - start) as usize..(end - start) as usize);
+            Ok(Some((Frame::data(bytes), (reader, end..range.end))))
+        });
+        Ok(head.map(|()| body(StreamBody::new(frames))))
+    }
+
+    /// Waits for the end of a successful response, and returns its length. If the disk is full, the writer may in turn
+    /// wait for this reader, so use a timeout. Cancel safe.
+    pub(crate) async fn final_length(&mut self) -> Result<Option<u64>, ServeError> {
+        let is_success = self.head().await?.status().is_success();
+        let state = self.state.wait_for(|state| state.end.is_some()).await.map_err(ServeError::shortage)?;
+        state.end.clone().transpose().map_err(ServeError::Suspect)?;
+        Ok(is_success.then(|| state.length()))
+    }
+
+    /// Like [`Self::final_length`], but skips the body, and so never blocks the writer.
+    pub(crate) async fn measure(mut self) -> Result<Option<u64>, ServeError> {
+        self.skip_to(u64::MAX).await;
+        self.final_length().await
+    }
+
+    /// Advances to the chunk that contains `offset`, or to the end. Returns the new position.
+    async fn skip_to(&mut self, offset: u64) -> u64 {
+        loop {
+            let is_stopped = self.state.has_changed().is_err();
+            {
+                let state = self.state.borrow_and_update();
+                let number = state.chunks.partition_point(|chunk| chunk.end <= offset);
+                self.next.fetch_max(number, Ordering::AcqRel);
+                self.moved.notify_one();
+                if number < state.chunks.len() || state.end.is_some() || is_stopped {
+                    return state.chunks[..number].last().map_or(0, |chunk| chunk.end);
+                }
+            }
+            let _ = self.state.changed().await;
+        }
+    }
+
+    async fn head(&mut self) -> Result<Response<()>, ServeError> {
+        match self.state.wait_for(|state| state.head.is_some()).await {
             Ok(state) => state.head.as_ref().expect("it was waited for").as_ref().cloned().map_err(clone_error),
             Err(_) => Err(ServeError::shortage("git was stopped")),
-        };
-        Ok(head?.map(|()| body(StreamBody::new(self.frames()))))
+        }
     }
 
     fn frames(self) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {

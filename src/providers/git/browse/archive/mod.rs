@@ -1,0 +1,211 @@
+//! `archive/REV.tar.gz` and `archive/REV.zip`: reproducible archives.
+//!
+//! ```text
+//!   git archive --format=tar --> gzip, or conversion to zip --> pack cache --> clients
+//! ```
+//!
+//! git's tar format is stable, but its compression depends on its version and zlib's, and its zip dates on the time zone.
+//! So the node does that part. Users pin checksums of the result: a change to its bytes is a breaking change.
+
+mod compress;
+mod tar;
+mod zip;
+
+use std::{
+    io::{self, BufWriter, Write},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use headers::{ETag, HeaderMapExt};
+use http::{HeaderValue, Response, StatusCode, header};
+use tokio::{io::AsyncBufReadExt, sync::mpsc, task::spawn_blocking, time::timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::SyncIoBridge;
+
+use super::{
+    command::{CHUNK_BYTES, Command},
+    error::{BrowseError, Result},
+    query::{Query, encode},
+    refs::{PREFIXES, TAGS},
+    repo::{Location, Repo, streamed},
+    response::{etag_of, text, typed},
+};
+use crate::{
+    provider::Body,
+    providers::{
+        git::{protocol::object::ObjectId, serve::pack_cache::Reader},
+        parts::{Validators, head_of},
+    },
+};
+
+/// Part of the `ETag`. It must change if the bytes ever do, or a resumed download would mix two encodings.
+const ENCODING_VERSION: u32 = 1;
+/// How long a response waits for the archive's length, without which it cannot fail over midway.
+const LENGTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an archive is built for a range request, even after that request has timed out.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Copy)]
+enum Format {
+    TarGz,
+    Zip,
+}
+
+impl Format {
+    fn extension(self) -> &'static str {
+        match self {
+            Self::TarGz => ".tar.gz",
+            Self::Zip => ".zip",
+        }
+    }
+
+    fn media_type(self) -> &'static str {
+        match self {
+            Self::TarGz => "application/gzip",
+            Self::Zip => "application/zip",
+        }
+    }
+}
+
+pub(super) struct Options {
+    format: Format,
+    paths: Vec<Vec<u8>>,
+    is_github_style: bool,
+}
+
+impl Options {
+    /// Parses the options, and removes the extension from `target`.
+    pub(super) fn parse(target: &mut Vec<u8>, query: &mut Query<'_>, is_github_style: bool) -> Result<Self> {
+        let format =
+            [Format::TarGz, Format::Zip].into_iter().find(|format| target.ends_with(format.extension().as_bytes()));
+        let format =
+            format.ok_or_else(|| BrowseError::Invalid("expected archive/REV.tar.gz or archive/REV.zip".to_owned()))?;
+        target.truncate(target.len() - format.extension().len());
+        Ok(Self { format, paths: query.paths()?, is_github_style })
+    }
+}
+
+pub(super) async fn respond(repo: &Arc<Repo>, at: &Location, options: Options) -> Result<Response<Body>> {
+    let Options { format, paths, is_github_style } = options;
+    for path in &paths {
+        repo.entry(at.commit, path).await?;
+    }
+    let version = at.reference.as_deref().filter(|name| is_github_style && *name != b"HEAD").map(github_version);
+    let name = repo.key.components().last().unwrap_or_default();
+    let directory = format!("{name}-{}", version.unwrap_or_else(|| at.commit.to_string()));
+    let disposition = format!("attachment; filename=\"{}{}\"", encode(directory.as_bytes()), format.extension());
+    let mut response = Archive { repo: repo.clone(), commit: at.commit, directory, format, paths }.respond().await?;
+    if response.status().is_success() {
+        let disposition = HeaderValue::try_from(disposition).expect("the name is percent-encoded");
+        response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
+    }
+    Ok(typed(response, format.media_type()))
+}
+
+/// Spells a reference as GitHub does in the name of the top directory, which build files hard-code.
+fn github_version(reference: &[u8]) -> String {
+    let name = match reference.strip_prefix(TAGS) {
+        Some([b'v', version @ ..]) if version.first().is_some_and(u8::is_ascii_digit) => version,
+        _ => PREFIXES.iter().rev().find_map(|prefix| reference.strip_prefix(*prefix)).unwrap_or(reference),
+    };
+    text(name).replace(['/', '+'], "-")
+}
+
+/// Everything that determines the bytes of an archive.
+#[derive(Clone)]
+struct Archive {
+    repo: Arc<Repo>,
+    commit: ObjectId,
+    directory: String,
+    format: Format,
+    paths: Vec<Vec<u8>>,
+}
+
+impl Archive {
+    async fn respond(&self) -> Result<Response<Body>> {
+        let request = &self.repo.request;
+        let head = |size| head_of(request, Validators { size, etag: self.etag(), modified: None });
+        // Preconditions do not depend on the size, so they need no archive.
+        let (response, _) = head(u64::MAX);
+        let is_range = match response.status() {
+            StatusCode::NOT_MODIFIED | StatusCode::PRECONDITION_FAILED => return Ok(response),
+            status => status != StatusCode::OK,
+        };
+        let mut reader = self.reader();
+        let size = if is_range {
+            // An archive that does not fit into the cache is built twice.
+            let measured = tokio::spawn(timeout(BUILD_TIMEOUT, reader.measure())).await.map_err(io::Error::other)?;
+            reader = self.reader();
+            measured
+        } else {
+            timeout(LENGTH_TIMEOUT, reader.final_length()).await
+        };
+        let Some(size) = size.unwrap_or(Ok(None))? else { return Ok(reader.response().await?) };
+        let (mut response, range) = head(size);
+        if let Some(range) = range {
+            let content = reader.range(range).await?;
+            if !content.status().is_success() {
+                return Ok(content);
+            }
+            *response.body_mut() = content.into_body();
+        }
+        Ok(response)
+    }
+
+    fn name(&self) -> String {
+        let Self { commit, directory, format, paths, .. } = self;
+        format!("archive {ENCODING_VERSION} {commit} {directory}{} {}", format.extension(), encode(&paths.join(&0)))
+    }
+
+    fn etag(&self) -> ETag {
+        etag_of(self.name().as_bytes())
+    }
+
+    fn reader(&self) -> Reader {
+        self.repo.share(&self.name(), self.clone().build())
+    }
+
+    /// Starts git and the compression. Dropping the response stops both.
+    async fn build(self) -> Result<Response<Body>> {
+        let Self { commit, format, .. } = self;
+        let command = Command::new(["archive", "--format=tar", &format!("--prefix={}/", self.directory)], commit);
+        let (job, mut stdout) = self.repo.start(command.paths(&self.paths)).await?;
+        if stdout.fill_buf().await?.is_empty() {
+            return job.finish().await.and(Err(BrowseError::suspect("git archive wrote nothing")));
+        }
+        let (tar, (sender, chunks)) = (SyncIoBridge::new(stdout), mpsc::channel(2));
+        let compression = spawn_blocking(move || {
+            let mut output = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender));
+            match format {
+                Format::TarGz => compress::gzip(tar, &mut output)?,
+                Format::Zip => zip::from_tar(tar, &mut output, &commit.to_string())?,
+            }
+            output.flush()
+        });
+        let end = stream::once(async move {
+            compression.await.map_err(io::Error::other)??;
+            job.finish().await.map(|()| Bytes::new())
+        });
+        let mut response = Response::new(streamed(ReceiverStream::new(chunks).map(Ok).chain(end)));
+        response.headers_mut().typed_insert(self.etag());
+        Ok(response)
+    }
+}
+
+/// Passes chunks from a blocking thread to a response body.
+struct ChannelWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChannelWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.0.blocking_send(Bytes::copy_from_slice(chunk)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,184 @@
+//! Runs git on the objects of a mirror, within limits.
+//!
+//! git runs in an empty repository that borrows the mirror's object directory. It therefore sees no references, and with
+//! them no replacements, notes or mailmap: its output depends only on the ids that it is given. The attributes of that
+//! repository override those in any commit.
+
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{
+    io::{AsyncReadExt, BufReader},
+    sync::OnceCell,
+    time::timeout,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::error::{BrowseError, Result};
+use crate::{
+    durable::Durable,
+    provider::ServeError,
+    providers::{
+        git::{
+            mirror::{
+                readers::{ReadGuard, Readers},
+                store::Mirrors,
+            },
+            process::{
+                program::{Program, tail},
+                stderr::is_shortage,
+                tools::{Output, Process, Running},
+            },
+            protocol::{object::ObjectId, references::Format},
+        },
+        key_store::KeyStore,
+        programs::{FairQueue, Permit, Priority, Requester},
+    },
+};
+
+/// The time limit of a log, diff, blame or search.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+/// The limit for output that is read into memory.
+const OUTPUT_BYTES_MAX: u64 = 16 << 20;
+/// The chunk size of streamed responses.
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
+
+/// Turns off the conversions that run a program, or whose result depends on the machine or the version of git.
+const ATTRIBUTES: &str = "* -filter -export-subst !working-tree-encoding !diff\n";
+/// git streams files above the threshold, and treats them as binary.
+const SETTINGS: &str = "[core]\n\trepositoryFormatVersion = 1\n\tbare = true\n\tbigFileThreshold = 16m\n\
+    \tpackedGitWindowSize = 32m\n\tpackedGitLimit = 256m\n\tprotectNTFS = false\n[tar]\n\tumask = 002\n";
+
+/// The arguments of git.
+pub(super) struct Command {
+    format: Format,
+    arguments: Vec<Vec<u8>>,
+}
+
+impl Command {
+    /// Creates the command `git OPTIONS ID`.
+    pub(super) fn new<A: AsRef<[u8]>>(options: impl IntoIterator<Item = A>, id: ObjectId) -> Self {
+        let options = options.into_iter().map(|option| option.as_ref().to_vec());
+        Self { format: id.format(), arguments: options.chain([id.to_string().into_bytes()]).collect() }
+    }
+
+    /// Appends paths in which no character is special.
+    pub(super) fn paths(mut self, paths: &[Vec<u8>]) -> Self {
+        self.arguments.insert(0, "--literal-pathspecs".into());
+        self.arguments.push("--".into());
+        self.arguments.extend_from_slice(paths);
+        self
+    }
+
+    /// Appends paths with wildcards. git parses only one magic prefix, so a pattern cannot add its own.
+    pub(super) fn patterns(mut self, patterns: &[Vec<u8>]) -> Self {
+        self.arguments.push("--".into());
+        self.arguments.extend(patterns.iter().map(|pattern| [b":(top)", &pattern[..]].concat()));
+        self
+    }
+}
+
+/// Starts commands. They wait in the same queue as clones and fetches.
+pub(super) struct Runner {
+    pub(super) queue: FairQueue,
+    program: Program,
+    readers: Readers,
+    store: Arc<KeyStore>,
+    /// The empty repositories, by object format.
+    git_dirs: [OnceCell<PathBuf>; 2],
+}
+
+impl Runner {
+    pub(super) fn new(mirrors: &Mirrors, queue: FairQueue) -> Self {
+        let (program, readers, store) = (mirrors.program.clone(), mirrors.readers.clone(), mirrors.store.clone());
+        Self { queue, program, readers, store, git_dirs: Default::default() }
+    }
+
+    /// Waits for a permit and starts git. Cancel safe.
+    pub(super) async fn start(&self, requester: &Requester, command: Command) -> Result<(Job, BufReader<Output>)> {
+        let mut run = self.program.command(command.arguments.iter().map(|argument| OsStr::from_bytes(argument)), None);
+        run.set("GIT_DIR", self.git_dir(command.format).await?)
+            .set("GIT_OBJECT_DIRECTORY", requester.key_dir.join("objects"))
+            .set("GIT_SHALLOW_FILE", requester.key_dir.join("shallow"))
+            .set("GIT_ATTR_NOSYSTEM", "1");
+        let (permit, priority) = self.queue.take(requester.clone()).await?;
+        run.gives_way = priority == Priority::Low;
+        let reading = self.readers.enter(&requester.key_dir);
+        let Running { process, stdout, stderr, .. } = self.program.start(&run)?;
+        let stderr = AbortOnDropHandle::new(tokio::spawn(tail(stderr)));
+        Ok((Job { process, stderr, _permit: permit, _reading: reading }, BufReader::with_capacity(CHUNK_BYTES, stdout)))
+    }
+
+    /// Runs git to completion, and returns its output. Cancel safe.
+    pub(super) async fn output(&self, requester: &Requester, command: Command) -> Result<Bytes> {
+        let (job, stdout) = self.start(requester, command).await?;
+        let read = async {
+            let mut output = Vec::new();
+            if stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output).await? as u64 > OUTPUT_BYTES_MAX {
+                return Err(exceeded(&format!("the output limit of {} MiB", OUTPUT_BYTES_MAX >> 20)));
+            }
+            job.finish().await.map(|()| output.into())
+        };
+        timeout(TIMEOUT, read).await.map_err(|_| timed_out())?
+    }
+
+    async fn git_dir(&self, format: Format) -> io::Result<&PathBuf> {
+        let create = || {
+            let path = self.store.staging_area().join(format!("browse-{}", format.name()));
+            self.store.durable.run(move |durable| create_git_dir(durable, &path, format).map(|()| path))
+        };
+        self.git_dirs[format as usize].get_or_try_init(create).await
+    }
+}
+
+fn create_git_dir(durable: &Durable, path: &Path, format: Format) -> io::Result<()> {
+    ["refs", "info"].iter().try_for_each(|name| durable.create_folder(&path.join(name)))?;
+    let config = format!("{SETTINGS}[extensions]\n\tobjectFormat = {}\n", format.name());
+    let files = [("HEAD", "ref: refs/heads/main\n"), ("config", &config), ("info/attributes", ATTRIBUTES)];
+    files.iter().try_for_each(|(name, content)| durable.replace_soon(&path.join(name), content.as_bytes()))
+}
+
+/// A running command. Dropping it kills git, and then releases the permit.
+pub(super) struct Job {
+    process: Box<dyn Process>,
+    stderr: AbortOnDropHandle<String>,
+    _permit: Permit,
+    _reading: ReadGuard,
+}
+
+impl Job {
+    /// Waits for git to exit, and classifies a failure. Clients never see messages that could name a local path.
+    pub(super) async fn finish(mut self) -> Result<()> {
+        let status = self.process.wait().await?;
+        let stderr = self.stderr.await.unwrap_or_default();
+        // `grep` and `merge-base` exit with 1 if they find nothing. `grep` continues after an unreadable object.
+        if matches!(status.code(), Some(0 | 1)) && !stderr.lines().any(|line| line.starts_with("error: ")) {
+            return Ok(());
+        }
+        let reason = format!("git failed with {status}: {}", stderr.trim());
+        Err(match stderr.trim().strip_prefix("fatal: -e option, ") {
+            Some(message) => BrowseError::Invalid(format!("invalid regular expression {message}")),
+            None if stderr.contains("Out of memory") => exceeded("its memory limit"),
+            None if stderr.starts_with("error: invalid path") => {
+                BrowseError::Limit("the commit contains a path that is unsafe to extract, such as `.git`".to_owned())
+            }
+            None if is_shortage(&stderr) => ServeError::shortage(reason).into(),
+            None => BrowseError::suspect(reason),
+        })
+    }
+}
+
+pub(super) fn timed_out() -> BrowseError {
+    exceeded(&format!("the time limit of {TIMEOUT:?}"))
+}
+
+fn exceeded(limit: &str) -> BrowseError {
+    BrowseError::Limit(format!("git exceeded {limit}; request fewer paths, lines or commits, or clone the repository"))
+}

@@ -1,0 +1,38 @@
+//! Reading a repository without cloning it: the routes below `REPOSITORY/-/`.
+//!
+//! ```text
+//!   URL --> route --> commit ids --> raw, tree, commit            pooled `git cat-file`
+//!                                --> commits, merge-base, grep    one git process
+//!                                --> archive, diff, blame         one git process, shared through the pack cache
+//! ```
+//!
+//! The node resolves revisions itself, so git receives only object ids, and paths after `--`.
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `route`, `query` | parsing and validating URLs (pure) |
+//! | `error`, `response` | error and JSON responses (pure) |
+//! | `refs`, `ref_cache` | a mirror's references (pure), and their cache |
+//! | `serve` | resolving revisions, dispatch and common headers |
+//! | `repo` | one request's access to a mirror |
+//! | `command` | running git in isolation, within limits |
+//! | `raw`, `tree`, `log`, `diff`, `blame`, `grep`, `archive` | the routes |
+
+mod archive;
+mod blame;
+mod command;
+mod diff;
+mod error;
+mod grep;
+mod log;
+mod query;
+mod raw;
+mod ref_cache;
+mod refs;
+mod repo;
+mod response;
+mod route;
+mod serve;
+mod tree;
+
+pub(super) use self::serve::Browser;

@@ -1,0 +1,143 @@
+//! Parses and validates the URL of a request. Pure, so any node rejects a bad request before it causes a fetch.
+
+use std::num::NonZeroUsize;
+
+use http::{Method, request::Parts};
+
+use super::{
+    archive, blame, diff,
+    error::{BrowseError, Result},
+    grep, log,
+    query::{Query, checked_path, decode},
+    raw, refs, tree,
+};
+use crate::providers::git::protocol::object::{ObjectId, split_once};
+
+/// A request path, split after the repository. Both parts are still percent-encoded.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BrowsePath<'a> {
+    pub(crate) repository: &'a str,
+    rest: &'a str,
+    is_github_style: bool,
+}
+
+/// A valid request.
+pub(crate) struct Route {
+    /// The revision, followed by the path if the operation takes one. Only the references tell where one ends.
+    pub(super) target: Vec<u8>,
+    /// The revision to compare with.
+    pub(super) base: Option<Vec<u8>>,
+    pub(super) operation: Operation,
+}
+
+pub(super) enum Operation {
+    Refs(refs::Options),
+    Read(Read),
+}
+
+/// An operation on a commit.
+pub(super) enum Read {
+    Raw(raw::Options),
+    Archive(archive::Options),
+    Tree(tree::Options),
+    Commit,
+    Log(log::Options),
+    Diff(diff::Options),
+    MergeBase,
+    Blame(blame::Options),
+    Grep(grep::Options),
+}
+
+impl<'a> BrowsePath<'a> {
+    /// Splits at the first `-` component, or at `raw` or `archive` after `depth` components. Returns `None` for other paths.
+    pub(crate) fn split(path: &'a str, depth: Option<NonZeroUsize>) -> Option<Self> {
+        path.match_indices('/').enumerate().find_map(|(components, (at, _))| {
+            let (repository, rest) = (&path[..at], &path[at + 1..]);
+            match rest.split_once('/')? {
+                ("-", rest) => Some(Self { repository, rest, is_github_style: false }),
+                ("raw" | "archive", _) if depth?.get() == components => {
+                    Some(Self { repository, rest, is_github_style: true })
+                }
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns whether the response can take long to produce, so that it must not be buffered for other clients.
+    pub(crate) fn is_streamed(self) -> bool {
+        matches!(self.rest.split('/').next(), Some("archive" | "grep"))
+    }
+
+    pub(crate) fn route(self, request: &Parts) -> Result<Route> {
+        if !matches!(request.method, Method::GET | Method::HEAD) {
+            return Err(BrowseError::Method);
+        }
+        let (name, target) = self.rest.split_once('/').unwrap_or((self.rest, ""));
+        let mut query = Query::parse(request.uri.query().unwrap_or_default())?;
+        let (mut target, mut base) = (decode(target)?, None);
+        let read = match name {
+            "refs" if target.is_empty() => {
+                let operation = Operation::Refs(refs::Options::parse(&mut query)?);
+                return query.finish().map(|()| Route { target, base, operation });
+            }
+            "raw" => Read::Raw(raw::Options::parse(&mut query)?),
+            "archive" => Read::Archive(archive::Options::parse(&mut target, &mut query, self.is_github_style)?),
+            "tree" => Read::Tree(tree::Options::parse(&mut query)?),
+            "commit" => Read::Commit,
+            "commits" => {
+                base = query.bytes("base")?;
+                Read::Log(log::Options::parse(&mut query)?)
+            }
+            "diff" | "merge-base" => {
+                let (left, from, right) = split_range(&target)?;
+                (base, target) = (Some(left.to_vec()), right.to_vec());
+                if name == "diff" { Read::Diff(diff::Options::parse(from, &mut query)?) } else { Read::MergeBase }
+            }
+            "blame" => Read::Blame(blame::Options::parse(&mut query)?),
+            "grep" => Read::Grep(grep::Options::parse(&mut query)?),
+            _ => return Err(BrowseError::NoRoute),
+        };
+        // Download tools add parameters of their own.
+        if !matches!(read, Read::Raw(_) | Read::Archive(_)) {
+            query.finish()?;
+        }
+        if target.is_empty() || base.as_ref().is_some_and(Vec::is_empty) {
+            return Err(BrowseError::Invalid("a revision is missing; HEAD names the default branch".to_owned()));
+        }
+        Ok(Route { target: checked_path(target)?, base, operation: Operation::Read(read) })
+    }
+}
+
+impl Route {
+    /// Returns whether all revisions are full ids, so that the response never changes.
+    pub(crate) fn is_immutable(&self) -> bool {
+        split_id(&self.target).is_some() && self.base.as_ref().is_none_or(|base| split_id(base).is_some())
+    }
+}
+
+impl Read {
+    pub(super) fn takes_path(&self) -> bool {
+        matches!(self, Self::Raw(_) | Self::Tree(_) | Self::Blame(_) | Self::Log(_))
+    }
+}
+
+/// Splits off the first component.
+pub(super) fn split_first(target: &[u8]) -> (&[u8], &[u8]) {
+    split_once(target, b'/').unwrap_or((target, b""))
+}
+
+/// Splits `ID/PATH`. A full id takes precedence over all references, or a branch could change an immutable response.
+pub(super) fn split_id(target: &[u8]) -> Option<(ObjectId, &[u8])> {
+    let (first, path) = split_first(target);
+    Some((ObjectId::parse(first)?, path))
+}
+
+/// Splits `A..B` or `A...B`. No reference name contains two dots in a row.
+fn split_range(range: &[u8]) -> Result<(&[u8], diff::Start, &[u8])> {
+    let at = range.windows(2).position(|pair| pair == b"..");
+    let at = at.ok_or_else(|| BrowseError::Invalid("expected two revisions, as in A..B or A...B".to_owned()))?;
+    Ok(match &range[at + 2..] {
+        [b'.', right @ ..] => (&range[..at], diff::Start::MergeBase, right),
+        right => (&range[..at], diff::Start::Base, right),
+    })
+}

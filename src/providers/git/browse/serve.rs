@@ -1,0 +1,155 @@
+//! Resolves the revisions of a request, dispatches it, and adds the headers that all routes share.
+
+use std::{num::NonZeroUsize, sync::Arc};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
+
+use super::{
+    archive, blame,
+    command::Runner,
+    diff,
+    error::{BrowseError, Result},
+    grep, log, raw,
+    ref_cache::RefCache,
+    refs::{Match, RefTable},
+    repo::{Location, Repo},
+    response::{conditional, etag_of, text},
+    route::{BrowsePath, Operation, Read, Route, split_first, split_id},
+    tree,
+};
+use crate::{
+    api::repository::{BASE_COMMIT, COMMIT},
+    key::Key,
+    provider::{AtLeast, Body, ServeError, VERSION, empty},
+    providers::{
+        git::{mirror::store::Mirrors, protocol::object::ObjectId},
+        key_store::KEY_FILE,
+        programs::FairQueue,
+    },
+};
+
+/// Omits `public`, because the gateway adds `private` where rights apply.
+const IMMUTABLE: &str = "max-age=31536000, immutable";
+
+/// Serves the routes below `REPOSITORY/-/`.
+pub(crate) struct Browser {
+    /// The number of components in every repository's key, if it is fixed.
+    pub(crate) depth: Option<NonZeroUsize>,
+    runner: Arc<Runner>,
+    refs: RefCache,
+}
+
+impl Browser {
+    pub(crate) fn new(mirrors: &Mirrors, queue: FairQueue) -> Self {
+        Self { depth: None, runner: Arc::new(Runner::new(mirrors, queue)), refs: RefCache::new() }
+    }
+
+    /// Returns `None` if `path` is not one of these routes.
+    pub(crate) fn split<'a>(&self, path: &'a str) -> Option<BrowsePath<'a>> {
+        BrowsePath::split(path, self.depth)
+    }
+
+    /// Parses a request. Returns `None` if it is not for one of these routes.
+    pub(crate) fn route(&self, request: &Parts) -> Option<Result<Route>> {
+        Some(self.split(request.uri.path())?.route(request))
+    }
+
+    /// Responds from the mirror of `key`. Cancel safe.
+    ///
+    /// # Errors
+    /// The mirror is absent or unreadable, or the node is overloaded.
+    pub(crate) async fn serve(
+        &self,
+        mirrors: &Mirrors,
+        key: &Key,
+        route: Route,
+        request: Parts,
+    ) -> Result<Response<Body>, ServeError> {
+        let is_immutable = route.is_immutable();
+        // Read before the references: they may change in between, but not become older.
+        let version = match mirrors.store.settled_version(key).await {
+            None if !mirrors.store.holds(key, KEY_FILE).await? => return Err(ServeError::NotHeld),
+            None if !is_immutable => mirrors.unsettled_version(key).await,
+            version => version,
+        };
+        let repo = Arc::new(Repo::new(mirrors, self.runner.clone(), key.clone(), request));
+        let mut headers = HeaderMap::from_iter(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
+        let result = async {
+            let refs = if is_immutable { Arc::default() } else { self.refs.get(mirrors, key, version).await? };
+            respond(&repo, &refs, route, &mut headers).await
+        };
+        let mut response = match result.await.or_else(BrowseError::into_response) {
+            Err(_) if !mirrors.store.holds(key, KEY_FILE).await? => return Err(ServeError::NotHeld),
+            result => result?,
+        };
+        let caching = if is_immutable && !response.status().is_client_error() { IMMUTABLE } else { "no-cache" };
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
+        response.headers_mut().extend(headers);
+        Ok(if repo.request.method == Method::HEAD { response.map(|_| empty()) } else { response })
+    }
+}
+
+/// Runs the operation. The commits go into `headers`, so that an error response names them too.
+async fn respond(repo: &Arc<Repo>, refs: &RefTable, route: Route, headers: &mut HeaderMap) -> Result<Response<Body>> {
+    let tagged = |response: Response<Bytes>| {
+        let etag = etag_of(response.body());
+        conditional(&repo.request, response, etag)
+    };
+    let read = match route.operation {
+        Operation::Read(read) => read,
+        Operation::Refs(options) => {
+            headers.extend(refs.longest_match(b"HEAD").map(|head| (COMMIT, header_value(head.id))));
+            return Ok(tagged(refs.page(&repo.key, &repo.request, &options)));
+        }
+    };
+    let at = if read.takes_path() {
+        locate(repo, refs, &route.target).await?
+    } else {
+        resolve(repo, refs, &route.target).await?
+    };
+    headers.insert(COMMIT, header_value(at.commit));
+    let base = match &route.base {
+        Some(base) => Some(resolve(repo, refs, base).await?.commit),
+        None => None,
+    };
+    headers.extend(base.map(|base| (BASE_COMMIT, header_value(base))));
+    let range = || (base.expect("a comparison is parsed with its base"), at.commit);
+    match read {
+        Read::Raw(options) => raw::respond(repo, &at, options).await,
+        Read::Archive(options) => archive::respond(repo, &at, options).await,
+        Read::Tree(options) => tree::page(repo, &at, options).await.map(tagged),
+        Read::Commit => log::commit(repo, at.commit).await.map(tagged),
+        Read::Log(options) => log::page(repo, at, base, options).await.map(tagged),
+        Read::Diff(options) => diff::respond(repo, range(), options).await,
+        Read::MergeBase => diff::merge_base(repo, range()).await.map(tagged),
+        Read::Blame(options) => blame::respond(repo, at, options).await,
+        Read::Grep(options) => grep::respond(repo, at.commit, options).await,
+    }
+}
+
+/// Resolves `REV/PATH`, where `REV` is a full id, the longest reference, or an abbreviated id, in that order.
+async fn locate(repo: &Repo, refs: &RefTable, target: &[u8]) -> Result<Location> {
+    let (id, reference, path) = if let Some((id, path)) = split_id(target) {
+        (id, None, path)
+    } else if let Some(Match { name, id, path }) = refs.longest_match(target) {
+        (id, Some(name), path)
+    } else {
+        let (digits, path) = split_first(target);
+        (repo.expand(digits).await?.ok_or_else(|| unknown(target))?, None, path)
+    };
+    Ok(Location { commit: repo.peel(id).await?, reference, path: path.to_vec() })
+}
+
+/// Resolves a revision that no path may follow.
+async fn resolve(repo: &Repo, refs: &RefTable, revision: &[u8]) -> Result<Location> {
+    Some(locate(repo, refs, revision).await?).filter(|at| at.path.is_empty()).ok_or_else(|| unknown(revision))
+}
+
+fn unknown(target: &[u8]) -> BrowseError {
+    BrowseError::NoRevision(format!("no branch, tag or unique commit id matches `{}`", text(target)))
+}
+
+fn header_value(id: ObjectId) -> HeaderValue {
+    id.to_string().try_into().expect("hexadecimal digits are a header value")
+}

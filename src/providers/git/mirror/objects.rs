@@ -1,0 +1,106 @@
+//! Reads objects from mirrors, and caches commits, trees and the sizes of blobs.
+//!
+//! The cache is keyed by repository as well as by id, or a client could read another repository's objects.
+
+use std::{
+    hash::{BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use quick_cache::{
+    OptionsBuilder, Weighter,
+    sync::{Cache, DefaultLifecycle},
+};
+
+use crate::{
+    key::Key,
+    provider::ServeError,
+    providers::{
+        git::{
+            process::cat_file::{CatFilePool, Mode, Object},
+            protocol::object::{Kind, ObjectId, ObjectInfo},
+        },
+        key_store::KeyStore,
+    },
+};
+
+const CACHE_BYTES: u64 = 32 << 20;
+/// The overhead of a cache entry.
+const ENTRY_BYTES: u64 = 200;
+
+/// The objects of all mirrors. Methods fail as [`CatFilePool::query`] does.
+pub(crate) struct Objects {
+    store: Arc<KeyStore>,
+    pool: CatFilePool,
+    /// The hasher is fixed to keep the simulator deterministic.
+    cache: Cache<(Key, ObjectId), Object, BySize, BuildHasherDefault<DefaultHasher>>,
+}
+
+#[derive(Clone)]
+struct BySize;
+
+impl Weighter<(Key, ObjectId), Object> for BySize {
+    fn weight(&self, _: &(Key, ObjectId), object: &Object) -> u64 {
+        ENTRY_BYTES + object.content.as_ref().map_or(0, |content| content.len() as u64)
+    }
+}
+
+impl Objects {
+    pub(crate) fn new(store: Arc<KeyStore>, pool: CatFilePool) -> Self {
+        let options =
+            OptionsBuilder::new().shards(1).weight_capacity(CACHE_BYTES).estimated_items_capacity(50_000).build();
+        let options = options.expect("all required options are set");
+        let cache = Cache::with_options(options, BySize, BuildHasherDefault::default(), DefaultLifecycle::default());
+        Self { store, pool, cache }
+    }
+
+    /// Returns the type and size of each object, or `None` for a missing one.
+    pub(crate) async fn infos(&self, key: &Key, ids: &[ObjectId]) -> Result<Vec<Option<ObjectInfo>>, ServeError> {
+        let mut infos: Vec<_> = ids.iter().map(|id| Some(self.cache.get(&(key.clone(), *id))?.info)).collect();
+        let misses: Vec<usize> = (0..ids.len()).filter(|at| infos[*at].is_none()).collect();
+        if misses.is_empty() {
+            return Ok(infos);
+        }
+        let names: Vec<String> = misses.iter().map(|at| ids[*at].to_string()).collect();
+        let objects = self.pool.query(&self.store.key_dir(key), Mode::Info, &names).await?;
+        for (at, object) in misses.into_iter().zip(objects) {
+            // git takes an id of the other hash algorithm for an abbreviation or a reference.
+            if let Some(object) = object.filter(|object| object.info.id == ids[at]) {
+                infos[at] = Some(object.info);
+                self.cache.insert((key.clone(), ids[at]), object);
+            }
+        }
+        Ok(infos)
+    }
+
+    /// Returns the content of an object whose size the caller has checked.
+    pub(crate) async fn content(&self, key: &Key, id: ObjectId) -> Result<Option<Bytes>, ServeError> {
+        if let Some(content) = self.cache.get(&(key.clone(), id)).and_then(|object| object.content) {
+            return Ok(Some(content));
+        }
+        let Some(object) = self.query(key, Mode::Content, id.to_string()).await? else { return Ok(None) };
+        if object.info.kind != Kind::Blob {
+            self.cache.insert((key.clone(), id), object.clone());
+        }
+        Ok(object.content)
+    }
+
+    /// Expands an unambiguous abbreviation of a commit id.
+    pub(crate) async fn expand(&self, key: &Key, digits: &[u8]) -> Result<Option<ObjectId>, ServeError> {
+        if !(4..64).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_hexdigit) {
+            return Ok(None);
+        }
+        let name = format!("{}^{{commit}}", String::from_utf8_lossy(digits));
+        Ok(self.query(key, Mode::Info, name).await?.map(|object| object.info.id))
+    }
+
+    pub(super) fn invalidate(&self, key: &Key) {
+        self.pool.invalidate(&self.store.key_dir(key));
+        self.cache.retain(|(cached, _), _| cached != key);
+    }
+
+    async fn query(&self, key: &Key, mode: Mode, name: String) -> Result<Option<Object>, ServeError> {
+        Ok(self.pool.query(&self.store.key_dir(key), mode, &[name]).await?.pop().flatten())
+    }
+}
