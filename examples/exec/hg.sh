@@ -57,6 +57,8 @@ describe) echo "version $(state "repos/$2" | sort | sha256sum | cut -c -12)" ;;
 serve) # serve FOLDER PORT: run by the operator, not by the node
   mkdir -p "$2/repos" && cd "$2"
   printf '[paths]\n/ = %s/repos/**\n' "$PWD" >hgweb.conf
+  # Lazy imports are not thread-safe, and would fail the first concurrent requests.
+  export HGDEMANDIMPORT=disable
   # Finds new mirrors immediately, and leaves draft changesets as drafts.
   exec hg serve --web-conf hgweb.conf --address 127.0.0.1 --port "$3" --accesslog /dev/null \
     --config web.refreshinterval=0 --config phases.publish=false --config web.allow-archive=gz,zip --config 'web.deny_push=*'
