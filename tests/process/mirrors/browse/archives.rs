@@ -6,7 +6,10 @@ use sha2::{Digest, Sha256};
 use super::*;
 
 /// Users pin checksums like these. If an upgrade of the compression library changes them, do not upgrade.
-const GOLDEN: [(&str, &str); 2] = [("archive/trunk.tar.gz", "GOLDTAR"), ("archive/trunk.zip", "GOLDZIP")];
+const GOLDEN: [(&str, &str); 2] = [
+    ("archive/trunk.tar.gz", "c7bf5cd7f63645db7edbe12d3ef8a563b5e647a5eefaabf7faf02a35cc75aa94"),
+    ("archive/trunk.zip", "784a91ee041a48215e5ea783c2425fdff31ad55a7eeb516449fc1daef557239b"),
+];
 
 /// Resumes a download before anything is cached, and then downloads the whole archive several times at once.
 async fn assert_golden(node: &Serve) {
@@ -54,7 +57,7 @@ async fn archives_are_built_once_and_contain_what_git_exports() {
     let url = lab.url("archive/trunk.zip");
     lab.run(&format!(
         "curl -fsS -o ours.zip {url}; git archive --prefix=repo-{id}/ -o git.zip trunk
-         unzip -q ours.zip -d ours; unzip -q git.zip -d git; test -x ours/*/run
+         export LC_ALL=C.UTF-8; unzip -q ours.zip -d ours; unzip -q git.zip -d git; test -x ours/*/run
          # unzip converts this name in git's file, which claims to come from MS-DOS.
          cmp ours/*/latin* latin*; diff -r --no-dereference -x 'latin*' ours git"
     ))

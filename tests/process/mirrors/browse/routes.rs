@@ -66,7 +66,7 @@ async fn references_and_commits(lab: &Lab) {
             table(&commit["parents"].as_array().unwrap().iter().map(|id| json!([id])).collect::<Vec<_>>(), "0");
         let rest =
             fields(&commit, "id tree author/name author/email author/date committer/name committer/date message");
-        let expected = lab.text(&format!("git log -1 --format='%P %H %T %an %ae %aI %cn %cI %B' {revision}")).await;
+        let expected = lab.text(&format!("git log -1 --format='%P %H %T %an %ae %aI %cn %cI %B' {revision} --")).await;
         assert_eq!(format!("{} {}", parents.replace('\n', " "), rest.trim_end()), expected);
         assert_eq!(commit["id"], response.header("x-datad-commit"));
         assert_eq!(response.header("cache-control").contains("immutable"), revision.len() >= 40, "{revision}");
