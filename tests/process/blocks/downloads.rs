@@ -96,6 +96,7 @@ async fn assert_versions_never_mix(cluster: &Cluster, origin: &Origin, file: &st
 async fn a_download_is_aborted_if_the_origin_changes_the_file() {
     let origin = Origin::start().await;
     let cluster = cluster(2, &origin).await;
+    origin.redirect("redirected", "redirected");
     for file in ["redirected", "ignores-if-match"] {
         assert_versions_never_mix(&cluster, &origin, file).await;
     }

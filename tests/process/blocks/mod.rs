@@ -3,6 +3,7 @@
 mod capacity;
 mod downloads;
 mod lifecycle;
+mod mirrors;
 mod observer;
 mod origin;
 mod upgrade;

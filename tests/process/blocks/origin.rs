@@ -1,6 +1,6 @@
 //! A web server with ranges, whose responses a test can stall. It also passes for an S3 bucket named `files`.
 //!
-//! A file's name selects a quirk: `weak-etag`, `no-ranges`, `ignores-range`, `ignores-if-match` or `redirected`.
+//! A file's name selects a quirk: `weak-etag`, `no-ranges`, `ignores-range` or `ignores-if-match`.
 
 use std::{
     collections::BTreeMap,
@@ -30,6 +30,7 @@ pub(super) struct Origin {
 struct State {
     /// The `ETag` and content of each file.
     files: BTreeMap<String, (String, Bytes)>,
+    redirects: BTreeMap<String, String>,
     versions: u64,
     /// The ranges that were served.
     ranges: Vec<(String, Range<usize>)>,
@@ -56,6 +57,11 @@ impl Origin {
         let content = Bytes::from(noise(state.versions, size));
         state.files.insert(file.to_owned(), (etag, content.clone()));
         content
+    }
+
+    /// Redirects requests for `name` to a signed link for `file`.
+    pub(super) fn redirect(&self, name: &str, file: &str) {
+        self.state.lock().unwrap().redirects.insert(name.to_owned(), file.to_owned());
     }
 
     /// Makes each response wait when it reaches one of these offsets.
@@ -85,13 +91,13 @@ impl State {
         let header = |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap());
         let status = |code: u16| Response::builder().status(code).body(Body::empty()).unwrap();
         let file = request.uri.path().rsplit('/').next().unwrap();
+        if let Some(target) = self.redirects.get(file).filter(|_| request.uri.query().is_none()) {
+            let redirect = Response::builder().status(302).header("location", format!("/cdn/{target}?signature=1"));
+            return redirect.body(Body::empty()).unwrap();
+        }
         let Some((etag, content)) = self.files.get(file).cloned() else { return status(404) };
         if self.is_down {
             return status(500);
-        }
-        if file == "redirected" && request.uri.query().is_none() {
-            let redirect = Response::builder().status(302).header("location", "/cdn/redirected?signature=1");
-            return redirect.body(Body::empty()).unwrap();
         }
         let mut response = Response::builder().header("etag", &etag).header("content-type", "application/x-model");
         response = response.header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT");

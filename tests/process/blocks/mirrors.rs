@@ -1,0 +1,36 @@
+//! Models and image layers, which their origins serve through signed redirects.
+
+use sha2::{Digest, Sha256};
+
+use super::{
+    MIB, Origin, assert_serves,
+    harness::{Cluster, QUICK, eventually},
+    request, use_small_blocks,
+};
+
+#[tokio::test]
+async fn models_and_image_layers_are_kept_in_blocks() {
+    let origin = Origin::start().await;
+    let [hf, oci] = ["hf", "oci"].map(|kind| format!("{kind}={}", origin.url));
+    let cluster = Cluster::start_with(2, QUICK, &["--mirror", &hf, "--mirror", &oci], use_small_blocks).await;
+    let (content, commit) = (origin.put("weights", 5 * MIB), "c".repeat(40));
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&content)));
+    for (package, path, (header, value)) in [
+        ("hf/org/model", format!("hf/org/model/resolve/{commit}/model.bin"), ("x-repo-commit", &commit)),
+        ("oci/org/image", format!("v2/org/image/blobs/{digest}"), ("docker-content-digest", &digest)),
+    ] {
+        let before = origin.ranges("weights").len();
+        origin.redirect(path.rsplit('/').next().unwrap(), "weights");
+        for node in &cluster.nodes {
+            assert_serves(node, &path, &content).await;
+            let head = request(node, "HEAD", &path, &[]).await;
+            assert_eq!([head.header("content-length"), head.header(header)], [&content.len().to_string(), value]);
+            assert_eq!(request(node, "GET", &path, &[("range", "bytes=-9")]).await.body, content[5 * MIB - 9..]);
+        }
+        assert!(origin.ranges("weights").len() >= before + 5, "{path}");
+        eventually("the file and its blocks belong to the package", || async {
+            cluster.nodes[0].locate(package).await["children"]["keys"] == 6
+        })
+        .await;
+    }
+}
