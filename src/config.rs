@@ -141,8 +141,9 @@ pub struct NodeConfig {
     /// How long a surplus replica is kept. Default 60 s, so that brief membership changes cause no copies.
     #[serde(with = "humantime_serde")]
     pub trim_delay: Duration,
-    /// How long a stopping or draining node spends handing over keys that only it holds. Default 10 s, which is below
-    /// the usual stop timeout of service managers. With 0, a stopping node hands over nothing.
+    /// How long a stopping node spends handing over keys that only it holds, and how long a drain continues without
+    /// progress. Default 10 s, which is below the usual stop timeout of service managers. With 0, a stopping node hands
+    /// over nothing.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
     /// The high watermark: the disk usage above which a node rejects new keys and evicts copies that other nodes also
@@ -153,8 +154,13 @@ pub struct NodeConfig {
     pub disk_low: f64,
     /// What to do when all nodes are full and only last copies of unpinned keys could be removed. `evict`, the default,
     /// removes the least recently used one after its origin confirms that it still has the key. `keep` rejects new keys
-    /// until an operator frees space. It must be the same on all nodes.
+    /// until an operator frees space. `drop` is for pure caches: each full node removes its least recently used
+    /// unpinned keys without asking the origin. It must be the same on all nodes.
     pub last_copies: LastCopies,
+    /// The most bytes that this node's keys may take, so that it can share a disk. The watermarks then apply to this
+    /// size. Each key counts with its [described](crate::provider::Provider::describe) size, rounded up to 4 KiB.
+    /// At least 1 MB, or 0, the default: the whole disk.
+    pub cache_size: u64,
     /// The sustained requests per second, at one holder, that make a key hot. A hot key gains replicas one at a time.
     /// Default 100; 0 disables this.
     pub hot_rate: u32,
@@ -205,6 +211,7 @@ impl Default for NodeConfig {
             disk_high: 0.90,
             disk_low: 0.80,
             last_copies: LastCopies::Evict,
+            cache_size: 0,
             hot_rate: 100,
             hot_replicas: 2,
             hot_hold: Duration::from_secs(60),
@@ -223,6 +230,8 @@ pub enum LastCopies {
     Evict,
     /// The copy stays.
     Keep,
+    /// The copy is removed as soon as its own node is full, even if the origin is down or has deleted the key.
+    Drop,
 }
 
 /// A setting that is out of range.
@@ -271,6 +280,8 @@ impl NodeConfig {
         let (high, low) = (self.disk_high, self.disk_low);
         within(high > 0.0 && high <= 1.0, "disk_high", high.to_string(), "more than 0, at most 1")?;
         within(low > 0.0 && low < high, "disk_low", low.to_string(), "more than 0, less than disk_high")?;
+        let size = self.cache_size;
+        within(size == 0 || size >= 1_000_000, "cache_size", size.to_string(), "0, or at least 1MB")?;
         within(self.hot_replicas < REPLICAS_MAX, "hot_replicas", self.hot_replicas.to_string(), "0 to 7")?;
         within((1..=8).contains(&self.attempts), "attempts", self.attempts.to_string(), "1 to 8")?;
         positive("update_timeout", self.update_timeout)?;

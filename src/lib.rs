@@ -149,6 +149,7 @@ pub use self::core::{
     balancer::{IntendedAction, PlannedAction},
     catalog::{IntentAck, IntentError, PendingMember, Pin},
     events::{Cause, Event},
+    health::{Finding, Severity},
     membership::{
         ClockDifference, Load, Member, MemberState, OriginProblem, OriginProblemKind, RemoveError, SeedStatus,
         SettingDifference, View,

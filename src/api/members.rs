@@ -44,6 +44,9 @@ pub struct Member {
     pub weight: u32,
     /// Whether it accepts new keys.
     pub accepting: bool,
+    /// Why it cannot write to its disk, if so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub degraded: Option<String>,
     /// Whether it is an observer, which stores no keys.
     #[serde(default)]
     pub observer: bool,
@@ -77,6 +80,7 @@ impl From<MemberStatus> for Member {
             state: state_name(member.state).into(),
             weight: member.weight,
             accepting: member.accepting,
+            degraded: member.degraded.filter(|_| member.state.is_alive()),
             observer: member.observer,
             serves_other: member.serves_other,
             version: member.version,
@@ -119,12 +123,15 @@ pub struct Drained {
     pub remaining: u64,
     /// A sorted sample of those keys.
     pub keys: Vec<Key>,
+    /// The number of keys that another node claims, but that no owner has confirmed yet.
+    #[serde(default)]
+    pub unchecked: u64,
 }
 
 impl From<crate::operations::drain::Drained> for Drained {
     fn from(drained: crate::operations::drain::Drained) -> Self {
-        let crate::operations::drain::Drained { node, left, remaining, keys } = drained;
-        Self { node, left, remaining, keys }
+        let crate::operations::drain::Drained { node, left, remaining, keys, unchecked } = drained;
+        Self { node, left, remaining, keys, unchecked }
     }
 }
 

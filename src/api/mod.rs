@@ -50,7 +50,7 @@ pub use self::{
     plan::{Plan, PlannedNode},
     problem::{Attempt, Problem},
     recording::{Answered, Recorded},
-    status::{Avoided, Clock, Disk, Draining, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status},
+    status::{Avoided, Clock, Disk, Draining, Finding, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status},
 };
 
 /// Text that is usually known at compile time.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Text, documents};
 use crate::{
     core::{
+        health::{self, Severity},
         membership::{self, ClockDifference, SeedStatus, SettingDifference},
         router::AvoidedPeer,
     },
@@ -120,6 +121,9 @@ pub struct Status {
     /// Why the node is degraded, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// With `check=true`: what is wrong according to all members, most serious first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Vec<Finding>>,
 }
 
 impl From<crate::client::Status> for Status {
@@ -161,7 +165,54 @@ impl From<crate::client::Status> for Status {
             full: status.full,
             disk: status.disk.map(Disk::from),
             trouble: status.trouble,
+            findings: None,
         }
+    }
+}
+
+/// A result of checking all members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Finding {
+    /// `error`: it needs an operator. `warning`: so does this, but the cluster works around it. `pending`: the cluster
+    /// is working on it. `note`: it is normal, or over.
+    pub severity: Text,
+    /// A stable name for its kind, such as `degraded`.
+    pub kind: Text,
+    /// The member that it concerns, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
+    /// What is wrong, and why.
+    pub message: String,
+    /// What to do about it.
+    pub advice: Text,
+}
+
+impl Finding {
+    /// Returns whether an operator should act.
+    #[must_use]
+    pub fn is_problem(&self) -> bool {
+        self.severity == "error" || self.severity == "warning"
+    }
+
+    /// Returns whether stopping another node should wait.
+    #[must_use]
+    pub fn is_blocking(&self) -> bool {
+        self.severity == "error" || self.severity == "pending"
+    }
+}
+
+impl From<health::Finding> for Finding {
+    fn from(finding: health::Finding) -> Self {
+        let health::Finding { severity, kind, node, message, advice } = finding;
+        let severity = match severity {
+            Severity::Error => "error",
+            Severity::Warning => "warning",
+            Severity::Pending => "pending",
+            Severity::Note => "note",
+        };
+        Self { severity: severity.into(), kind: kind.into(), node, message, advice: advice.into() }
     }
 }
 
@@ -199,14 +250,17 @@ pub struct Draining {
     pub keys: u64,
     /// Keys that still have none.
     pub remaining: u64,
+    /// The number of keys that another node claims, but that no owner has confirmed yet.
+    #[serde(default)]
+    pub unchecked: u64,
     /// Bytes that other nodes have copied from this one since the start.
     pub bytes: u64,
 }
 
 impl From<drain::Draining> for Draining {
     fn from(draining: drain::Draining) -> Self {
-        let drain::Draining { seconds, keys, remaining, bytes } = draining;
-        Self { seconds, keys, remaining, bytes }
+        let drain::Draining { seconds, keys, remaining, unchecked, bytes } = draining;
+        Self { seconds, keys, remaining, unchecked, bytes }
     }
 }
 
@@ -341,6 +395,7 @@ pub struct OriginProblem {
     /// The name of the origin. It may be empty if there is only one.
     pub origin: String,
     /// `denied`: the origin rejects the member's credentials. `vanished`: most of its keys disappeared together.
+    /// `unreachable`: other members reach the origin, but this one does not. `unavailable`: no member is known to.
     pub kind: Text,
     /// The number of affected keys.
     pub keys: usize,
@@ -363,6 +418,13 @@ impl std::fmt::Display for OriginProblem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { node, keys, example, reason, .. } = self;
         let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
-        write!(f, "{node} cannot fetch {example}{more}: {reason}")
+        let origin = format!("the origin {}", self.origin);
+        match &*self.kind {
+            "unreachable" => write!(f, "{node} cannot reach {}, although other nodes can: {reason}", origin.trim_end()),
+            "unavailable" => {
+                write!(f, "{} is unavailable; {node} cannot fetch {example}{more}: {reason}", origin.trim_end())
+            }
+            _ => write!(f, "{node} cannot fetch {example}{more}: {reason}"),
+        }
     }
 }

@@ -161,9 +161,14 @@ fn states_are_written_as_the_library_names_them() {
 fn a_removal_and_a_drain_report_what_only_that_member_has() {
     let removed = crate::client::RemovedMember { node: name("n1"), only_there: 3 };
     is_written::<_, RemovedMember>(removed, r#"{"node":"n1","only_there":3}"#);
-    let drained =
-        crate::operations::drain::Drained { node: name("n1"), left: true, remaining: 1, keys: vec![key("a")] };
-    is_written::<_, Drained>(drained, r#"{"node":"n1","left":true,"remaining":1,"keys":["a"]}"#);
+    let drained = crate::operations::drain::Drained {
+        node: name("n1"),
+        left: true,
+        remaining: 1,
+        keys: vec![key("a")],
+        unchecked: 2,
+    };
+    is_written::<_, Drained>(drained, r#"{"node":"n1","left":true,"remaining":1,"keys":["a"],"unchecked":2}"#);
 }
 
 #[test]

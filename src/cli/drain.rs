@@ -32,7 +32,7 @@ pub(crate) struct Drain {
     /// Leave even if the node holds the last replica of some keys
     #[arg(long)]
     force: bool,
-    /// How long to spend handing off keys that only this node holds [default: the node's --drain-timeout]
+    /// Give up after this time [default: continue until there is no progress for the node's --drain-timeout]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -66,6 +66,12 @@ pub(super) async fn drain(drain: &Drain) -> Result<(), Failure> {
     let change = drain.ask.endpoint.change(Method::POST, &path, &query);
     let document = with_progress(change, async || progress(&drain.ask.endpoint, &node).await).await?;
     print(document, drain.ask.json, |drained: &Drained| match drained.remaining {
+        0 if drained.unchecked > 0 => {
+            format!(
+                "{} drained; {} keys have a replica on another node that was not checked",
+                drained.node, drained.unchecked
+            )
+        }
         0 => format!("{} drained; every key has a replica on another node", drained.node),
         keys => {
             let some = drained.keys.iter().map(Key::as_str).collect::<Vec<_>>().join(" ");

@@ -2,14 +2,15 @@
 
 use clap::Args;
 use datad_gossip::{
-    api::{Member, RemovedMember},
+    api::{Member, RemovedMember, Status},
     key::NodeName,
 };
 use reqwest::Method;
 
 use super::{
-    ask::{Ask, print},
+    ask::{Ask, print, typed},
     failure::Failure,
+    status::CHECK,
     table::{Table, yes_no},
 };
 
@@ -36,17 +37,31 @@ fn kept(member: &Member) -> Option<String> {
     Some(format!("{name} is still listed as the last holder of {keys} keys; drop them with `members --remove {name}`"))
 }
 
+/// Describes the problems of single members, as far as the table does not.
+async fn problems(ask: &Ask) -> anyhow::Result<Vec<String>> {
+    let status: Status = typed(ask.endpoint.get("status", CHECK).await?)?;
+    let findings = status.findings.into_iter().flatten();
+    let findings = findings.filter(|one| one.is_problem() && one.node.is_some() && one.kind != "dead");
+    let origins = status.origin_problems.iter().filter(|problem| problem.kind == "unreachable");
+    Ok(findings.map(|one| one.message).chain(origins.map(ToString::to_string)).collect())
+}
+
 pub(super) async fn members(members: &Members) -> Result<(), Failure> {
     if let Some(name) = &members.remove {
         return remove(members, name).await;
     }
     let document = members.ask.endpoint.get("members", &[]).await?;
+    let problems = if members.ask.json { Vec::new() } else { problems(&members.ask).await? };
     print(document, members.ask.json, |listed: &Vec<Member>| {
         let mut table = Table::new(&["name", "state", "accepting", "keys", "version", "address", "http"]);
         for member in listed {
             table.row([
                 member.name.to_string(),
-                member.state.to_string(),
+                if member.degraded.is_some() {
+                    format!("{}, degraded", member.state)
+                } else {
+                    member.state.to_string()
+                },
                 yes_no(member.accepting),
                 member.keys.to_string(),
                 member.version.clone().unwrap_or_default(),
@@ -54,7 +69,7 @@ pub(super) async fn members(members: &Members) -> Result<(), Failure> {
                 member.http.clone().unwrap_or_default(),
             ]);
         }
-        let lines = std::iter::once(table.text()).chain(listed.iter().filter_map(kept));
+        let lines = std::iter::once(table.text()).chain(listed.iter().filter_map(kept)).chain(problems.iter().cloned());
         lines.collect::<Vec<_>>().join("\n")
     })
 }

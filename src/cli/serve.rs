@@ -5,6 +5,8 @@
 //!   SIGTERM -> report not ready -> hand off last replicas -> stop accepting -> finish requests -> exit 0
 //! ```
 
+mod data_folder;
+
 use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr},
@@ -27,6 +29,7 @@ use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
+use self::data_folder::DataFolder;
 use super::{
     admin,
     auth::Whose,
@@ -165,7 +168,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     let reloads = AbortOnDropHandle::new(tokio::spawn(async move {
         tokio::join!(reloader.reload_on(hangups), OptionFuture::from(rights.as_ref().map(Rights::follow)));
     }));
-    let admin_server = tokio::spawn(gateway.clone().serve_unix(socket, stop.clone().cancelled_owned()));
+    let admin_server = tokio::spawn(DataFolder::serve(plan.data.clone(), gateway.clone(), socket, stop.clone()));
     let stopped = stop.clone().cancelled_owned();
     let mut serving = match plan.certificate.clone() {
         None => tokio::spawn(gateway.serve(listener, stopped)),
@@ -188,7 +191,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         }
         info!(node = %plan.name, "finishing requests");
         stop.cancel();
-        let _ = tokio::join!(serving, admin_server);
+        let (_, _folder) = tokio::join!(serving, admin_server);
         node.shutdown_within(plan.shutdown_timeout).await;
     };
     tokio::select! {

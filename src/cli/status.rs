@@ -10,6 +10,8 @@ use super::{
     table::{Table, bytes_text, yes_no},
 };
 
+/// The query that adds the findings of all members to a status. Older releases ignore it.
+pub(super) const CHECK: &[(&str, &str)] = &[("check", "true")];
 /// Maximum number of running updates to show.
 const UPDATES_SHOWN: usize = 5;
 
@@ -66,10 +68,11 @@ fn update_text(update: &RunningUpdate) -> String {
 
 /// Formats the progress of a drain.
 pub(super) fn draining_text(draining: &Draining) -> String {
-    let Draining { seconds, keys, remaining, bytes, .. } = draining;
+    let Draining { seconds, keys, remaining, unchecked, bytes, .. } = draining;
     let done = 100 * (keys - remaining.min(keys)) / (*keys).max(1);
     let copied = amount(*bytes, None, *seconds);
-    format!("{remaining} of {keys} keys are only here ({done} % done); other nodes copied {copied}")
+    let unchecked = if *unchecked > 0 { format!(", {unchecked} not checked yet") } else { String::new() };
+    format!("{remaining} of {keys} keys are only here ({done} % done){unchecked}; other nodes copied {copied}")
 }
 
 /// Returns a summary row for the seeds, and a row for each unreachable one.
@@ -82,7 +85,7 @@ fn seed_lines(seeds: &[Seed]) -> Vec<(&'static str, String)> {
 }
 
 pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
-    let document = ask.endpoint.get("status", &[]).await?;
+    let document = ask.endpoint.get("status", CHECK).await?;
     print(document, ask.json, |status: &Status| {
         let mut pairs = vec![
             ("node", status.node.to_string()),
@@ -119,6 +122,8 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(status.avoided.iter().map(|peer| ("avoided", avoided_text(peer))));
         pairs.extend(status.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         pairs.extend(status.trouble.clone().map(|trouble| ("trouble", trouble)));
+        let findings = status.findings.iter().flatten();
+        pairs.extend(findings.map(|one| (if one.is_problem() { "problem" } else { "note" }, one.message.clone())));
         Table::of_pairs(pairs).text()
     })
 }

@@ -10,7 +10,7 @@ use super::{
     ask::{Ask, print, typed},
     failure::Failure,
     output,
-    status::why,
+    status::{CHECK, why},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 Example, on one machine at a time:
   systemctl restart datad-gossip && datad-gossip wait --members 5
 
-Exits with 1 and the reason if the cluster has not converged within the timeout.")]
+It waits for dead, stopped and degraded members, for pinned keys, and for the repairs that the cluster can make.
+It only reports pins that the origin lacks, and unpinned replicas that a full cache has no space for.
+Exits with 1 and the reason after the timeout.")]
 pub(crate) struct Wait {
     /// How long to wait
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
@@ -47,13 +49,18 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     if let Some(found) = status.scanning {
         return Some(format!("the node is scanning its disk: {} so far", count(found, "1 key", "keys")));
     }
-    if !status.waiting_for.is_empty() {
-        return Some(format!("the node is waiting for {}", status.waiting_for.join("; and for ")));
+    let blocking = status.findings.iter().flatten().filter(|finding| finding.is_blocking());
+    let mut reasons: Vec<String> = blocking.map(|finding| finding.message.clone()).collect();
+    reasons.extend(status.waiting_for.iter().map(|what| format!("the node is waiting for {what}")));
+    if !reasons.is_empty() {
+        reasons.extend(status.repairs_paused.clone());
+        return Some(reasons.join("; "));
     }
     if let Some(problem) = status.origin_problems.iter().find(|one| one.kind == "denied" && one.held > 0) {
         return Some(problem.to_string());
     }
-    if status.under_replicated > 0 {
+    // An older release does not say which keys can be repaired.
+    if status.under_replicated > 0 && status.findings.is_none() {
         let keys = count(status.under_replicated, "1 key is", "keys are");
         let example = status.lacking.first().map(|shortage| {
             format!("`{}` has {} of {} replicas ({})", shortage.key, shortage.ready, shortage.replicas, why(shortage))
@@ -64,11 +71,24 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     (!status.converged).then(|| "the cluster is still converging".to_owned())
 }
 
+/// Describes the converged cluster, with the problems that waiting does not solve.
+fn summary(status: &Status) -> String {
+    let findings = status.findings.iter().flatten();
+    let keys = count(status.keys, "1 key", "keys");
+    let first = if findings.clone().any(|one| one.kind == "cache_full" || one.kind == "pin_not_found") {
+        format!("{keys}; {} under-replicated that the cluster cannot repair", status.under_replicated)
+    } else {
+        format!("{keys} fully replicated")
+    };
+    let rest = findings.map(|one| one.message.clone()).chain(status.origin_problems.iter().map(ToString::to_string));
+    rest.fold(first, |text, line| format!("{text}\n- {line}"))
+}
+
 pub(super) async fn wait(wait: &Wait) -> Result<(), Failure> {
-    let mut last_reason = String::new();
+    let mut last_reason = "not all members have responded".to_owned();
     let done = async {
         loop {
-            let why = match wait.ask.endpoint.get("status", &[]).await {
+            let why = match wait.ask.endpoint.get("status", CHECK).await {
                 Ok(document) => match unfinished(&typed::<Status>(document.clone())?, wait.members) {
                     None => return Ok::<_, anyhow::Error>(document),
                     Some(why) => why,
@@ -84,9 +104,7 @@ pub(super) async fn wait(wait: &Wait) -> Result<(), Failure> {
         }
     };
     match tokio::time::timeout(wait.timeout, done).await {
-        Ok(document) => print(document?, wait.ask.json, |status: &Status| {
-            format!("{} fully replicated", count(status.keys, "1 key", "keys"))
-        }),
+        Ok(document) => print(document?, wait.ask.json, summary),
         Err(_) => Err(anyhow!("timed out after {}: {last_reason}", humantime::format_duration(wait.timeout)).into()),
     }
 }

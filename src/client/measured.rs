@@ -1,12 +1,13 @@
 //! The data behind a node's metrics.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{Client, reports::Status};
 use crate::{
     core::{membership::Member, router::Nature, updater::Backlog},
     key::NodeName,
     net::Link,
+    operations::health,
     provider::{Metric, Mount},
     runtime::{
         counts::{Fetches, Source},
@@ -19,6 +20,15 @@ use crate::{
 pub(crate) struct Measured {
     pub(crate) status: Status,
     pub(crate) members: Vec<Member>,
+    /// Under-replicated keys that are pinned and may exist, or that this node can repair.
+    pub(crate) awaiting_repair: usize,
+    pub(crate) is_degraded: bool,
+    /// Live members without a connection.
+    pub(crate) unreachable: usize,
+    /// Recent keys that exceed this node's capacity.
+    pub(crate) too_large: usize,
+    /// Claimed keys that were found missing.
+    pub(crate) vanished: u64,
     /// Event counts by kind.
     pub(crate) events: BTreeMap<&'static str, u64>,
     /// Ledger changes that peers have announced but that have not arrived yet.
@@ -53,7 +63,18 @@ impl Client {
         let summary = ports.registry.summarize().await.unwrap_or_default();
         let actor = |name, kind, waiting| Actor { name, waiting, restarts: shared.lifecycle.restarts(kind) };
         let counts = &shared.routing.counts;
+        let tally = ports.balancer.summarize().await.unwrap_or_default().tally;
         Measured {
+            awaiting_repair: tally
+                .iter()
+                .filter(|(outlook, _)| outlook.awaits_repair())
+                .map(|(_, group)| group.keys)
+                .sum(),
+            is_degraded: shared.disk.degraded().is_some() || shared.lifecycle.degraded_reason().is_some(),
+            // The dials continue, and count at the next scrape.
+            unreachable: health::unreachable(shared, Duration::ZERO).await.len(),
+            too_large: health::too_large(shared).len(),
+            vanished: shared.disk.integrity.vanished().map_or(0, |(keys, _)| keys),
             status: self.status_with(&summary).await,
             members: self.members(),
             events: shared.events.counts(),

@@ -45,7 +45,7 @@ use crate::{
     },
     operations::{
         activity, blocks, broadcast_intent,
-        drain::{Drained, drain},
+        drain::{self, Drained},
         events::{self, EventItem, History, Start},
         explain::{Explanation, explain, size},
         forget, key_sets,
@@ -62,7 +62,6 @@ use crate::{
 /// The concurrency and total time limit of size queries. Each one may run git on a holder.
 const SIZES_CONCURRENCY: usize = 8;
 const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
-const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A short list of node names, stored inline.
 pub type Nodes = Names;
@@ -331,7 +330,8 @@ impl Client {
     }
 
     /// Takes `node` out of service. It stops accepting keys, hands over those that only it holds, and leaves.
-    /// `patience` is the timeout; `None` means this node's `drain_timeout`. Unless `force` is set, the last live holder
+    /// `patience` is the timeout; with `None`, the drain continues until it has made no progress for this node's
+    /// `drain_timeout`. Unless `force` is set, the last live holder
     /// of a key does not leave, and the result lists such keys. The node serves requests until it is stopped, and
     /// returns to service when it restarts.
     ///
@@ -340,23 +340,20 @@ impl Client {
     /// # Errors
     /// See [`DrainError`].
     pub async fn drain(&self, node: &NodeName, force: bool, patience: Option<Duration>) -> Result<Drained, DrainError> {
-        let patience = patience.unwrap_or(self.shared.context.config.drain_timeout);
+        let ms = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+        let stalled = calls::DrainTimeout::Stalled(ms(self.shared.context.config.drain_timeout));
+        let timeout = patience.map(ms).map_or(stalled, calls::DrainTimeout::Total);
         if *node == self.shared.context.name {
-            return Ok(drain(&self.shared, force, patience).await);
+            return Ok(drain::drain(&self.shared, force, timeout).await);
         }
         let unknown = || DrainError::NotAlive(node.clone());
         let state = self.shared.lookup.view.load().member(node).map(|member| member.state).ok_or_else(unknown)?;
         if state == MemberState::Left {
-            return Ok(Drained { node: node.clone(), left: true, remaining: 0, keys: Vec::new() });
+            return Ok(Drained { node: node.clone(), left: true, remaining: 0, keys: Vec::new(), unchecked: 0 });
         }
         state.is_alive().then_some(()).ok_or_else(unknown)?;
-        let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
-        let failed = |reason: String| DrainError::Unreachable { node: node.clone(), reason };
-        let asked = async {
-            self.shared.peers.peer(node).await?.call(calls::Drain { force, patience_ms }, patience + SYNC_TIMEOUT).await
-        };
-        let calls::Drained { left, remaining, keys } = asked.await.map_err(|error| failed(error.to_string()))?;
-        Ok(Drained { node: node.clone(), left, remaining, keys })
+        let drained = drain::at_peer(&self.shared, node, force, timeout).await;
+        drained.map_err(|error| DrainError::Unreachable { node: node.clone(), reason: error.to_string() })
     }
 
     /// Forecasts which keys a membership change would move, without moving any. It considers only the ring, not full

@@ -10,12 +10,13 @@ use super::{
 };
 use crate::{
     core::{
-        balancer::Short,
+        balancer::{DiskPressure, Short},
+        health::Finding,
         membership::{MassFailure, Member, MemberState, OriginProblem, OriginProblemKind},
         registry::HolderState,
     },
     key::{Key, NodeName},
-    operations::drain,
+    operations::{drain, health},
     runtime::{Received, ports::registry::Summary},
 };
 
@@ -31,6 +32,12 @@ impl Client {
     pub async fn status(&self) -> Status {
         let summary = self.shared.ports.registry.summarize().await.unwrap_or_default();
         self.status_with(&summary).await
+    }
+
+    /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
+    /// seconds if some do not respond. Problems with origins are in [`Status::origin_problems`].
+    pub async fn check(&self) -> Vec<Finding> {
+        health::check(&self.shared).await
     }
 
     /// Builds the status from a registry summary.
@@ -85,7 +92,7 @@ impl Client {
             checked_bytes: integrity.bytes.load(Ordering::Relaxed),
             checked_keys: integrity.pass.load().as_ref().as_ref().map_or(0, |pass| pass.checked),
             ledger_mismatches: summary.mismatches,
-            full: self.shared.context.provider.is_some() && !self.shared.disk.accepts(),
+            full: self.shared.disk.watermarks().pressure() == DiskPressure::Full,
             disk: self.shared.disk.watermarks().capacity(),
             trouble,
         }
@@ -121,8 +128,8 @@ impl Client {
         Some(format!("{lost} of {members} members were lost at once; waiting up to {left} for some to return"))
     }
 
-    /// Lists what the node needs from the operator. `max_replicas` is the highest replica count of an under-replicated
-    /// key.
+    /// Lists what the node needs from the operator. `max_replicas` is the highest replica count of a key that
+    /// awaits repair.
     fn waiting_for(&self, max_replicas: usize) -> Vec<String> {
         let mut waiting_for = self.shared.lifecycle.lacking(&self.shared.lookup.view.load());
         let keeps = |member: &Member| member.is_eligible();

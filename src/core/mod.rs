@@ -13,12 +13,14 @@
 //! | `refresh` | when a key is refreshed |
 //! | `scrub` | which local data is checked for damage |
 //! | `router` | which node a request goes to |
+//! | `health` | what is wrong with the cluster, and what to do about it |
 //!
 //! Each may import those above it.
 
 pub(crate) mod balancer;
 pub(crate) mod catalog;
 pub(crate) mod events;
+pub(crate) mod health;
 pub(crate) mod membership;
 pub mod placement;
 pub(crate) mod refresh;

@@ -98,12 +98,20 @@ impl Problem {
         let keys: Vec<&str> = drained.keys.iter().map(Key::as_str).collect();
         let more = drained.remaining.saturating_sub(keys.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let reason = match drained.remaining {
-            0 => "it has not finished scanning its disk".to_owned(),
-            _ => format!("no other live node has {}{more}", keys.join(", ")),
+        let unchecked = format!("{} keys have a replica on another node, but are not checked yet", drained.unchecked);
+        let only_here = format!("no other live node has {}{more}", keys.join(", "));
+        let reason = match (drained.remaining, drained.unchecked) {
+            (0, 0) => "it has not finished scanning its disk. Retry".to_owned(),
+            (0, _) => format!("{unchecked}. Retry"),
+            (_, 0) => format!("{only_here}. Retry, or force it to leave"),
+            _ => format!("{only_here}; {unchecked}. Retry"),
         };
-        let detail = format!("{} is still draining: {reason}. Retry, or force it to leave", drained.node);
-        Self::new(StatusCode::CONFLICT, "last-holder", "The node is the last holder of some keys", detail)
+        let title = if drained.remaining > 0 {
+            "The node is the last holder of some keys"
+        } else {
+            "The drain has not finished"
+        };
+        Self::new(StatusCode::CONFLICT, "last-holder", title, format!("{} is still draining: {reason}", drained.node))
     }
 
     pub(crate) fn with_retry_after(mut self, after: Duration) -> Self {

@@ -20,8 +20,7 @@ use crate::{
     core::events::What,
     key::NodeName,
     key_actors::{Home, Hosting},
-    operations::drain,
-    operations::storage_upgrade::upgrade_storage,
+    operations::{drain, recency, storage_upgrade::upgrade_storage},
     runtime::lifecycle::ActorKind,
     wiring::{Running, StopReason},
 };
@@ -120,6 +119,7 @@ impl Node {
         }
         drain::say_goodbye(&self.running.shared).await;
         self.finish_requests(timeout).await;
+        let _ = tokio::time::timeout(timeout, recency::save(&self.running.shared)).await;
         self.running.shared.context.stop.cancel();
         self.running.supervisor.stop(None);
         if let Some(supervising) = self.running.supervising.take() {

@@ -21,7 +21,7 @@ pub(crate) async fn measure(context: &Context, disk: &DiskState, membership: &Ma
         Ok(Err(_)) => return warn!("the provider panicked while reporting the free space"),
         Err(_) => return warn!("the provider timed out reporting the free space"),
     };
-    if disk.observe(seen, refused) {
+    if disk.observe(disk.space.limited(seen), refused) {
         membership.load_changed();
     }
 }

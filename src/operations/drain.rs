@@ -6,7 +6,7 @@
 //! ```text
 //!   announce Draining -> members settle -> what does only this node hold? --nothing--> announce Left
 //!                                            ^            | something
-//!                                            +-- a moment-+--> out of time, or no node to take it: refuse, or leave if forced
+//!                                            +-- a moment-+--> no progress, or no node to take it: refuse, or leave if forced
 //! ```
 //!
 //! **Temporarily** (`retire`, at shutdown): the node keeps its place on the ring for `repair_delay`. Only keys without
@@ -32,7 +32,11 @@ use super::{pages::pages, vouch::ask_to_vouch};
 use crate::{
     core::{membership::AdvertisedState, registry::HolderState},
     key::{Key, NodeName},
-    net::wire::{Ensured, calls::KeepCopy},
+    net::CallError,
+    net::wire::{
+        Ensured,
+        calls::{self, DrainTimeout, KeepCopy},
+    },
     runtime::{Handover, Shared},
 };
 
@@ -42,6 +46,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 100;
 /// How long the node waits for others to learn that it left.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long copied bytes count as progress while no key completes. A copy that keeps failing transfers bytes, too.
+const COPY_MAX: Duration = Duration::from_secs(3600);
+/// The time limit for a call to a member that drains while it makes progress.
+const CALL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The time that a member gets beyond its own timeout, for its last check and its goodbye.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a drain ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -55,6 +66,8 @@ pub struct Drained {
     pub remaining: u64,
     /// Some of them, in order.
     pub keys: Vec<Key>,
+    /// Keys that another node claims, but that no owner has confirmed yet.
+    pub unchecked: u64,
 }
 
 /// The progress of a drain.
@@ -67,6 +80,8 @@ pub struct Draining {
     pub keys: u64,
     /// Keys that only this node still holds.
     pub remaining: u64,
+    /// Keys that another node claims, but that no owner has confirmed yet.
+    pub unchecked: u64,
     /// Bytes that other nodes have copied since the start.
     pub bytes: u64,
 }
@@ -78,52 +93,140 @@ pub(crate) fn progress(shared: &Shared) -> Option<Draining> {
         seconds: shared.context.uptime().saturating_sub(handover.began).as_secs(),
         keys: handover.keys,
         remaining: handover.remaining,
+        unchecked: handover.unchecked,
         bytes: shared.traffic.copied.load(Ordering::Relaxed) - handover.copied_before,
     })
 }
 
-/// Drains this node for up to `patience`, then leaves if every key has another replica or `force` is set. If the call
-/// is cancelled, the node keeps draining.
-pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, patience: Duration) -> Drained {
-    let deadline = Instant::now() + patience;
+/// The deadline of a drain, which progress may extend.
+#[derive(Debug, Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    extension: Option<Duration>,
+}
+
+impl Deadline {
+    fn new(timeout: DrainTimeout) -> Self {
+        let (DrainTimeout::Total(ms) | DrainTimeout::Stalled(ms)) = timeout;
+        let duration = Duration::from_millis(ms.into());
+        Self {
+            at: Instant::now() + duration,
+            extension: matches!(timeout, DrainTimeout::Stalled(_)).then_some(duration),
+        }
+    }
+
+    fn extend(&mut self) {
+        self.at = self.extension.map_or(self.at, |extension| Instant::now() + extension);
+    }
+
+    fn has_passed(self) -> bool {
+        Instant::now() >= self.at
+    }
+}
+
+/// The keys that keep this node from leaving.
+#[derive(Debug, Default)]
+struct AtRisk {
+    only_here: Vec<Key>,
+    /// Keys that another node claims, but that no owner has vouched for.
+    unchecked: usize,
+    /// Whether all keys were considered, which requires a finished disk scan.
+    is_complete: bool,
+}
+
+impl AtRisk {
+    fn is_clear(&self) -> bool {
+        self.is_complete && self.only_here.is_empty() && self.unchecked == 0
+    }
+}
+
+/// Drains this node until `timeout`, then leaves if every key has another replica or `force` is set. If the call is
+/// cancelled, the node keeps draining.
+pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeout) -> Drained {
+    let mut deadline = Deadline::new(timeout);
     if !shared.lifecycle.draining.swap(true, Ordering::AcqRel) {
         info!(node = %shared.context.name, "draining");
     }
     // A node that is being restored announces its state by itself.
     let _ = shared.ports.membership.announce(AdvertisedState::Draining);
-    settled(shared, deadline).await;
-    let copied_before = shared.traffic.copied.load(Ordering::Relaxed);
-    let (mut sole, mut knows_all) = keys_at_risk(shared, deadline).await;
-    let mut handover = Handover { began: shared.context.uptime(), keys: 0, remaining: 0, copied_before };
-    let mut note = |remaining: usize| {
-        handover.remaining = remaining as u64;
-        handover.keys = handover.keys.max(handover.remaining);
-        shared.lifecycle.handover.publish(Some(handover).into());
-    };
-    note(sole.len());
-    while Instant::now() < deadline {
-        let is_over = if sole.is_empty() { knows_all } else { !a_node_may_take_them(shared) };
-        if is_over {
-            break;
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        sole.retain(|key| is_only_here(shared, key));
-        if sole.is_empty() {
-            // Keys that were being fetched meanwhile are not among them.
-            (sole, knows_all) = keys_at_risk(shared, deadline).await;
-        }
-        note(sole.len());
-    }
-    let left = (sole.is_empty() && knows_all) || force;
+    settled(shared, deadline.at).await;
+    deadline.extend();
+    let at_risk = wait_for_replicas(shared, deadline).await;
+    let left = at_risk.is_clear() || force;
     if left {
         leave(shared).await;
     }
-    if !sole.is_empty() {
-        warn!(keys = sole.len(), first = %sole[0], left, "these keys have no replica on another live node");
+    let AtRisk { only_here: mut keys, unchecked, .. } = at_risk;
+    if let Some(first) = keys.first() {
+        warn!(keys = keys.len(), %first, left, "these keys have no replica on another live node");
     }
-    let remaining = sole.len() as u64;
-    sole.truncate(NAMED_MAX);
-    Drained { node: shared.context.name.clone(), left, remaining, keys: sole }
+    let remaining = keys.len() as u64;
+    keys.truncate(NAMED_MAX);
+    Drained { node: shared.context.name.clone(), left, remaining, keys, unchecked: unchecked as u64 }
+}
+
+/// Waits until other owners vouch for all keys, and publishes the progress. Returns what is left.
+async fn wait_for_replicas(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRisk {
+    let activity = || (shared.traffic.copied.load(Ordering::Relaxed), shared.disk.scan_found.load(Ordering::Acquire));
+    let (began, mut last_activity) = (shared.context.uptime(), activity());
+    let mut handover = Handover { began, keys: 0, remaining: 0, unchecked: 0, copied_before: last_activity.0 };
+    let (mut best, mut improved) = ((true, usize::MAX, usize::MAX), Instant::now());
+    let mut at_risk = keys_at_risk(shared, deadline).await;
+    loop {
+        (handover.remaining, handover.unchecked) = (at_risk.only_here.len() as u64, at_risk.unchecked as u64);
+        handover.keys = handover.keys.max(handover.remaining);
+        shared.lifecycle.handover.publish(Some(handover).into());
+        let work = (!at_risk.is_complete, at_risk.only_here.len(), at_risk.unchecked);
+        let is_active = std::mem::replace(&mut last_activity, activity()) != last_activity;
+        if work < best {
+            (best, improved) = (work, Instant::now());
+            deadline.extend();
+        } else if is_active && improved.elapsed() < COPY_MAX {
+            deadline.extend();
+        }
+        let is_stuck = !at_risk.only_here.is_empty() && !a_node_may_take_them(shared);
+        if at_risk.is_clear() || is_stuck || deadline.has_passed() {
+            return at_risk;
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        at_risk.only_here.retain(|key| is_only_here(shared, key));
+        if at_risk.only_here.is_empty() {
+            // This also finds the keys that were fetched meanwhile.
+            at_risk = keys_at_risk(shared, deadline).await;
+        }
+    }
+}
+
+/// Drains another member. An older release has only a total timeout, and counts unchecked keys as remaining.
+pub(crate) async fn at_peer(
+    shared: &Shared,
+    node: &NodeName,
+    force: bool,
+    timeout: DrainTimeout,
+) -> Result<Drained, CallError> {
+    let peer = shared.peers.peer(node).await?;
+    let (DrainTimeout::Total(patience_ms) | DrainTimeout::Stalled(patience_ms)) = timeout;
+    let total = Duration::from_millis(patience_ms.into()) + REPLY_TIMEOUT;
+    let limit = if matches!(timeout, DrainTimeout::Total(_)) { total } else { CALL_MAX };
+    let (calls::Drained { left, remaining, keys }, unchecked) =
+        match peer.call(calls::DrainUntil { force, timeout }, limit).await {
+            Err(CallError::Unknown) => (peer.call(calls::Drain { force, patience_ms }, total).await?, 0),
+            reply => reply?,
+        };
+    Ok(Drained { node: node.clone(), left, remaining, keys, unchecked })
+}
+
+/// Drains this node at the request of a peer.
+pub(crate) async fn for_peer(shared: &Arc<Shared>, call: calls::DrainUntil) -> (calls::Drained, u64) {
+    let Drained { left, remaining, keys, unchecked, .. } = drain(shared, call.force, call.timeout).await;
+    (calls::Drained { left, remaining, keys }, unchecked)
+}
+
+/// Drains this node at the request of a peer that has no separate count of unchecked keys.
+pub(crate) async fn for_older_peer(shared: &Arc<Shared>, call: calls::Drain) -> calls::Drained {
+    let call = calls::DrainUntil { force: call.force, timeout: DrainTimeout::Total(call.patience_ms) };
+    let (drained, unchecked) = for_peer(shared, call).await;
+    calls::Drained { remaining: drained.remaining + unchecked, ..drained }
 }
 
 /// Announces a permanent departure, and waits for that to spread.
@@ -207,37 +310,41 @@ fn a_node_may_take_them(shared: &Shared) -> bool {
     view.accepting().any(|name| *name != shared.context.name)
 }
 
-/// Returns the keys, held or being fetched, that no other owner vouches for. No owner is asked after the deadline.
-///
-/// Also returns whether the list is complete, which requires a finished disk scan.
-async fn keys_at_risk(shared: &Arc<Shared>, deadline: Instant) -> (Vec<Key>, bool) {
+/// Returns the keys, held or being fetched, that no other owner vouches for. No owner is asked after the deadline,
+/// which each confirmation extends for this pass.
+async fn keys_at_risk(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRisk {
+    deadline.extend();
     let is_scanned = || shared.disk.scanned.load(Ordering::Acquire);
-    let mut at_risk = Vec::new();
+    let mut at_risk = AtRisk::default();
     let size = shared.context.limits.page_keys.min(shared.context.limits.vouch_keys);
     let mut pages = pin!(pages(&shared.ports.registry, None, size));
     while is_scanned() {
         let page = match pages.next().await {
             Some(Ok(page)) if is_scanned() => page,
             Some(_) => break,
-            None => return (at_risk, true),
+            None => return AtRisk { is_complete: true, ..at_risk },
         };
         let mut owned: BTreeMap<NodeName, Vec<Key>> = BTreeMap::new();
         for key in page.keys.into_iter().filter(|key| is_here(shared, key)) {
             match other_owner_with(shared, &key) {
                 Some(owner) => owned.entry(owner).or_default().push(key),
-                None => at_risk.push(key),
+                None if is_only_here(shared, &key) => at_risk.only_here.push(key),
+                None => at_risk.unchecked += 1,
             }
         }
         for (owner, keys) in owned {
-            if Instant::now() >= deadline {
-                at_risk.extend(keys);
+            at_risk.unchecked += keys.len();
+            if deadline.has_passed() {
                 continue;
             }
-            let vouched = ask_to_vouch(&shared.peers, &shared.lookup, &owner, keys.clone()).await;
-            at_risk.extend(keys.into_iter().zip(vouched).filter(|(_, vouched)| !vouched).map(|(key, _)| key));
+            let vouched = ask_to_vouch(&shared.peers, &shared.lookup, &owner, keys).await;
+            at_risk.unchecked -= vouched.iter().filter(|vouched| **vouched).count();
+            if vouched.contains(&true) {
+                deadline.extend();
+            }
         }
     }
-    (at_risk, false)
+    at_risk
 }
 
 /// Returns the keys that no remaining node holds, and whether the list is complete.

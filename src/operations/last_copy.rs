@@ -52,9 +52,9 @@ pub(crate) async fn may_evict(
     origins: &Origins,
     key: &Key,
 ) -> bool {
-    let is_expendable = || context.config.last_copies == LastCopies::Evict && lookup.policy.pinned(key).is_none();
+    let is_expendable = || context.config.last_copies != LastCopies::Keep && lookup.policy.pinned(key).is_none();
     let Some(until) = disk.confirmed().get(key).filter(|_| is_expendable()) else { return false };
-    if context.uptime() < until {
+    if context.uptime() < until || context.config.last_copies == LastCopies::Drop {
         return true;
     }
     origins.may_probe(key)

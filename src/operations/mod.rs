@@ -8,6 +8,8 @@
 //! | `pages`, `key_sets`, `sole_copies` | scanning and selecting known keys |
 //! | `explain`, `activity`, `events` | querying members about keys and events |
 //! | `scan`, `scrub`, `disk_watch` | claiming, verifying and measuring the local data |
+//! | `audit`, `recency` | noticing vanished data; saving the eviction order |
+//! | `health` | collecting the members' reports about themselves |
 //! | `vouch`, `last_copy` | confirming that a copy may be dropped |
 //! | `drain` | leaving the cluster without losing keys |
 //! | `pull` | replicating ledgers |
@@ -15,6 +17,7 @@
 //! | `watch`, `observer_feed` | the membership feed for observers |
 
 pub(crate) mod activity;
+pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod broadcast_intent;
 pub(crate) mod disk_watch;
@@ -22,6 +25,7 @@ pub(crate) mod drain;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod forget;
+pub(crate) mod health;
 pub(crate) mod key_sets;
 pub(crate) mod last_copy;
 pub(crate) mod observer_feed;
@@ -29,6 +33,7 @@ pub(crate) mod pages;
 pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
+pub(crate) mod recency;
 pub(crate) mod scan;
 pub(crate) mod scrub;
 pub(crate) mod self_check;

@@ -45,6 +45,7 @@ async fn with_state(
     key: Result<Key, ProviderError>,
 ) -> Result<(Key, ClaimState), ProviderError> {
     let key = key?;
+    disk.space.stored(&key).await;
     if disk.integrity.is_damaged(&key) {
         return Ok((key, ClaimState::failed("the copy was found damaged", 0)));
     }

@@ -53,7 +53,9 @@ pub(crate) async fn scrub(shared: Arc<Shared>) {
         let pause = scrubber.pause().await;
         tokio::select! {
             biased;
-            (key, why) = shared.disk.integrity.next_suspect() => check(&shared, &*provider, &key, why, &reading).await,
+            (key, why) = shared.disk.integrity.next_suspect(&shared.context) => {
+                check(&shared, &*provider, &key, why, &reading).await;
+            }
             () = tokio::time::sleep(pause.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)) => {
                 if pause.is_none_or(|pause| pause > CHECK_INTERVAL) {
                     continue;
@@ -97,8 +99,11 @@ async fn heal(shared: &Arc<Shared>, key: &Key) {
 
 async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Why, reading: &ScrubThrottle) {
     let is_there = || shared.lookup.own_claim(key).is_some_and(HolderState::has_it);
-    if !is_there() || shared.routing.running_updates.is_running(key) {
+    if !is_there() {
         return;
+    }
+    if shared.routing.running_updates.is_running(key) {
+        return shared.disk.integrity.check_later(shared.context.uptime(), key);
     }
     shared.disk.integrity.note_check(shared.context.uptime(), key, why);
     // Read the claim first: an update writes to disk before it claims.
@@ -123,6 +128,8 @@ async fn check(shared: &Arc<Shared>, provider: &dyn Provider, key: &Key, why: Wh
     if !has_changed && is_there() && !shared.routing.running_updates.is_running(key) {
         warn!(%key, %why, "the copy is damaged");
         correct_claim(shared, key, &Rejection::Failed(why.to_string())).await;
+    } else {
+        shared.disk.integrity.check_later(shared.context.uptime(), key);
     }
 }
 

@@ -52,7 +52,7 @@ pub enum ServeError {
 pub struct Damaged(pub String);
 
 /// A response extension for data that was sent without an integrity check. The node [verifies](super::Provider::verify)
-/// the key soon afterwards, unless it did so recently.
+/// the key soon afterwards, at most once a minute.
 #[derive(Debug, Clone, Copy)]
 pub struct Unchecked;
 

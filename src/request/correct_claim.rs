@@ -29,7 +29,11 @@ pub(crate) async fn correct_claim(shared: &Arc<Shared>, key: &Key, refusal: &Rej
     let Some(provider) = &shared.context.provider else { return };
     match refusal {
         Rejection::NotHeld if provider.has(key).await.unwrap_or(false) => {}
-        Rejection::NotHeld => shared.ports.registry.note_release(key.clone(), Why::Missing),
+        Rejection::NotHeld => {
+            shared.disk.space.removed(key);
+            shared.disk.integrity.note_vanished(shared.context.uptime());
+            shared.ports.registry.note_release(key.clone(), Why::Missing);
+        }
         Rejection::Failed(why) => {
             warn!(%key, %why, "the copy is unreadable; other holders serve it until it is repaired");
             // Spawned, because a request cancelled during the disk write would leave a claim on a copy that is not

@@ -1,5 +1,7 @@
 //! The state of this node's disk: the free space, and the progress of the scan of the local data.
 
+mod space;
+
 use std::{
     collections::BTreeSet,
     sync::{
@@ -10,6 +12,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use self::space::Space;
 use super::{context::Context, events::Events, integrity::Integrity};
 use crate::{
     core::{
@@ -37,6 +40,8 @@ pub(crate) struct DiskState {
     leftovers: Mutex<ExpiryMap>,
     /// Those of them that are only copies, and until when their origin's confirmation holds.
     confirmed: Mutex<ExpiryMap>,
+    /// The size of the keys, and the updates that lack space.
+    pub(crate) space: Space,
     /// Which data is damaged, and what is checked for that.
     pub(crate) integrity: Integrity,
     /// Whether the first scan of the local data ended.
@@ -56,6 +61,7 @@ impl DiskState {
             leftovers: Mutex::default(),
             confirmed: Mutex::default(),
             integrity: Integrity::default(),
+            space: Space::new(context.clone()),
             scanned: AtomicBool::new(false),
             scan_found: AtomicUsize::new(0),
             removed_in_scan: Mutex::default(),
@@ -84,6 +90,7 @@ impl DiskState {
         if !self.scanned.load(Ordering::Acquire) {
             self.removed_in_scan().insert(key.clone());
         }
+        self.space.removed(key);
         self.integrity.note_end(&self.context, key).await;
     }
 

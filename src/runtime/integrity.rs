@@ -33,6 +33,10 @@ pub(crate) struct Integrity {
     /// How often that set has changed, and how many of the changes are written down.
     changes: AtomicU64,
     written: tokio::sync::Mutex<u64>,
+    /// How many claimed keys were found missing since the start, and when the last one was.
+    vanished: Mutex<Option<(u64, Duration)>>,
+    /// The last damaged copy, and when it was found.
+    pub(crate) last_damage: Published<Option<(Key, Duration)>>,
     suspects: Mutex<Suspects>,
     wakes: Notify,
     /// Bytes that were read to check them.
@@ -48,6 +52,8 @@ impl Default for Integrity {
             found: AtomicU64::new(0),
             changes: AtomicU64::new(0),
             written: tokio::sync::Mutex::new(0),
+            vanished: Mutex::default(),
+            last_damage: Published::new(None),
             suspects: Mutex::default(),
             wakes: Notify::new(),
             bytes: AtomicU64::new(0),
@@ -73,6 +79,7 @@ impl Integrity {
         }
         self.damaged().set(key, context.uptime());
         self.found.fetch_add(1, Ordering::Relaxed);
+        self.last_damage.publish(Some((key.clone(), context.uptime())).into());
         self.write(context).await;
         true
     }
@@ -116,6 +123,17 @@ impl Integrity {
         (self.damaged().len(), self.found.load(Ordering::Relaxed))
     }
 
+    /// Records that a claimed key is missing from the disk.
+    pub(crate) fn note_vanished(&self, now: Duration) {
+        let mut vanished = self.vanished.lock().expect("no panic under this lock");
+        *vanished = Some((vanished.map_or(1, |(keys, _)| keys + 1), now));
+    }
+
+    /// Returns how many keys have vanished since the start, and when the last one was noticed.
+    pub(crate) fn vanished(&self) -> Option<(u64, Duration)> {
+        *self.vanished.lock().expect("no panic under this lock")
+    }
+
     /// Schedules an early check of `key`.
     pub(crate) fn suspect(&self, now: Duration, key: &Key, why: Why) {
         if self.suspects().add(now, key, why) {
@@ -124,15 +142,20 @@ impl Integrity {
     }
 
     /// Waits for a key that needs an early check. Cancel safe.
-    pub(crate) async fn next_suspect(&self) -> (Key, Why) {
+    pub(crate) async fn next_suspect(&self, context: &Context) -> (Key, Why) {
         loop {
             let woken = self.wakes.notified();
-            let next = self.suspects().next();
+            let next = self.suspects().next(context.uptime());
             if let Some(next) = next {
                 return next;
             }
             woken.await;
         }
+    }
+
+    /// Repeats a check of `key` that an update got in the way of.
+    pub(crate) fn check_later(&self, now: Duration, key: &Key) {
+        self.suspects().retry(now, key);
     }
 
     /// Records that `key` is checked now.

@@ -39,6 +39,7 @@ pub(crate) struct Handover {
     /// The most keys that only it had since then.
     pub(crate) keys: u64,
     pub(crate) remaining: u64,
+    pub(crate) unchecked: u64,
     /// What other nodes had copied from it before, in bytes.
     pub(crate) copied_before: u64,
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 use super::context::Context;
 use crate::{
     core::{
-        balancer::{HotKeys, LastAccess},
+        balancer::{HotKeys, LastAccess, SavedRanks},
         registry::KeyHasher,
     },
     key::Key,
@@ -23,6 +23,8 @@ pub(crate) struct Traffic {
     context: Arc<Context>,
     /// When keys were last used.
     pub(crate) last_access: LastAccess,
+    /// When keys were last used before the restart.
+    pub(crate) saved_ranks: OnceLock<SavedRanks>,
     /// Which keys are used so often that more nodes should keep them.
     heat: Mutex<HotKeys>,
     /// All requests, and when they were last measured with how many there were then.
@@ -38,6 +40,7 @@ impl Traffic {
         let heat = HotKeys::new(&context.config, context.limits.hot_keys);
         Self {
             last_access,
+            saved_ranks: OnceLock::new(),
             heat: Mutex::new(heat),
             uses: AtomicU64::new(0),
             measured: Mutex::default(),
@@ -54,6 +57,16 @@ impl Traffic {
         if HotKeys::is_notable(rate, hits) {
             self.heat().note(now, key, hits);
         }
+    }
+
+    /// Returns the position of `key` in the eviction order. The lowest goes first.
+    pub(crate) fn rank(&self, key: &Key) -> Option<u32> {
+        self.saved_ranks.get().unwrap_or(&SavedRanks::default()).rank(key, self.last_access.last(key))
+    }
+
+    /// Returns the number of requests since startup.
+    pub(crate) fn uses(&self) -> u64 {
+        self.uses.load(Ordering::Relaxed)
     }
 
     /// How many requests a minute there were since this was last called.

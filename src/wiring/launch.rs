@@ -21,7 +21,7 @@ use crate::{
         Net, PeerService,
         identity::{Credentials, Identity},
     },
-    operations::{blocks, scrub::scrub, self_check::self_check},
+    operations::{audit::audit, blocks, recency, scrub::scrub, self_check::self_check},
     provider::{Handlers, Provider},
     runtime::{Context, Shared},
     world::World,
@@ -91,6 +91,8 @@ impl Plan {
         shared.context.spawn(scrub(shared.clone()));
         shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));
+        shared.context.spawn(audit(shared.clone()));
+        shared.context.spawn(recency::maintain(shared.clone()));
         let events = shared.events.clone();
         shared.context.spawn(async move { events.write_down().await });
         Ok(Running { shared, _server: server, supervisor, supervising: Some(supervising), ended })

@@ -21,10 +21,9 @@ use crate::{
         },
     },
     operations::{
-        activity,
-        drain::{Drained, drain},
-        events,
+        activity, drain, events,
         explain::local_report,
+        health,
         pull::feed,
         update::{create_at_leader, refresh},
         watch::watch,
@@ -115,11 +114,10 @@ impl PeerService for PeerServer {
                 let page = shared.ports.catalog.page_after(after).await;
                 calls::PullCatalog::respond(page.map(Box::new).map_err(|_| Rejection::Stopping))
             }
-            Call::Drain(calls::Drain { force, patience_ms }) => {
-                let Drained { left, remaining, keys, .. } =
-                    drain(shared, force, Duration::from_millis(patience_ms.into())).await;
-                calls::Drain::respond(Ok(calls::Drained { left, remaining, keys }))
-            }
+            Call::Drain(call) => Reply::Drained(drain::for_older_peer(shared, call).await),
+            Call::DrainUntil(call) => Reply::DrainedUntil(drain::for_peer(shared, call).await),
+            Call::Health(_) => Reply::Health(health::report(shared).await.into()),
+            Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
             Call::Progress(calls::Progress { key }) => {
                 calls::Progress::respond(Ok(shared.routing.running_updates.progress(&key)))

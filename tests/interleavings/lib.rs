@@ -151,17 +151,15 @@ pub fn every_use_of_a_key_counts() {
     assert!((3..=4).contains(&uses), "{uses}");
 }
 
-/// If several threads find the younger generation full, no use is lost by that.
-pub fn a_full_generation_is_replaced_once() {
-    let uses = Arc::new(LastAccess::with_bound(KeyHasher::default(), 3));
-    let touch = |keys: &'static [&'static str]| {
-        let uses = uses.clone();
-        thread::spawn(move || keys.iter().all(|text| uses.touch(&key(text), Duration::from_secs(1)) == 1))
-    };
-    let threads = [touch(&["a", "b"]), touch(&["c", "d"])];
-    assert!(threads.into_iter().all(|thread| thread.join().is_ok_and(|all_new| all_new)));
-    let known = ["a", "b", "c", "d"].map(|text| uses.last(&key(text)).is_some());
-    assert_eq!(known, [true; 4]);
+/// Dropping one key loses no concurrent use of another.
+pub fn pruning_keeps_concurrent_uses() {
+    let uses = Arc::new(LastAccess::new(KeyHasher::default()));
+    uses.touch(&key("a"), Duration::from_secs(1));
+    let shared = uses.clone();
+    let touching = thread::spawn(move || shared.touch(&key("b"), Duration::from_secs(2)));
+    uses.retain(|other| *other != key("a"));
+    assert_eq!(touching.join().expect("it ends"), 1);
+    assert_eq!(["a", "b"].map(|text| uses.last(&key(text))), [None, Some(2)]);
 }
 
 /// Two requests do not pay with the same coin.

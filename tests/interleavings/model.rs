@@ -176,6 +176,11 @@ impl<K: Hash + Eq, V, S: BuildHasher> Pinned<'_, K, V, S> {
         self.switch.around(|| self.entries.remove(key))
     }
 
+    /// Removes the entries for which `keep` returns false.
+    pub fn retain(&mut self, keep: impl FnMut(&K, &V) -> bool) {
+        self.switch.around(|| self.entries.retain(keep));
+    }
+
     /// Removes all entries.
     pub fn clear(&self) {
         self.switch.around(|| self.entries.clear());

@@ -16,6 +16,6 @@ races! {
     a_new_writer_leaves_readers_their_names,
     a_waiting_task_misses_no_publication,
     every_use_of_a_key_counts,
-    a_full_generation_is_replaced_once,
+    pruning_keeps_concurrent_uses,
     a_coin_is_spent_once,
 }

@@ -48,8 +48,8 @@ const LIBRARY: [&str; 27] = [
 ];
 
 /// The rooms of the decisions, in the same order.
-const CORE: [&str; 9] =
-    ["placement", "membership", "registry", "catalog", "events", "balancer", "updater", "refresh", "router"];
+const CORE: [&str; 10] =
+    ["placement", "membership", "registry", "catalog", "events", "balancer", "updater", "refresh", "router", "health"];
 
 /// The rooms of the simulator: each may import only from rooms above it.
 const SIMULATOR: [&str; 13] = [

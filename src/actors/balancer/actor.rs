@@ -20,22 +20,23 @@ use std::{collections::BTreeSet, iter, sync::atomic::Ordering, time::Duration};
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng};
-use tokio::task::yield_now;
+use tokio::{sync::oneshot, task::yield_now};
 use tracing::debug;
 
 use super::{
     Parts,
-    candidates::{Found, is_still},
+    candidates::{Found, Scope, is_still},
     disk_pressure::DiskMonitor,
     message::Message,
     observation::{KeyObservation, awaits_holder},
+    reclaim,
     vouching::{ask_owners, drop_replica, vouch},
 };
 use crate::{
     core::{
         balancer::{
-            Action, Backoff, Blockers, DiskPressure, EvictionReason, PlanInput, PlannedAction, Queue, Relays,
-            Shortages, Urgency, giver, planned_action,
+            Action, Backoff, Blockers, DiskPressure, EvictionReason, Need, Outlook, PlanInput, PlannedAction, Queue,
+            Relays, Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -78,6 +79,8 @@ pub(crate) struct State {
     /// Until when other nodes rely on these keys.
     vouched_until: ExpiryMap,
     disk_pressure: DiskMonitor,
+    /// Whether copies were skipped because of a running eviction.
+    skipped_copies: bool,
 }
 
 impl Actor for Balancer {
@@ -110,6 +113,7 @@ impl Actor for Balancer {
             renewed: BTreeSet::new(),
             vouched_until: ExpiryMap::default(),
             disk_pressure: DiskMonitor::default(),
+            skipped_copies: false,
         })
     }
 
@@ -131,6 +135,7 @@ impl Actor for Balancer {
             }
             Message::Tick => state.tick(),
             Message::Vouched { keys, until } => state.trim(keys, until),
+            Message::Approve { keys, until, scope, reply } => drop(reply.send(state.approve(keys, until, scope))),
             Message::Measured { held } => state.measured(held),
             Message::Found(found) => state.found(found),
             Message::OriginsAsked => state.disk_pressure.origins_asked(),
@@ -147,6 +152,7 @@ impl State {
             Request::UpdateFinished(key) => self.update_finished(key),
             Request::Pause(key, pause) => self.pause(&key, pause),
             Request::Vouch { keys, reply } => drop(reply.send(vouch(&self.parts, keys, &mut self.vouched_until))),
+            Request::MakeRoom { key, need, reply } => self.make_room(key, need, reply),
             Request::Explain { key, reply } => drop(reply.send(self.explain(&key))),
             Request::Shortages { prefix, limit, reply } => drop(reply.send(self.shortages.first(&prefix, limit))),
             Request::Summarize(reply) => drop(reply.send(self.summarize())),
@@ -251,7 +257,8 @@ impl State {
             self.parts.updater.remove(key);
         }
         self.mark_dirty(over.into_iter().chain(ripe).chain(relayed));
-        if self.disk_pressure.take_reservation_end(now) {
+        let has_evicted = !self.parts.disk.space.is_evicting() && std::mem::take(&mut self.skipped_copies);
+        if self.disk_pressure.take_reservation_end(now) || has_evicted {
             // Checks again keys that were not copied because the space was left for new keys.
             self.sweep.schedule(now);
         }
@@ -275,9 +282,16 @@ impl State {
         }
     }
 
-    fn found(&mut self, Found { copies, only_copies, next }: Found) {
+    fn found(&mut self, Found { copies, only_copies, backlog }: Found) {
         self.ask_owners(copies);
-        self.disk_pressure.ask_origins(&self.parts, &self.myself, only_copies, next);
+        self.disk_pressure.ask_origins(&self.parts, &self.myself, only_copies, backlog);
+    }
+
+    fn make_room(&self, key: Key, need: Need, reply: oneshot::Sender<bool>) {
+        let (parts, myself) = (self.parts.clone(), self.myself.clone());
+        self.parts.context.spawn(async move {
+            let _ = reply.send(reclaim::for_update(&parts, &myself, &key, need).await);
+        });
     }
 
     /// Returns false while the node drains or stops, because it may return with its keys.
@@ -405,12 +419,16 @@ impl State {
         self.relays.waits(key, now, giver(&owners, &holders, &parts.context.name).map(claim))
     }
 
-    /// Returns the action for `key`, whether it restores a replica, and the required replica count if the key is
+    /// Returns the action for `key`, whether it restores a replica, and the replica count and outlook if the key is
     /// under-replicated.
-    fn plan(&mut self, key: &Key) -> (Action, bool, Option<usize>) {
+    fn plan(&mut self, key: &Key) -> (Action, bool, Option<(usize, Outlook)>) {
         let observation = KeyObservation::of(&self.parts, key);
         let backoff = self.check_backoff(key);
         let situation = observation.situation(&self.parts, backoff);
+        let saves_space = (self.disk_pressure.is_short_for_new_keys(&self.parts)
+            || self.parts.disk.space.is_evicting())
+            && self.parts.lookup.policy.pinned(key).is_none()
+            && observation.stays_ready(|name| self.parts.lookup.view.load().is_staying(name));
         // A node that drains or stops takes no keys either.
         let action = match situation.action() {
             _ if !self.may_drop() => Action::Nothing,
@@ -423,11 +441,8 @@ impl State {
             }
             // A member with other settings may count on this copy.
             Action::Trim if self.parts.gossip.are_owners_disputed() => Action::Nothing,
-            Action::Copy
-                if self.disk_pressure.is_short_for_new_keys(&self.parts)
-                    && self.parts.lookup.policy.pinned(key).is_none()
-                    && observation.stays_ready(|name| self.parts.lookup.view.load().is_staying(name)) =>
-            {
+            Action::Copy if saves_space => {
+                self.skipped_copies |= self.parts.disk.space.is_evicting();
                 Action::Nothing
             }
             action => action,
@@ -435,7 +450,8 @@ impl State {
         if backoff == Backoff::Nothing {
             self.withdraw_failure(key, &observation);
         }
-        (action, situation.is_under_replicated(), observation.shortage())
+        let shortage = observation.shortage().map(|asked| (asked, observation.outlook(&self.parts, key, saves_space)));
+        (action, situation.is_under_replicated(), shortage)
     }
 
     fn explain(&self, key: &Key) -> PlannedAction {
@@ -488,26 +504,52 @@ impl State {
     }
 
     fn trim(&mut self, keys: Vec<(Key, EvictionReason)>, until: Duration) {
-        let now = self.parts.context.uptime();
-        for (key, eviction_reason) in keys {
-            let held_for_others = self.vouched_until.get(&key).is_some_and(|until| now < until);
-            if now < until && !held_for_others && self.may_still_drop(&key, eviction_reason) {
-                if eviction_reason == EvictionReason::LastCopy {
-                    self.disk_pressure.evicts(now);
-                    self.parts.disk.confirmed().set(&key, until);
-                }
-                self.trim_at.remove(&key);
-                drop_replica(&self.parts, key, eviction_reason);
-            }
+        for (key, eviction_reason) in self.approve(keys, until, Scope::Full) {
+            drop_replica(&self.parts, key, eviction_reason);
         }
     }
 
+    /// Returns the copies that may be dropped now. Their confirmations are valid `until` then.
+    fn approve(
+        &mut self,
+        mut keys: Vec<(Key, EvictionReason)>,
+        until: Duration,
+        scope: Scope,
+    ) -> Vec<(Key, EvictionReason)> {
+        let now = self.parts.context.uptime();
+        keys.retain(|(key, eviction_reason)| {
+            let (is_last, is_urgent) = (*eviction_reason == EvictionReason::LastCopy, scope != Scope::Full);
+            // If this is the last copy, the node that asked for the promise has already withdrawn its own.
+            // If holders have promised each other, the last by name may go ahead, because the others keep their word.
+            let goes_ahead = || {
+                *eviction_reason == EvictionReason::NoRoom
+                    && self.parts.lookup.live_holders(key).iter().all(|(name, _)| *name <= self.parts.context.name)
+            };
+            let is_promised = self.vouched_until.get(key).is_some_and(|until| now < until)
+                && !(is_urgent && (is_last || goes_ahead()));
+            if now >= until || is_promised || !self.may_still_drop(key, *eviction_reason, scope) {
+                return false;
+            }
+            if is_last || is_urgent {
+                self.disk_pressure.evicts(now);
+            }
+            if is_last {
+                self.parts.disk.confirmed().set(key, until);
+            }
+            // From now on, this node does not vouch for the key.
+            self.parts.disk.leftovers().set(key, now + self.parts.context.config.trim_delay);
+            self.trim_at.remove(key);
+            true
+        });
+        keys
+    }
+
     /// Returns whether it is still right to drop the copy.
-    fn may_still_drop(&mut self, key: &Key, eviction_reason: EvictionReason) -> bool {
+    fn may_still_drop(&mut self, key: &Key, eviction_reason: EvictionReason, scope: Scope) -> bool {
         match eviction_reason {
             EvictionReason::Surplus => self.plan(key).0 == Action::Trim,
             EvictionReason::NoRoom | EvictionReason::LastCopy => {
-                self.may_drop() && is_still(&self.parts, key, eviction_reason)
+                self.may_drop() && is_still(&self.parts, key, eviction_reason, scope)
             }
         }
     }
@@ -521,6 +563,7 @@ impl State {
             && self.sweep.is_idle();
         Summary {
             under_replicated: self.shortages.len(),
+            tally: self.shortages.tally(self.parts.context.uptime(), |key| self.parts.lookup.ready_holders(key).len()),
             max_replicas: self.shortages.max_replicas(),
             idle,
             waiting: self.queue.waiting(),

@@ -11,9 +11,10 @@ use std::{collections::BTreeSet, time::Duration};
 use ractor::ActorRef;
 use tracing::debug;
 
-use super::{Parts, candidates, eviction, message::Message, vouching};
+use super::{Parts, candidates, eviction, message::Message, reclaim, vouching};
 use crate::{
-    core::balancer::{DiskPressure, DiskWatermarks, EvictionBackoff, EvictionReason},
+    config::LastCopies,
+    core::balancer::{Candidate, DiskPressure, DiskWatermarks, EvictionBackoff, EvictionReason},
     key::Key,
     operations::disk_watch::measure,
     util::expiry_map::ExpiryMap,
@@ -31,8 +32,8 @@ pub(super) struct DiskMonitor {
     pace: EvictionBackoff,
     /// Whether a search or its probes are running.
     finding: bool,
-    /// The key after which the next search begins.
-    after: Option<Key>,
+    /// Candidates that the last scan found for later rounds.
+    backlog: Vec<Candidate>,
     /// When this node last evicted a last copy.
     evicted: Option<Duration>,
 }
@@ -40,7 +41,10 @@ pub(super) struct DiskMonitor {
 impl DiskMonitor {
     /// Measures the free space if that is due. [`Message::Measured`] follows.
     pub(super) fn measure(&mut self, parts: &Parts, actor: &ActorRef<Message>) {
-        if self.looking || parts.context.uptime() < self.next_look {
+        // Updates measure, too. If one has filled the disk, requests may be waiting for an eviction.
+        let is_full = |room: DiskWatermarks| room.pressure() == DiskPressure::Full;
+        let has_filled = is_full(parts.disk.watermarks()) && !self.room.is_some_and(is_full);
+        if self.looking || (parts.context.uptime() < self.next_look && !has_filled) {
             return;
         }
         self.looking = true;
@@ -58,6 +62,9 @@ impl DiskMonitor {
         let room = parts.disk.watermarks();
         (self.looking, self.next_look) = (false, parts.context.uptime() + CHECK_INTERVAL);
         let before = self.room.replace(room).unwrap_or_else(|| DiskWatermarks::new(&parts.context.config));
+        if room.pressure() != DiskPressure::Full {
+            self.backlog = Vec::new();
+        }
         room.is_relieved_since(&before)
     }
 
@@ -66,27 +73,53 @@ impl DiskMonitor {
         if self.finding {
             return;
         }
+        // A few large keys fill a disk faster than paced rounds can empty it.
+        let is_flooded = eviction::is_due(parts) && parts.disk.space.has_recent_large_key();
+        if parts.context.config.last_copies == LastCopies::Drop || is_flooded {
+            return self.shrink(parts, actor);
+        }
         let now = parts.context.uptime();
         // Other evicted copies must first be replicated elsewhere, which takes time.
         let urgent = self.is_evicting(now) && eviction::is_due(parts);
         let Some(count) = self.pace.begin(now, &parts.disk.watermarks(), held, urgent) else { return };
         debug!(count, held, "looking for keys to evict");
         self.finding = true;
-        let (after, vouched): (_, BTreeSet<Key>) = (self.after.take(), vouched.keys().cloned().collect());
+        let (backlog, vouched): (_, BTreeSet<Key>) =
+            (std::mem::take(&mut self.backlog), vouched.keys().cloned().collect());
         let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
         context.spawn(async move {
-            let found = candidates::find(&parts, after, count, &vouched).await;
+            let found = candidates::find(&parts, backlog, count, &vouched).await;
             let _ = actor.send_message(Message::Found(found));
         });
     }
 
-    /// Probes the last copies that a search has found, and evicts each one as soon as its origin confirms it. The next
-    /// search starts after `next`. [`Message::OriginsAsked`] follows.
-    pub(super) fn ask_origins(&mut self, parts: &Parts, actor: &ActorRef<Message>, keys: Vec<Key>, next: Option<Key>) {
-        self.after = next;
+    /// Shrinks a full cache to its low watermark at once. [`Message::OriginsAsked`] follows.
+    fn shrink(&mut self, parts: &Parts, actor: &ActorRef<Message>) {
+        if parts.disk.watermarks().pressure() != DiskPressure::Full {
+            return;
+        }
+        self.finding = true;
         let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
         context.spawn(async move {
-            eviction::confirm(&parts, keys, |key| {
+            reclaim::to_low_watermark(&parts, &actor).await;
+            let _ = actor.send_message(Message::OriginsAsked);
+        });
+    }
+
+    /// Probes the last copies that a search has found, and evicts each one as soon as its origin confirms it. The next
+    /// search starts with `backlog`. [`Message::OriginsAsked`] follows.
+    pub(super) fn ask_origins(
+        &mut self,
+        parts: &Parts,
+        actor: &ActorRef<Message>,
+        keys: Vec<Key>,
+        backlog: Vec<Candidate>,
+    ) {
+        self.backlog = backlog;
+        let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
+        context.spawn(async move {
+            let is_full = || parts.disk.watermarks().pressure() == DiskPressure::Full;
+            eviction::confirm(&parts, keys, is_full, |key| {
                 let keys = vec![(key, EvictionReason::LastCopy)];
                 let _ = actor.send_message(Message::Vouched { keys, until: vouching::relied_on_until(&parts) });
             })
@@ -100,7 +133,7 @@ impl DiskMonitor {
         self.finding = false;
     }
 
-    /// Records the eviction of a last copy.
+    /// Records an eviction in favour of new keys.
     pub(super) fn evicts(&mut self, now: Duration) {
         self.evicted = Some(now);
     }

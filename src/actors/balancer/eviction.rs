@@ -9,6 +9,8 @@
 //! 3. the key has been unused for the request timeout, so no client is waiting for it;
 //! 4. the origin confirms now that it has the key ([`crate::provider::Provider::is_at_origin`]).
 //!
+//! [`reclaim`](super::reclaim) relaxes 2 and 3, and `last_copies = "drop"` waives 4.
+//!
 //! Each origin gets one probe at a time. Failing origins and unconfirmed keys are skipped for a while; see
 //! [`OriginBackoff`](crate::core::updater::OriginBackoff).
 
@@ -18,7 +20,7 @@ use futures::StreamExt;
 use tracing::{debug, info};
 
 use super::Parts;
-use crate::{config::LastCopies, core::balancer::DiskPressure, key::Key, operations::last_copy::confirm_at_origin};
+use crate::{config::LastCopies, key::Key, operations::last_copy::confirm_at_origin};
 
 /// For this long after evicting a last copy, a node that is low on space does not replicate unpinned keys, which would
 /// use up the freed space.
@@ -40,16 +42,24 @@ pub(super) fn is_in_use(parts: &Parts, key: &Key) -> bool {
     last.is_some_and(|last| parts.context.uptime() < last + parts.context.config.request_patience)
 }
 
-/// Probes `keys`, and calls `is_there` for each that its origin confirms. Stops early when the disk has space again.
-pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_there: impl Fn(Key)) {
+/// Returns whether [`confirm`] has a chance to confirm `key`.
+pub(super) fn may_confirm(parts: &Parts, key: &Key) -> bool {
+    parts.context.config.last_copies == LastCopies::Drop || parts.routing.origins.may_probe(key)
+}
+
+/// Probes `keys` while space `is_needed`, and calls `is_there` for each that its origin confirms.
+pub(super) async fn confirm(parts: &Parts, keys: Vec<Key>, is_needed: impl Fn() -> bool, is_there: impl Fn(Key)) {
+    if parts.context.config.last_copies == LastCopies::Drop {
+        return keys.into_iter().for_each(is_there);
+    }
     let mut by_origin: BTreeMap<String, Vec<Key>> = BTreeMap::new();
     for key in keys {
         by_origin.entry(parts.routing.origins.name_of(&key)).or_default().push(key);
     }
-    let is_there = &is_there;
+    let (is_needed, is_there) = (&is_needed, &is_there);
     let asked = by_origin.into_iter().map(|(origin, keys)| async move {
         for key in keys {
-            if parts.disk.watermarks().pressure() != DiskPressure::Full || !parts.routing.origins.may_probe(&key) {
+            if !is_needed() || !parts.routing.origins.may_probe(&key) {
                 return;
             }
             match confirm_at_origin(&parts.context, &parts.routing.origins, &key).await {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::candidates::Found;
+use tokio::sync::oneshot;
+
+use super::candidates::{Found, Scope};
 use crate::{
     core::balancer::EvictionReason,
     key::Key,
@@ -24,12 +26,19 @@ pub(crate) enum Message {
     Tick,
     /// Enough of the other owners vouched for these keys, in time.
     Vouched { keys: Vec<(Key, EvictionReason)>, until: Duration },
+    /// Like `Vouched`, but the sender drops the copies that the reply approves.
+    Approve {
+        keys: Vec<(Key, EvictionReason)>,
+        until: Duration,
+        scope: Scope,
+        reply: oneshot::Sender<Vec<(Key, EvictionReason)>>,
+    },
     /// The node has measured its free space. If its disk is full, the message says how many keys it
     /// holds.
     Measured { held: usize },
     /// These keys may be evicted.
     Found(Found),
-    /// The probes for the last copies have finished.
+    /// The search has ended, including the probes for last copies.
     OriginsAsked,
 }
 

@@ -1,6 +1,6 @@
 //! The balancer. `actor` plans and acts on each key, based on an `observation`; `vouching` consults the owners before a
 //! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and `eviction` probes
-//! origins for last copies.
+//! origins for last copies. `reclaim` frees a number of bytes at once.
 
 mod actor;
 mod candidates;
@@ -8,6 +8,7 @@ mod disk_pressure;
 mod eviction;
 mod message;
 mod observation;
+mod reclaim;
 mod vouching;
 
 pub(crate) use self::actor::Balancer;

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use super::Parts;
 use crate::{
     core::{
-        balancer::{Backoff, PlanInput},
+        balancer::{Backoff, DiskPressure, Outlook, PlanInput},
         registry::HolderState,
+        updater::Ensured,
     },
     key::{Key, NodeName},
     runtime::Names,
@@ -56,6 +57,37 @@ impl KeyObservation {
         let asked = self.asked.max(self.owners_wanted);
         let have = self.live.iter().filter(|(_, state)| state.has_it()).count();
         (self.known && have < asked).then_some(asked)
+    }
+
+    /// Classifies an under-replicated key. `saves_space` means that this node keeps its space for new keys instead.
+    pub(super) fn outlook(&self, parts: &Parts, key: &Key, saves_space: bool) -> Outlook {
+        let (me, view) = (&parts.context.name, parts.lookup.view.load());
+        let is_pinned = parts.lookup.policy.pinned(key).is_some();
+        let is_held = self.live.iter().any(|(_, state)| state.has_it());
+        if !is_held && !self.dead_have_it {
+            let backoff = parts.routing.origins.backoff();
+            let failure = backoff.last_failure(parts.context.uptime(), key);
+            if self.leader.as_ref() == Some(me) && failure.is_some_and(|last| last.reply == Ensured::NotFound) {
+                return Outlook::NotAtOrigin;
+            }
+            if self.live.is_empty() && self.leader.as_ref().is_some_and(|leader| leader != me) {
+                return Outlook::Unfetched;
+            }
+        }
+        if is_pinned {
+            return Outlook::Pinned;
+        }
+        let members = view.ring().nodes().iter().filter(|name| view.is_staying(name)).take(self.asked).count();
+        let mine = parts.lookup.own_claim(key);
+        let is_due_here = mine.map_or(self.live_owners.contains(me), |state| !state.has_it());
+        let lacks_space = saves_space
+            || parts.disk.watermarks().pressure() == DiskPressure::Full
+            || parts.disk.space.has_refused(key);
+        if !is_held || self.dead_have_it || members < self.asked || (is_due_here && !lacks_space) {
+            Outlook::Repairable
+        } else {
+            Outlook::NotHere
+        }
     }
 
     pub(super) fn situation<'a>(&'a self, parts: &'a Parts, backoff: Backoff) -> PlanInput<'a> {

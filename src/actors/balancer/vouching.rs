@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A copy that this node wants to drop.
-struct VouchRequest {
+pub(super) struct VouchRequest {
     key: Key,
     eviction_reason: EvictionReason,
     /// The other owners, and how many of them have to vouch.
@@ -33,6 +33,19 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Ke
     if keys.is_empty() {
         return;
     }
+    let questions = requests(parts, keys);
+    let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
+    context.spawn(async move {
+        // Work in batches, because promises expire.
+        for part in questions.chunks(parts.context.limits.vouch_keys) {
+            let until = relied_on_until(&parts);
+            let _ = actor.send_message(Message::Vouched { keys: vouched(&parts, part).await, until });
+        }
+    });
+}
+
+/// Determines which owners have to vouch for each key.
+pub(super) fn requests(parts: &Parts, keys: Vec<(Key, EvictionReason)>) -> Vec<VouchRequest> {
     let view = parts.lookup.view.snapshot();
     let question = |(key, eviction_reason): (Key, EvictionReason)| {
         let mut owners = parts.lookup.effective_owners(&view, &key).to_vec();
@@ -45,15 +58,7 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Ke
         };
         Some(VouchRequest { key, eviction_reason, owners, enough })
     };
-    let questions: Vec<VouchRequest> = keys.into_iter().filter_map(question).collect();
-    let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
-    context.spawn(async move {
-        // Work in batches, because promises expire.
-        for part in questions.chunks(parts.context.limits.vouch_keys) {
-            let until = relied_on_until(&parts);
-            let _ = actor.send_message(Message::Vouched { keys: vouched(&parts, part).await, until });
-        }
-    });
+    keys.into_iter().filter_map(question).collect()
 }
 
 /// Returns how long a promise that is requested now can be relied on, as a deadline.
@@ -62,7 +67,7 @@ pub(super) fn relied_on_until(parts: &Parts) -> Duration {
 }
 
 /// Returns the keys for which enough owners vouch.
-async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> Vec<(Key, EvictionReason)> {
+pub(super) async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> Vec<(Key, EvictionReason)> {
     let mut by_owner: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
     for VouchRequest { key, owners, .. } in questions {
         owners.iter().for_each(|owner| by_owner.entry(owner).or_default().push(key.clone()));
@@ -89,7 +94,7 @@ pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> 
         .map(|key| {
             let owner = parts.lookup.effective_owners(&view, &key).contains(&parts.context.name);
             let ready = parts.lookup.own_claim(&key) == Some(HolderState::Ready);
-            let vouched = owner && ready && stays;
+            let vouched = owner && ready && stays && parts.disk.leftovers().get(&key).is_none();
             if vouched {
                 promises.set(&key, until);
             }
@@ -100,19 +105,24 @@ pub(super) fn vouch(parts: &Parts, keys: Vec<Key>, promises: &mut ExpiryMap) -> 
 
 /// Withdraws the claim, then removes the data. With etcd, the withdrawal takes time and may fail.
 pub(super) fn drop_replica(parts: &Parts, key: Key, eviction_reason: EvictionReason) {
+    let (context, parts) = (&parts.context, parts.clone());
+    context.spawn(async move {
+        if withdraw(&parts, &key, eviction_reason).await {
+            parts.updater.remove(key);
+        }
+    });
+}
+
+/// Withdraws the claim, and marks the data for removal. Returns whether it may be removed now.
+pub(super) async fn withdraw(parts: &Parts, key: &Key, eviction_reason: EvictionReason) -> bool {
     let again = parts.context.uptime() + parts.context.config.trim_delay;
-    let (registry, updater, disk) = (parts.registry.clone(), parts.updater.clone(), parts.disk.clone());
     let why = match eviction_reason {
         EvictionReason::Surplus => Why::Surplus,
         EvictionReason::NoRoom => Why::NoRoom,
         EvictionReason::LastCopy => Why::LastCopy,
     };
-    parts.context.spawn(async move {
-        let released = registry.release(key.clone(), why).await;
-        // Do this after a failure too, because the registry may have restarted. A remaining claim protects the copy.
-        disk.leftovers().set(&key, again);
-        if released.is_ok() {
-            updater.remove(key);
-        }
-    });
+    let released = parts.registry.release(key.clone(), why).await;
+    // Do this after a failure too, because the registry may have restarted. A remaining claim protects the copy.
+    parts.disk.leftovers().set(key, again);
+    released.is_ok()
 }

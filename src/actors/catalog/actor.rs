@@ -169,6 +169,7 @@ impl State {
                 let _ = reply.send(());
             }
             Request::ForgetOf { key, reply } => drop(reply.send(self.catalog.forget_of(&key))),
+            Request::Rewrite => drop(self.rewrite().await),
             Request::Pins(reply) => drop(reply.send(self.pins())),
         }
     }

@@ -3,7 +3,8 @@
 //! Supervised by the node and restarted alone. A restart aborts the jobs, withdraws their `Fetching` claims and closes
 //! the reply channels, so callers retry. *In*: `Ensure`, `Refresh` and `Remove` requests; `Finished` from jobs. *Out*:
 //! claims to the registry, replies to callers, finished updates to the refresher. Invariants: those of [`Flights`],
-//! [`OriginLimits`] and [`FairScheduler`]; at most `updaters` jobs run; a stalled job without waiters is cancelled.
+//! [`OriginLimits`] and [`FairScheduler`]; at most `updaters` jobs run, apart from evictions;
+//! a stalled job without waiters is cancelled.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, time::Duration};
 
@@ -129,6 +130,7 @@ impl State {
             }
             Request::Pinned(pin) => self.pinned(pin),
             Request::Remove { key } => self.admit(key, Work::Remove, UpdateReason::Rebalance, None),
+            Request::Evict { key } => self.evict(key),
             Request::LimitsChanged => {
                 let limits = self.parts.context.present.borrow().upstreams.clone();
                 let freed = self.parts.routing.origins.limits().replace(self.parts.context.uptime(), &limits);
@@ -216,19 +218,35 @@ impl State {
                 continue;
             };
             self.scheduler.start(now, &key);
-            let (progress, cancel) = (Progress::default(), CancellationToken::new());
-            let job = Task {
-                key: key.clone(),
-                work,
-                reason,
-                cause,
-                progress: progress.clone(),
-                cancel: cancel.clone(),
-                not_held: NotHeld::default(),
-            };
-            self.parts.routing.running_updates.begin(&key, progress.clone(), now, self.spawn(job));
-            let running = Running { progress, seen: 0, cancel, preempted: false, pinned: false };
-            self.running.insert(key, running);
+            self.start(key, work, reason, cause);
+        }
+    }
+
+    fn start(&mut self, key: Key, work: Work, reason: UpdateReason, cause: Span) {
+        let now = self.parts.context.uptime();
+        let (progress, cancel) = (Progress::default(), CancellationToken::new());
+        let job = Task {
+            key: key.clone(),
+            work,
+            reason,
+            cause,
+            progress: progress.clone(),
+            cancel: cancel.clone(),
+            not_held: NotHeld::default(),
+        };
+        self.parts.routing.running_updates.begin(&key, progress.clone(), now, self.spawn(job));
+        let running = Running { progress, seen: 0, cancel, preempted: false, pinned: false };
+        self.running.insert(key, running);
+    }
+
+    /// Starts the queued removal of `key` without an updater, because all updaters may be waiting for its space.
+    fn evict(&mut self, key: Key) {
+        self.admit(key.clone(), Work::Remove, UpdateReason::Rebalance, None);
+        if matches!(self.flights.waiting(&key), Some((Work::Remove, _)))
+            && let Some((work, reason)) = self.flights.start_next(&key)
+        {
+            self.scheduler.leave(self.parts.context.uptime(), &key);
+            self.start(key, work, reason, Span::none());
         }
     }
 

@@ -1,7 +1,24 @@
-//! Decides whether a job may bring a new key to this node.
+//! Decides whether a job may bring a new key to this node, and gets it the space.
+
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+
+use tracing::info;
 
 use super::Parts;
-use crate::provider::UpdateError;
+use crate::{
+    core::{balancer::Need, registry::HolderState},
+    key::Key,
+    operations::disk_watch::measure,
+    provider::{Progress, UpdateError, UpdateReason},
+    runtime::disk::DiskState,
+};
+
+/// How often an update is retried after an eviction. Its size may be unknown, and others may take the space.
+const EVICTIONS_MAX: usize = 3;
+/// How long an update waits while keys are evicted for another one. After that, the next node takes the key.
+const DEMAND_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time for the provider to delete a partial download, which would count as used space.
+const CLEANUP_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns whether this node accepts new keys. A drain does not see the jobs in the queue: one that began later could
 /// leave its key here.
@@ -16,4 +33,86 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
     }
     let why = if parts.disk.accepts() { "this node accepts no new keys" } else { "this node's disk is full" };
     UpdateError::NoRoom(why.into())
+}
+
+/// Runs `attempt`. If it lacks space, evicts other keys and retries.
+pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>(
+    parts: &Parts,
+    key: &Key,
+    reason: UpdateReason,
+    progress: &Progress,
+    attempt: impl Fn() -> F,
+) -> Result<T, UpdateError> {
+    let space = &parts.disk.space;
+    let (mut demand, mut evictions) = (None, 0..EVICTIONS_MAX);
+    loop {
+        let before = progress.expected().unwrap_or(0);
+        let result = attempt().await;
+        let announced = progress.expected().filter(|bytes| *bytes > before).map(|bytes| bytes - before);
+        if let (Ok(_), Some(bytes), Some(disk)) = (&result, announced, parts.disk.watermarks().capacity()) {
+            space.note_arrival(bytes, disk.total);
+        }
+        if !matches!(result, Err(UpdateError::NoRoom(_))) {
+            if space.limit().is_some() {
+                measure(&parts.context, &parts.disk, &parts.membership, false).await;
+            }
+            return result;
+        }
+        let need = announced.map_or(Need::Unknown, Need::Bytes);
+        if may_evict_for(parts, key, reason) && evictions.next().is_some() {
+            if demand.is_none() {
+                let locked = tokio::time::timeout(DEMAND_TIMEOUT, space.demand.lock()).await;
+                demand = locked.ok().map(|guard| (guard, space.begin_eviction()));
+            }
+            if demand.is_some() && make_room(parts, key, need).await {
+                info!(%key, ?need, "retrying the update after an eviction");
+                continue;
+            }
+        }
+        space.refuse(key, need);
+        // This happens before the callers get the failure, so that they retry at a node with space.
+        measure(&parts.context, &parts.disk, &parts.membership, true).await;
+        return result;
+    }
+}
+
+/// Returns false for a mere replica of an unpinned key, or replicas would evict each other forever.
+fn may_evict_for(parts: &Parts, key: &Key, reason: UpdateReason) -> bool {
+    !parts.lookup.view.load().is_draining()
+        && match reason {
+            UpdateReason::Request | UpdateReason::Refresh => true,
+            UpdateReason::Repair => parts.lookup.policy.pinned(key).is_some(),
+            UpdateReason::Rebalance => false,
+        }
+}
+
+/// Asks the balancer for space. Returns whether to retry the update.
+async fn make_room(parts: &Parts, key: &Key, need: Need) -> bool {
+    tokio::time::sleep(CLEANUP_DELAY).await;
+    parts.balancer.make_room(key.clone(), need).await.unwrap_or(false)
+        && (accepts_keys(parts) || parts.lookup.own_claim(key).is_some_and(HolderState::has_it))
+}
+
+/// Runs the provider's `update`, and cancels it as soon as it announces or receives more than `cache_size` allows.
+pub(super) async fn within_cache_size(
+    disk: Arc<DiskState>,
+    key: Key,
+    progress: Progress,
+    update: impl Future<Output = Result<(), UpdateError>>,
+) -> Result<(), UpdateError> {
+    let (received, expected) = (progress.bytes(), progress.expected().unwrap_or(0));
+    let mut reservation = disk.space.reserve();
+    // This needs no waker: it is polled after each step of the update.
+    let exceeded = poll_fn(|_| {
+        let announced = progress.expected().unwrap_or(0).saturating_sub(expected);
+        let bytes = announced.max(progress.bytes().saturating_sub(received));
+        if reservation.grow_to(bytes) { Poll::Pending } else { Poll::Ready(bytes) }
+    });
+    tokio::select! {
+        biased;
+        result = update => result?,
+        bytes = exceeded => return Err(UpdateError::NoRoom(format!("No space left in cache_size for {bytes} bytes"))),
+    }
+    disk.space.stored(&key).await;
+    Ok(())
 }

@@ -65,7 +65,8 @@ pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
     if parts.disk.integrity.is_damaged(key) {
         return false;
     }
-    if parts.disk.accepts() {
+    let is_evicted = parts.disk.space.is_evicting() && parts.lookup.policy.pinned(key).is_none();
+    if parts.disk.accepts() && !is_evicted {
         let view = parts.lookup.view.snapshot();
         return parts.lookup.ready_holders(key).len() < parts.lookup.live_owners(&view, key).len();
     }

@@ -16,7 +16,7 @@ use tracing::{Instrument, Span, debug, info, warn};
 
 use super::{
     Parts, blocks,
-    capacity::{accepts_keys, no_room},
+    capacity::{accepts_keys, no_room, with_eviction, within_cache_size},
     coordination::{has_the_newest, is_missed, let_others_finish, yield_to_older},
     forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
 };
@@ -330,7 +330,18 @@ async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outco
     }
 }
 
+/// Updates the key from `peers`, or from the origin if there are none.
 async fn update(
+    parts: &Parts,
+    provider: &Arc<dyn Provider>,
+    task: &Task,
+    peers: Vec<NodeName>,
+) -> Result<Updated, UpdateError> {
+    let attempt = || update_once(parts, provider, task, peers.clone());
+    with_eviction(parts, &task.key, task.reason, &task.progress, attempt).await
+}
+
+async fn update_once(
     parts: &Parts,
     provider: &Arc<dyn Provider>,
     task: &Task,
@@ -365,6 +376,7 @@ async fn update(
     let context = context.with_parent_holders(parent_holders.unwrap_or_default());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     let running = blocks::update(parts, provider.clone(), key.clone(), context.clone());
+    let running = within_cache_size(parts.disk.clone(), key.clone(), progress.clone(), running);
     let running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
@@ -383,11 +395,6 @@ async fn update(
             debug!(%key, ?reason, changed = ?context.changed(), "updated");
         }
         Err(error) => info!(%key, ?reason, %error, "update failed"),
-    }
-    if matches!(outcome, Err(UpdateError::NoRoom(_))) {
-        // This happens before the callers get the failure, so that they try again at a node with
-        // space.
-        measure(&parts.context, &parts.disk, &parts.membership, true).await;
     }
     outcome.map(|()| Updated { changed: context.changed() })
 }

@@ -7,7 +7,7 @@ use datad_gossip::api::{Clock, Member, Status};
 use super::finding::Finding;
 
 /// Advice, by a substring of the node's message.
-const ADVICE: [(&str, &str); 13] = [
+const ADVICE: [(&str, &str); 14] = [
     ("another cluster key", "give both nodes the same key (--cluster-key-file), or certificates from the same CA"),
     (
         "a cluster with another name",
@@ -23,6 +23,7 @@ const ADVICE: [(&str, &str); 13] = [
     ("no connection", "start that node, or allow UDP packets of at least 1,200 bytes to and from its port"),
     ("it is this node itself", "add another node's address with --seed"),
     ("expected members", "start the others, or lower --expect-members"),
+    ("disk space", "add disk space or a node, or unpin some keys"),
     ("replicas is", "add a node, or lower --replicas"),
 ];
 
@@ -30,6 +31,23 @@ const ADVICE: [(&str, &str); 13] = [
 pub(super) fn advice(wrong: &str) -> &'static str {
     let known = ADVICE.iter().find(|(words, _)| wrong.contains(words));
     known.map_or("see the node's log for the cause", |(_, advice)| advice)
+}
+
+fn origin_advice(kind: &str) -> &'static str {
+    match kind {
+        "vanished" => "check that the node's credentials still have access; if the keys were deleted, `forget` them",
+        "unreachable" => "check this node's DNS, routes, firewall and proxy; other nodes fetch in its place meanwhile",
+        "unavailable" => "check the origin and the network to it; cached keys are still served",
+        _ => "renew the node's credentials for this origin, then `update` the keys that `keys --failed` lists",
+    }
+}
+
+/// Returns the findings of the node's own check, except those that [`diagnose`] derives from any release's status.
+fn reported(status: &Status) -> impl Iterator<Item = Finding> {
+    let findings = status.findings.iter().flatten();
+    findings
+        .filter(|one| one.kind != "dead" && (one.kind != "trouble" || one.node.as_ref() != Some(&status.node)))
+        .map(|one| Finding { is_note: !one.is_problem(), ..Finding::new(&one.message, &*one.advice) })
 }
 
 /// Returns the skewed clocks. If the node disagrees with all of several others, its own clock is to blame.
@@ -54,13 +72,7 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
         note(format!("{} is waiting for {missing}", status.node), advice(missing));
     }
     for problem in &status.origin_problems {
-        let advice = match &*problem.kind {
-            "vanished" => {
-                "check that the node's credentials still have access; if the keys were deleted, `forget` them"
-            }
-            _ => "renew the node's credentials for this origin, then `update` the keys that `keys --failed` lists",
-        };
-        note(problem.to_string(), advice);
+        note(problem.to_string(), origin_advice(&problem.kind));
     }
     for clock in clocks(status, members) {
         let (seconds, way) =
@@ -88,7 +100,9 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
         let versions: Vec<&str> = versions.into_iter().collect();
         note(format!("members run different versions: {}", versions.join(", ")), "finish the upgrade");
     }
-    let full = names(members, |member| !member.accepting && !member.observer && member.state == "serving");
+    let full = names(members, |member| {
+        !member.accepting && member.degraded.is_none() && !member.observer && member.state == "serving"
+    });
     if !full.is_empty() {
         note(format!("no space for new keys: {}", full.join(", ")), "give these nodes larger disks, or add a node");
     }
@@ -105,6 +119,7 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
             "this is a bug in datad-gossip; please report it",
         );
     }
+    found.extend(reported(status));
     found
 }
 

@@ -30,6 +30,7 @@ use super::{
     output,
     settings::Sources,
     setup::{Plan, lock},
+    status::CHECK,
 };
 
 #[derive(Args)]
@@ -57,11 +58,15 @@ pub(super) async fn doctor(doctor: Doctor) -> Result<(), Failure> {
         let (status, members) = ask(&doctor.place.with_token(doctor.sources.admin_token_file())).await?;
         cluster::diagnose(&status, &members)
     };
+    let (notes, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| finding.is_note);
     if doctor.json {
         output::line(&serde_json::to_string(&found).map_err(anyhow::Error::from)?)?;
     } else {
-        for Finding { wrong, advice } in &found {
+        for Finding { wrong, advice, .. } in &found {
             output::line(&format!("- {wrong}\n  {advice}"))?;
+        }
+        for Finding { wrong, advice, .. } in &notes {
+            output::line(&format!("note: {wrong}\n  {advice}"))?;
         }
     }
     match found.len() {
@@ -100,5 +105,5 @@ async fn examine(sources: &Sources) -> anyhow::Result<Vec<Finding>> {
 
 /// Asks a running node about its cluster.
 async fn ask(endpoint: &Endpoint) -> anyhow::Result<(Status, Vec<Member>)> {
-    Ok((typed(endpoint.get("status", &[]).await?)?, typed(endpoint.get("members", &[]).await?)?))
+    Ok((typed(endpoint.get("status", CHECK).await?)?, typed(endpoint.get("members", &[]).await?)?))
 }

@@ -55,6 +55,10 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     let mut status = Status::from(client.status().await);
     // The visitor keeps no keys, but the node will.
     status.waiting_for.retain(|missing| !missing.contains("stores keys") && !missing.contains("replicas is"));
+    // `udp_probe` tests the links from this machine, and the node that is to run here may well be down.
+    let findings = client.check().await.into_iter();
+    let findings = findings.filter(|one| one.kind != "unresponsive" && one.node.as_ref() != Some(&plan.name));
+    status.findings = Some(findings.map(Into::into).collect());
     let mut members: Vec<Member> = client.member_statuses().await.into_iter().map(Member::from).collect();
     node.shutdown().await;
     #[cfg(feature = "etcd")]

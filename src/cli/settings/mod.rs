@@ -179,6 +179,10 @@ impl Settings {
         if !own.contains_key("git") && !own.contains_key("exec") {
             node.entry("updaters").or_insert(DOWNLOAD_UPDATERS.into());
         }
+        if let Some(text) = node.get("cache_size").and_then(toml::Value::as_str) {
+            let bytes = node::parse_size(text).map_err(|error| anyhow::anyhow!("`cache_size`: {error}"))?;
+            node.insert("cache_size".to_owned(), i64::try_from(bytes)?.into());
+        }
         let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {

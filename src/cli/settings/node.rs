@@ -142,7 +142,8 @@ pub(crate) struct NodeOptions {
     #[arg(value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
     trim_delay: Option<Duration>,
-    /// How long a stopping node may spend handing off keys that only it holds; 0s skips the handoff [default: 10s]
+    /// How long a stopping node may spend handing off keys that only it holds, and a drain may make no progress;
+    /// 0s skips the handoff [default: 10s]
     #[arg(long, env = "DATAD_DRAIN_TIMEOUT", value_name = "TIME", help_heading = "Tuning")]
     #[arg(value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde::option")]
@@ -155,10 +156,14 @@ pub(crate) struct NodeOptions {
     #[arg(long, env = "DATAD_DISK_LOW", value_name = "FRACTION", help_heading = "Tuning")]
     disk_low: Option<f64>,
     /// What to do with the last replica of an unpinned key when all nodes are full: `evict` the least recently used
-    /// ones that the origin still has, or `keep` them and reject new keys [default: evict]
+    /// ones that the origin still has, `keep` them and reject new keys, or `drop` them without asking the origin as
+    /// soon as one node is full [default: evict]
     #[arg(long, env = "DATAD_LAST_COPIES", value_name = "POLICY", value_parser = parse_last_copies)]
     #[arg(help_heading = "Tuning")]
     last_copies: Option<LastCopies>,
+    /// Limit for the data of this node, such as 500GB or 2TiB, so that it can share a disk [default: the whole disk]
+    #[arg(long, env = "DATAD_CACHE_SIZE", value_name = "SIZE", value_parser = parse_size, help_heading = "Tuning")]
+    cache_size: Option<u64>,
     /// Requests per second at one holder above which a key is hot and gets extra replicas; 0 disables this [default:
     /// 100]
     #[arg(long, env = "DATAD_HOT_RATE", value_name = "N", help_heading = "Tuning")]
@@ -220,7 +225,12 @@ fn parse_origin_limit(text: &str) -> Result<(String, UpstreamLimit), String> {
 
 fn parse_last_copies(text: &str) -> Result<LastCopies, String> {
     let parsed: Result<_, serde::de::value::Error> = LastCopies::deserialize(text.into_deserializer());
-    parsed.map_err(|_| "expected evict or keep".to_owned())
+    parsed.map_err(|_| "expected evict, keep or drop".to_owned())
+}
+
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    let size = text.parse::<bytesize::ByteSize>().ok().filter(|size| i64::try_from(size.0).is_ok());
+    size.map(|size| size.0).ok_or_else(|| "expected a size such as 500GB or 2TiB".to_owned())
 }
 
 fn parse_profile(text: &str) -> Result<ProfileName, String> {

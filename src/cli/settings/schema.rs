@@ -55,6 +55,7 @@ pub(super) fn kind(option: &Arg) -> Value {
                 "properties": { "kind": { "type": "string" }, "url": { "type": "string" }, "max_age": { "type": "string" } },
             },
         }),
+        "cache_size" => json!({ "type": ["string", "integer"] }),
         "refresh" => table(json!({
             "type": "object",
             "additionalProperties": false,

@@ -1,7 +1,7 @@
 //! Chooses which keys a full node evicts, and in which order (pure).
 //!
 //! Surplus copies go first, without the trim delay. Next are the least recently used copies that another owner holds.
-//! Last copies go only while all nodes are full. Pinned keys lose only surplus copies. Views differ, so the result is
+//! Last copies go only if no other node has space. Pinned keys lose only surplus copies. Views differ, so the result is
 //! only a proposal: the other holders must vouch for their copies, and the origin must confirm a last copy (see
 //! `actors/balancer`).
 
@@ -22,13 +22,13 @@ pub(crate) enum EvictionReason {
     LastCopy,
 }
 
-/// A key that may be evicted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A key that may be evicted. The least candidate goes first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Candidate {
-    pub(crate) key: Key,
     pub(crate) eviction_reason: EvictionReason,
-    /// The second of its last use, if that was recent.
+    /// The [rank](super::SavedRanks::rank) of its last use.
     pub(crate) last_use: Option<u32>,
+    pub(crate) key: Key,
 }
 
 impl PlanInput<'_> {
@@ -90,13 +90,15 @@ impl Choice {
     /// Returns the candidates in eviction order.
     pub(crate) fn into_best(mut self) -> Vec<Candidate> {
         self.cut();
+        self.best.sort_unstable();
         self.best
     }
 
     fn cut(&mut self) {
-        // Of surplus copies too, unused ones go first. `None` sorts before every second.
-        self.best.sort_by(|a, b| (a.eviction_reason, a.last_use, &a.key).cmp(&(b.eviction_reason, b.last_use, &b.key)));
-        self.best.truncate(self.count);
+        if self.best.len() > self.count {
+            self.best.select_nth_unstable(self.count);
+            self.best.truncate(self.count);
+        }
     }
 }
 

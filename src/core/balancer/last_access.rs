@@ -1,54 +1,25 @@
 //! Tracks when each key was last used, and how often in that second. Eviction, idle refreshes and [`super::hot_keys`]
 //! rely on it.
 //!
-//! Every request writes here, so it is lock-free and rarely allocates. Two generations bound its size: when the young
-//! one is full, it replaces the old one. At least the last [`GENERATION_KEYS`] keys are remembered, and all others
-//! count as never used.
+//! Every request writes here, so it is lock-free and rarely allocates. It has an entry for each used key that
+//! the node holds; [`LastAccess::retain`] drops the others.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use papaya::HashMap;
 
 use crate::{core::registry::KeyHasher, key::Key};
 
-/// Keys in one generation; with a hundred bytes each, both take some 25 MB.
-const GENERATION_KEYS: usize = 1 << 17;
-
-/// The upper half is a second of the node's monotonic clock, the lower half the number of uses in
-/// it.
-type Generation = HashMap<Key, AtomicU64, KeyHasher>;
-
-/// Last uses.
+/// The upper half of a value is a second of the node's uptime, the lower half the number of uses in that second.
 #[derive(Debug)]
-pub(crate) struct LastAccess {
-    hasher: KeyHasher,
-    generation_keys: usize,
-    generations: ArcSwap<Generations>,
-}
-
-#[derive(Debug)]
-struct Generations {
-    younger: Arc<Generation>,
-    elder: Arc<Generation>,
-}
+pub(crate) struct LastAccess(HashMap<Key, AtomicU64, KeyHasher>);
 
 impl LastAccess {
     pub(crate) fn new(hasher: KeyHasher) -> Self {
-        Self::with_bound(hasher, GENERATION_KEYS)
-    }
-
-    /// Remembers at least `generation_keys` keys.
-    pub(crate) fn with_bound(hasher: KeyHasher, generation_keys: usize) -> Self {
-        let fresh = || Arc::new(HashMap::with_hasher(hasher.clone()));
-        let generations = ArcSwap::from_pointee(Generations { younger: fresh(), elder: fresh() });
-        Self { hasher, generation_keys, generations }
+        Self(HashMap::with_hasher(hasher))
     }
 
     /// Records a use of `key` at `now`. Returns the number of uses in this second, this one
@@ -70,30 +41,18 @@ impl LastAccess {
             let before = last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
             before.map_or(1, next) as u32
         };
-        let generations = self.generations.load();
-        let younger = generations.younger.pin();
-        if let Some(last) = younger.get(key) {
-            return count(last);
-        }
-        // Another thread may be recording the first use of this key, too.
-        let uses = count(younger.get_or_insert_with(key.clone(), || AtomicU64::new(second)));
-        if younger.len() >= self.generation_keys {
-            let next = Generations {
-                younger: Arc::new(HashMap::with_hasher(self.hasher.clone())),
-                elder: generations.younger.clone(),
-            };
-            // If several threads find it full, one of them replaces it.
-            let _ = self.generations.compare_and_swap(&*generations, Arc::new(next));
-        }
-        uses
+        let entries = self.0.pin();
+        count(entries.get(key).unwrap_or_else(|| entries.get_or_insert_with(key.clone(), || AtomicU64::new(second))))
     }
 
-    /// Returns the second of its last use; `None` if that is long ago or never was.
+    /// Returns the second of the key's last use since startup.
     pub(crate) fn last(&self, key: &Key) -> Option<u32> {
-        let generations = self.generations.load();
-        let of =
-            |generation: &Generation| generation.pin().get(key).map(|last| (last.load(Ordering::Relaxed) >> 32) as u32);
-        of(&generations.younger).or_else(|| of(&generations.elder))
+        self.0.pin().get(key).map(|last| (last.load(Ordering::Relaxed) >> 32) as u32)
+    }
+
+    /// Drops the keys for which `keep` returns false.
+    pub(crate) fn retain(&self, keep: impl Fn(&Key) -> bool) {
+        self.0.pin().retain(|key, _| keep(key));
     }
 }
 
@@ -106,18 +65,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_used_keys_are_remembered_up_to_twice_the_bound() {
-        let uses = LastAccess::with_bound(KeyHasher::default(), 10);
-        for number in 0..1_000 {
+    fn every_key_is_remembered_until_it_is_dropped() {
+        let uses = LastAccess::new(KeyHasher::default());
+        for number in 0..300_000 {
             uses.touch(&key(number), Duration::from_secs(number as u64));
-            uses.touch(&key(0), Duration::from_secs(number as u64));
-            let remembered = (0..=number).filter(|number| uses.last(&key(*number)).is_some()).count();
-            assert!(remembered <= 20, "{remembered}");
-            for recent in number.saturating_sub(8)..=number {
-                let expected = if recent == 0 { number } else { recent };
-                assert_eq!(uses.last(&key(recent)), u32::try_from(expected).ok());
-            }
         }
+        uses.retain(|other| *other != key(1));
+        assert_eq!([0, 1, 299_999].map(|number| uses.last(&key(number))), [Some(0), None, Some(299_999)]);
     }
 
     #[test]

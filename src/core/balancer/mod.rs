@@ -4,7 +4,8 @@
 //!
 //! `plan` decides about one key, `queue` orders the work, `relay` picks the source among many owners, `readiness`
 //! decides when to act, and `shortages` tracks under-replicated keys. `watermarks` detects a full disk, and `eviction`
-//! picks victims by `last_access`. `hot_keys` adds replicas for popular keys, and `planned_action` explains the plan to
+//! picks victims by `last_access` and `recency`, until a `space_goal` is met.
+//! `hot_keys` adds replicas for popular keys, and `planned_action` explains the plan to
 //! operators.
 
 mod eviction;
@@ -14,8 +15,10 @@ mod plan;
 pub(crate) mod planned_action;
 mod queue;
 pub(crate) mod readiness;
+mod recency;
 mod relay;
 mod shortages;
+mod space_goal;
 mod watermarks;
 
 pub use self::planned_action::{IntendedAction, PlannedAction};
@@ -26,7 +29,9 @@ pub(crate) use self::{
     plan::{Action, Backoff, PlanInput},
     planned_action::Blockers,
     queue::{Queue, Urgency},
+    recency::{RankEncoder, SavedRanks},
     relay::{Relays, giver},
-    shortages::{Short, Shortages},
+    shortages::{Group, Outlook, Short, Shortages, Tally},
+    space_goal::{Need, SpaceGoal},
     watermarks::{DiskPressure, DiskWatermarks, EvictionBackoff},
 };

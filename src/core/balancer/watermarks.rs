@@ -10,10 +10,13 @@
 
 use std::time::Duration;
 
-use crate::{config::NodeConfig, provider::Capacity};
+use crate::{
+    config::{LastCopies, NodeConfig},
+    provider::Capacity,
+};
 
-/// The most evictions per round.
-const RELEASES_MAX: usize = 256;
+/// The most evictions per round. They must fit into the update queue.
+const RELEASES_MAX: usize = 8_192;
 /// The range of the pause between rounds, which allows for vouching, deletion and measuring. It grows while evictions
 /// free nothing, because something else is filling the disk.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
@@ -37,8 +40,10 @@ pub(crate) enum DiskPressure {
 /// The disk space of this machine, as last measured.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskWatermarks {
-    low: f64,
-    high: f64,
+    pub(super) low: f64,
+    pub(super) high: f64,
+    /// Whether a full node stays full down to the low watermark. A pure cache accepts keys while it evicts.
+    has_hysteresis: bool,
     pressure: DiskPressure,
     seen: Option<Capacity>,
     /// How many measurements have found space scarce.
@@ -47,7 +52,14 @@ pub(crate) struct DiskWatermarks {
 
 impl DiskWatermarks {
     pub(crate) fn new(config: &NodeConfig) -> Self {
-        Self { low: config.disk_low, high: config.disk_high, pressure: DiskPressure::Low, seen: None, shortages: 0 }
+        Self {
+            low: config.disk_low,
+            high: config.disk_high,
+            has_hysteresis: config.last_copies != LastCopies::Drop,
+            pressure: DiskPressure::Low,
+            seen: None,
+            shortages: 0,
+        }
     }
 
     /// Stores the provider's measurement. `refused`: an update has just found the disk full, so
@@ -59,7 +71,7 @@ impl DiskWatermarks {
             DiskPressure::Full
         } else if share < self.low {
             DiskPressure::Low
-        } else if refused || self.pressure == DiskPressure::Full {
+        } else if self.has_hysteresis && (refused || self.pressure == DiskPressure::Full) {
             DiskPressure::Full
         } else {
             DiskPressure::High
@@ -80,6 +92,11 @@ impl DiskWatermarks {
 
     pub(crate) fn capacity(&self) -> Option<Capacity> {
         self.seen
+    }
+
+    /// Returns the free bytes. Without a measurement there is no limit.
+    pub(crate) fn free(&self) -> u64 {
+        self.seen.map_or(u64::MAX, |seen| seen.total.saturating_sub(seen.used))
     }
 
     /// Returns how many of `held` keys have to go until the node is below the low watermark, if all have the same size

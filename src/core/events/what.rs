@@ -204,7 +204,7 @@ impl What {
                 Why::Refreshed | Why::Checked => "was updated to a newer version".into(),
                 Why::Surplus => "was trimmed: all its owners hold it".into(),
                 Why::NoRoom => "was evicted: the disk is full and another owner holds it".into(),
-                Why::LastCopy => "was evicted: all nodes are full and its origin still has it".into(),
+                Why::LastCopy => "was evicted: the cache is full, and this was its last copy".into(),
                 Why::Forgotten => "was removed by a forget".into(),
                 Why::Missing => "is missing on disk".into(),
                 Why::Damaged => "is damaged and will be replaced".into(),

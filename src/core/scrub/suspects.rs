@@ -19,11 +19,10 @@ pub(crate) enum Why {
     Read,
 }
 
-/// For how long the check of a key that was read is enough.
-const READ_CALM: Duration = Duration::from_secs(3600);
-/// And that of a key whose responses break off: requests may be at fault. Damage may be newer than the last
-/// check for another reason.
-const FAILED_CALM: Duration = Duration::from_secs(60);
+/// The minimum time between two checks of a key for the same reason.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before a check that collided with an update is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The keys that wait for a check.
 #[derive(Debug, Default)]
@@ -33,16 +32,16 @@ pub(crate) struct Suspects {
     checked: ExpiryMap,
     /// And when because of a failure.
     failed: ExpiryMap,
+    /// Keys that were read since their recent check, and when the next one is due.
+    deferred: ExpiryMap,
 }
 
 impl Suspects {
-    /// Adds `key`, unless it was checked recently. Returns whether it was added.
+    /// Schedules a check of `key`. Returns whether that is due now; after a recent check, it is deferred.
     pub(crate) fn add(&mut self, now: Duration, key: &Key, why: Why) -> bool {
-        let (checked, calm) = match why {
-            Why::Failed => (&self.failed, FAILED_CALM),
-            Why::Read => (&self.checked, READ_CALM),
-        };
-        if checked.get(key).is_some_and(|at| now < at + calm) {
+        let checked = if why == Why::Failed { &self.failed } else { &self.checked };
+        if let Some(due) = checked.get(key).map(|at| at + INTERVAL).filter(|due| now < *due) {
+            self.defer(key, due);
             return false;
         }
         if let Some((_, known)) = self.waiting.iter_mut().find(|(waiting, _)| waiting == key) {
@@ -59,12 +58,25 @@ impl Suspects {
     }
 
     /// Returns the next key to check.
-    pub(crate) fn next(&mut self) -> Option<(Key, Why)> {
-        self.waiting.pop_front()
+    pub(crate) fn next(&mut self, now: Duration) -> Option<(Key, Why)> {
+        self.deferred.take_due(now, 1).pop().map(|key| (key, Why::Read)).or_else(|| self.waiting.pop_front())
+    }
+
+    /// Schedules another attempt at checking `key`.
+    pub(crate) fn retry(&mut self, now: Duration, key: &Key) {
+        self.defer(key, self.checked.get(key).map_or(now, |at| at + INTERVAL).max(now + RETRY_DELAY));
+    }
+
+    fn defer(&mut self, key: &Key, due: Duration) {
+        if self.deferred.len() < CHECKED_MAX {
+            self.deferred.set(key, due);
+        }
     }
 
     /// Records that `key` is checked now.
     pub(crate) fn note(&mut self, now: Duration, key: &Key, why: Why) {
+        self.deferred.remove(key);
+        self.waiting.retain(|(waiting, _)| waiting != key);
         for checked in [Some(&mut self.checked), (why == Why::Failed).then_some(&mut self.failed)].into_iter().flatten()
         {
             checked.set(key, now);
@@ -83,14 +95,16 @@ mod tests {
     fn a_key_waits_once_and_is_not_checked_again_soon_unless_it_fails_for_the_first_time() {
         let (mut suspects, key, minute) = (Suspects::default(), Key::new("k").unwrap(), Duration::from_secs(60));
         assert!(suspects.add(minute, &key, Why::Read) && !suspects.add(minute, &key, Why::Read));
-        assert_eq!((suspects.next(), suspects.next()), (Some((key.clone(), Why::Read)), None));
+        assert_eq!((suspects.next(minute), suspects.next(minute)), (Some((key.clone(), Why::Read)), None));
         suspects.note(minute, &key, Why::Read);
         assert!(!suspects.add(minute, &key, Why::Read), "it was checked a moment ago");
         assert!(suspects.add(minute, &key, Why::Failed), "the damage may be new");
-        assert_eq!(suspects.next(), Some((key.clone(), Why::Failed)));
+        assert_eq!(suspects.next(minute), Some((key.clone(), Why::Failed)));
         suspects.note(minute, &key, Why::Failed);
         assert!(!suspects.add(minute * 3 / 2, &key, Why::Failed), "the requests are at fault");
-        assert!(!suspects.add(2 * minute, &key, Why::Read) && suspects.add(2 * minute, &key, Why::Failed));
+        assert_eq!(suspects.next(minute * 3 / 2), None);
+        assert_eq!(suspects.next(2 * minute), Some((key.clone(), Why::Read)), "the check was only deferred");
+        assert!(suspects.add(2 * minute, &key, Why::Failed));
         for number in 0..2 * WAITING_MAX {
             suspects.add(minute, &Key::new(number.to_string()).unwrap(), Why::Read);
         }

@@ -9,7 +9,7 @@ use super::{
     changes::{DrainParams, LogParams, PinParams, UpdateParams},
     events::EventsParams,
     plan::PlanParams,
-    queries::{KeysParams, LocateParams},
+    queries::{KeysParams, LocateParams, StatusParams},
 };
 use crate::{
     api::{self, repository},
@@ -138,7 +138,7 @@ fn queries(schemas: &mut Schemas) -> Vec<Operation> {
     let s = schemas;
     vec![
         get("/-/", "Show the status page").text("text/html"),
-        get("/-/status", "Get the cluster's status").json::<api::Status>(s, 200),
+        get("/-/status", "Get the cluster's status").query::<StatusParams>(s).json::<api::Status>(s, 200),
         get("/-/members", "List the members").json::<Vec<api::Member>>(s, 200),
         get("/-/mirrors", "List the mirrors").json::<Vec<api::Mirror>>(s, 200),
         get("/-/keys", "List keys in order; the `Link` header names the next page")

@@ -34,8 +34,22 @@ const KEYS_DEFAULT: usize = 1_000;
 const KEYS_MAX: usize = 10_000;
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-pub(super) async fn status(Shared(state): Shared<Arc<State>>, _: Monitor) -> Response {
-    json_response(api::Status::from(state.client.status().await))
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct StatusParams {
+    /// Ask all members about their health, and add `findings`. This takes up to five seconds.
+    #[serde(default)]
+    check: bool,
+}
+
+pub(super) async fn status(
+    Shared(state): Shared<Arc<State>>,
+    _: Monitor,
+    Parameters(StatusParams { check }): Parameters<StatusParams>,
+) -> Result<Response, Problem> {
+    let _permit = if check { Some(state.admin_limits.explanations.acquire().await?) } else { None };
+    let status = api::Status::from(state.client.status().await);
+    let findings = if check { Some(api::documents(state.client.check().await)) } else { None };
+    Ok(json_response(api::Status { findings, ..status }))
 }
 
 pub(super) async fn members(Shared(state): Shared<Arc<State>>, _: Monitor) -> Response {

@@ -82,6 +82,21 @@ const NODE: &[Metric] = &[
     ("updates_oldest_seconds", "Age of the oldest queued or running update", |now| {
         of_work(now, |work| work.oldest.as_secs_f64())
     }),
+    (
+        "awaiting_repair",
+        "Under-replicated keys, except absent pins and unpinned keys without space or need here",
+        |now| one(now.node.awaiting_repair),
+    ),
+    ("degraded", "1 if this node cannot write to its disk or reach etcd", |now| one(now.node.is_degraded.into())),
+    ("peers_unreachable", "Live members that this node has no connection to, up to 16", |now| {
+        one(now.node.unreachable)
+    }),
+    ("keys_too_large", "Keys of the last 15 minutes that exceed this node's capacity", |now| one(now.node.too_large)),
+    ("origin_problems", "Origins that this node has a problem with, by kind", |now| {
+        let own = now.node.status.origin_problems.iter().filter(|problem| problem.node == now.node.status.node);
+        let count = |kind: &str| own.clone().filter(|problem| problem.kind.to_string() == kind).count() as f64;
+        by("kind", ["denied", "vanished", "unreachable", "unavailable"].map(|kind| (kind, count(kind))))
+    }),
     ("damaged", "Corrupt local copies that await repair", |now| one(now.node.status.damaged)),
     ("full", "1 if this node accepts no new keys because its disk is full", |now| one(now.node.status.full.into())),
     ("disk_used_bytes", "Used disk space; 0 if the provider does not report it", |now| {
@@ -145,6 +160,7 @@ const COUNTERS: &[Metric] = &[
     ("copy_errors", "Failed copies from peers", |now| of_copies(now, |copies| copies.failed)),
     ("copied_bytes", "Bytes copied from peers", |now| of_copies(now, |copies| copies.bytes)),
     ("damage_found", "Local copies that were found corrupt", |now| exactly(now.node.status.damage_found as f64)),
+    ("vanished_keys", "Local copies that disappeared from the data folder", |now| exactly(now.node.vanished as f64)),
     ("checked_bytes", "Bytes verified by scrubbing", |now| exactly(now.node.status.checked_bytes as f64)),
     ("gossip_messages", "Gossip messages sent", |now| exactly(now.node.status.gossip_messages as f64)),
     ("gossip_sent_bytes", "Bytes of gossip messages sent", |now| exactly(now.node.status.gossip_bytes as f64)),

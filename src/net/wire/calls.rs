@@ -19,6 +19,7 @@ use super::{
 use crate::{
     core::{
         catalog::{HlcTimestamp, Page, Record},
+        health::Report,
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
         router::Validated,
@@ -229,6 +230,30 @@ pub(crate) struct Reaches {
     pub(crate) node: NodeName,
 }
 
+/// Asks a node for its health report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Health;
+
+/// Asks how many more bytes a node can store without evicting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FreeSpace;
+
+/// Like [`Drain`]. The reply also counts the unchecked keys, which are then not among the remaining ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DrainUntil {
+    pub(crate) force: bool,
+    pub(crate) timeout: DrainTimeout,
+}
+
+/// When a drain gives up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DrainTimeout {
+    /// After this many milliseconds.
+    Total(u32),
+    /// After this many milliseconds without progress.
+    Stalled(u32),
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -253,6 +278,9 @@ pub(crate) enum Call {
     FetchInstead(FetchInstead),
     ValidateInstead(ValidateInstead),
     Reaches(Reaches),
+    Health(Health),
+    FreeSpace(FreeSpace),
+    DrainUntil(DrainUntil),
 }
 
 impl Call {
@@ -273,6 +301,7 @@ impl Call {
             Self::PullPresumed(_) => REVISION_PRESUMED,
             Self::Validate(_) | Self::KeyActivity(_) | Self::FailingKeys(_) => REVISION_VALIDATE,
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
+            Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) => REVISION_VALIDATE,
             _ => 0,
         }
     }
@@ -300,6 +329,9 @@ pub(crate) enum Reply {
     Activity(Activity),
     FailingKeys(Vec<(Key, String)>),
     Reaches(bool),
+    Health(Box<Report>),
+    FreeSpace(u64),
+    DrainedUntil((Drained, u64)),
 }
 
 impl Reply {
@@ -363,6 +395,9 @@ requests! {
     Call::PullCatalog(PullCatalog) => Reply::Catalog(Box<Page>),
     Call::PullGone(PullGone) => Reply::Gone(GoneMembers),
     Call::Drain(Drain) => Reply::Drained(Drained),
+    Call::DrainUntil(DrainUntil) => Reply::DrainedUntil((Drained, u64)),
+    Call::Health(Health) => Reply::Health(Box<Report>),
+    Call::FreeSpace(FreeSpace) => Reply::FreeSpace(u64),
 }
 
 impl From<Intend> for Call {

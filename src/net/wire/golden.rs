@@ -177,3 +177,15 @@ fn the_wire_form_of_failovers_is_pinned() {
     let fresh = Validated::FreshAt { node, version: "1.2-0a0b0c0d".parse().unwrap() };
     pinned(&Reply::Validated(fresh), "0d03026e310c312e322d3061306230633064");
 }
+
+#[test]
+fn calls_of_the_operator_tools_have_not_changed() {
+    let call = |call: super::Call| StreamHeader::Call(call);
+    pinned(&call(calls::Health.into()), "0115");
+    pinned(&call(calls::FreeSpace.into()), "0116");
+    pinned(&call(calls::DrainUntil { force: true, timeout: calls::DrainTimeout::Stalled(7) }.into()), "0117010107");
+    let report = crate::core::health::Report { is_scanning: true, vanished: Some(5), ..Default::default() };
+    pinned(&Reply::Health(report.into()), "1100010000000000010500");
+    pinned(&Reply::FreeSpace(9), "1209");
+    pinned(&Reply::DrainedUntil((calls::Drained { left: false, remaining: 2, keys: Vec::new() }, 3)), "1300020003");
+}

@@ -100,9 +100,7 @@ impl Resource for Repository<'_> {
             GitRequest::Advertisement => pack_cache.exchange(backend, key_dir, "/info/refs", version, request).await?,
             GitRequest::UploadPack => match bundle::is_bundle_uri_command(request).await? {
                 (_, true) => bundle::list(Bundle::is_offered(durable, &key_dir).await?),
-                (request, false) => {
-                    unchecked(pack_cache.exchange(backend, key_dir, "/git-upload-pack", version, request).await?)
-                }
+                (request, false) => pack_cache.exchange(backend, key_dir, "/git-upload-pack", version, request).await?,
             },
             GitRequest::Bundle => unchecked(Bundle::respond(durable, &key_dir, &request.into_parts().0).await?),
             GitRequest::Batch => return git.lfs.batches.respond(key, request).await,

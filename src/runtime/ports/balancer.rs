@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::{
-    core::balancer::{PlannedAction, Short},
+    core::balancer::{Need, PlannedAction, Short, Tally},
     key::Key,
     runtime::mailbox::{Gone, Mailbox},
 };
@@ -21,6 +21,8 @@ pub(crate) enum Request {
     Pause(Key, Duration),
     /// Asks whether this node is a ready owner of these keys, and will stay one.
     Vouch { keys: Vec<Key>, reply: oneshot::Sender<Vec<bool>> },
+    /// Evict keys until an update of this key fits.
+    MakeRoom { key: Key, need: Need, reply: oneshot::Sender<bool> },
     /// Asks what this node is about to do with this key, and what that waits for.
     Explain { key: Key, reply: oneshot::Sender<PlannedAction> },
     /// Asks for the known keys with too few replicas: the first ones with this prefix, in order.
@@ -30,10 +32,12 @@ pub(crate) enum Request {
 }
 
 /// The balancer's part of `status`.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Summary {
     pub(crate) under_replicated: usize,
-    /// The highest replica count of an under-replicated key, or 0.
+    /// The under-replicated keys by outlook.
+    pub(crate) tally: Tally,
+    /// The highest replica count of a key that awaits repair, or 0.
     pub(crate) max_replicas: usize,
     pub(crate) idle: bool,
     pub(crate) waiting: usize,
@@ -64,6 +68,11 @@ impl Mailbox<Request> {
     /// Returns whether this node is a ready owner of each key. If so, it promises to keep the key for a while.
     pub(crate) async fn vouch(&self, keys: Vec<Key>) -> Result<Vec<bool>, Gone> {
         self.ask(|reply| Request::Vouch { keys, reply }).await
+    }
+
+    /// Evicts keys for an update of `key`. Returns whether it has freed enough space.
+    pub(crate) async fn make_room(&self, key: Key, need: Need) -> Result<bool, Gone> {
+        self.ask(|reply| Request::MakeRoom { key, need, reply }).await
     }
 
     /// Returns the planned action for `key` and its blocker.

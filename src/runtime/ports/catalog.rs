@@ -28,11 +28,18 @@ pub(crate) enum Request {
     Executed { key: Key, stamp: Stamp, reply: oneshot::Sender<()> },
     /// Asks for the last forget of this key.
     ForgetOf { key: Key, reply: oneshot::Sender<Option<Record>> },
+    /// The journal has vanished from the disk: write it again.
+    Rewrite,
     /// Returns all pins, in order.
     Pins(oneshot::Sender<Vec<Pin>>),
 }
 
 impl Mailbox<Request> {
+    /// Schedules a rewrite of the journal from memory.
+    pub(crate) fn rewrite(&self) {
+        let _ = self.send(Request::Rewrite);
+    }
+
     /// Stamps an intent for each key with a time later than `after`, and returns when they are durable here.
     pub(crate) async fn write(
         &self,

@@ -22,6 +22,8 @@ pub(crate) enum Request {
     Pinned(Key),
     /// Delete a key whose claim is withdrawn.
     Remove { key: Key },
+    /// Like `Remove`, without waiting for an updater. The caller limits the concurrency.
+    Evict { key: Key },
     /// The limits for origins have changed.
     LimitsChanged,
     /// Asks for the queued and the running work.
@@ -100,6 +102,11 @@ impl Mailbox<Request> {
     /// Deletes a key whose claim is withdrawn.
     pub(crate) fn remove(&self, key: Key) {
         let _ = self.send(Request::Remove { key });
+    }
+
+    /// Like [`remove`](Self::remove), without waiting for an updater.
+    pub(crate) fn evict(&self, key: Key) {
+        let _ = self.send(Request::Evict { key });
     }
 
     /// Refreshes a held key after a validation has found it changed. Earlier failures do not delay it.

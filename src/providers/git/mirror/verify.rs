@@ -29,11 +29,19 @@ const HASHED: [&str; 6] = ["pack", "idx", "rev", "bitmap", "mtimes", "graph"];
 const HASHED_NAMES: [&str; 2] = ["multi-pack-index", "commit-graph"];
 
 impl Mirrors {
-    /// Verifies the mirror of `key`.
+    /// Verifies the mirror of `key`. If it is damaged, drops its cached packs, which may contain the damage.
     ///
     /// # Errors
     /// It is damaged, or not held.
     pub(crate) async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
+        let result = self.check_files(key, reading).await;
+        if matches!(result, Err(ServeError::Failed(_))) {
+            self.invalidate(key);
+        }
+        result
+    }
+
+    async fn check_files(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
         if !self.store.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }

@@ -39,7 +39,7 @@ use tracing::Instrument;
 use super::backend::{Backend, PREBUFFER_BYTES_MAX};
 use crate::{
     durable::Durable,
-    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, full},
+    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, Unchecked, full},
     providers::{git::resource::Caller, programs::Priority},
     util::{body::buffer_prefix, trace},
 };
@@ -177,7 +177,10 @@ impl PackCache {
     ) -> Result<Response<Body>, ServeError> {
         let (head, rest) = request.into_parts();
         let start = buffer_prefix(rest, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let (cache_key, sent) = match (start.into_bytes(), version) {
+        let start = start.into_bytes();
+        let lists_refs = |bytes: &[u8]| bytes.get(4..).is_some_and(|line| line.starts_with(b"command=ls-refs"));
+        let may_pack = head.method == http::Method::POST && !start.as_ref().is_ok_and(|bytes| lists_refs(bytes));
+        let (cache_key, sent) = match (start, version) {
             (Ok(bytes), Some(version)) if self.0.limit > 0 => {
                 let cache_key =
                     CacheKey::new(&key_dir, backend.caller, version, service, &head, std::iter::once(&bytes[..]));
@@ -190,11 +193,20 @@ impl PackCache {
         let priority = || backend.priority_of(client.as_ref());
         let (backend, request) = (backend.clone(), Request::from_parts(head, sent));
         let span = trace::span_within!("git", service);
-        let produce = async move { backend.exchange(&key_dir, service, request).await }.instrument(span);
-        match cache_key {
-            Some(cache_key) => self.share(cache_key, priority, produce.boxed()).await,
-            None => produce.await,
+        let (started, mut has_started) = tokio::sync::oneshot::channel();
+        let produce = async move {
+            let _ = started.send(());
+            backend.exchange(&key_dir, service, request).instrument(span).await
+        };
+        let mut response = match cache_key {
+            Some(cache_key) => self.share(cache_key, priority, produce.boxed()).await?,
+            None => produce.await?,
+        };
+        // git copies packed objects without checking them. A cache hit does not read the mirror.
+        if may_pack && has_started.try_recv().is_ok() {
+            response.extensions_mut().insert(Unchecked);
         }
+        Ok(response)
     }
 
     /// Returns the cached or in-progress response, or starts `produce`, which runs while any client reads it. A request

@@ -1,0 +1,38 @@
+//! The result of a health check.
+
+use crate::key::{Key, NodeName};
+
+/// How much a [`Finding`] matters, most serious first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Severity {
+    /// It needs an operator, and no further node should be stopped.
+    Error,
+    /// It needs an operator, but the cluster works around it.
+    Warning,
+    /// The cluster is working on it.
+    Pending,
+    /// It is normal, or over.
+    Note,
+}
+
+/// A result of [`Client::check`](crate::Client::check).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// How much it matters.
+    pub severity: Severity,
+    /// A stable name for its kind, such as `degraded`.
+    pub kind: &'static str,
+    /// The member that it concerns, if any.
+    pub node: Option<NodeName>,
+    /// What is wrong, and why.
+    pub message: String,
+    /// What to do about it.
+    pub advice: &'static str,
+}
+
+/// Names one of `count` keys.
+pub(super) fn example(key: &Key, count: usize) -> String {
+    if count > 1 { format!("`{key}` and {} more", count - 1) } else { format!("`{key}`") }
+}

@@ -1,0 +1,21 @@
+//! Turns the members' reports about themselves into findings (pure). `doctor`, `wait`, `status` and the page all show
+//! these, so they agree with each other, and on every node.
+
+mod finding;
+mod members;
+mod replicas;
+mod report;
+
+pub use self::finding::{Finding, Severity};
+pub(crate) use self::report::{Report, Response, Responses};
+use super::membership::View;
+
+/// Returns the findings, most serious first, and causes before their effects.
+pub(crate) fn diagnose(view: &View, responses: &Responses) -> Vec<Finding> {
+    let replicas = replicas::diagnose(view.me(), responses);
+    let is_repairing = replicas.iter().any(|finding| matches!(finding.severity, Severity::Error | Severity::Pending));
+    let mut findings = members::diagnose(view, responses, is_repairing);
+    findings.extend(replicas);
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}

@@ -1,0 +1,152 @@
+//! Accounts for the size of the local keys against `cache_size`, and tracks the updates that lack space.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use crate::{core::balancer::Need, key::Key, provider::Capacity, runtime::Context, util::ttl_map::TtlMap};
+
+/// File systems allocate whole blocks, usually of this size.
+const BLOCK_BYTES: u64 = 4_096;
+/// How many keys that did not fit are remembered, and for how long.
+const REFUSED_MAX: usize = 16_384;
+const REFUSED_TTL: Duration = Duration::from_secs(900);
+
+/// The space of one node.
+pub(crate) struct Space {
+    context: Arc<Context>,
+    /// The size of each key. Empty without a `cache_size`.
+    sizes: Mutex<BTreeMap<Key, u64>>,
+    /// The sum of the sizes and of all reservations.
+    used: AtomicU64,
+    refused: Mutex<TtlMap<Key, Need>>,
+    /// When a key last arrived that is larger than the gap between the watermarks.
+    large_key_at: Mutex<Option<Duration>>,
+    /// Held by the update that keys are evicted for, until it has used the space.
+    pub(crate) demand: tokio::sync::Mutex<()>,
+    /// Has one more reference for each running eviction.
+    evictions: Arc<()>,
+}
+
+impl Space {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        let (sizes, used, large_key_at, demand, evictions) = Default::default();
+        Self { context, sizes, used, refused: Mutex::new(TtlMap::new(REFUSED_MAX)), large_key_at, demand, evictions }
+    }
+
+    /// Returns `cache_size`, if it is set.
+    pub(crate) fn limit(&self) -> Option<u64> {
+        Some(self.context.config.cache_size).filter(|limit| *limit > 0)
+    }
+
+    /// Applies `cache_size` to the provider's measurement. The keys can grow only as far as the disk has space.
+    pub(crate) fn limited(&self, disk: Option<Capacity>) -> Option<Capacity> {
+        let Some(limit) = self.limit() else { return disk };
+        let used = self.used.load(Ordering::Relaxed);
+        let free = disk.map_or(u64::MAX, |disk| disk.total.saturating_sub(disk.used));
+        Some(Capacity { used, total: limit.min(used.saturating_add(free)) })
+    }
+
+    /// Asks the provider how much space `key` takes.
+    pub(crate) async fn size_of(&self, key: &Key) -> Option<u64> {
+        let bytes = self.context.provider.as_ref()?.describe(key).await.ok()?.bytes?;
+        bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)
+    }
+
+    /// Records that `key` was found or updated.
+    pub(crate) async fn stored(&self, key: &Key) {
+        self.refused().remove(key);
+        if self.limit().is_some() {
+            let bytes = self.size_of(key).await.unwrap_or(BLOCK_BYTES);
+            self.used.fetch_add(bytes, Ordering::Relaxed);
+            self.used.fetch_sub(self.sizes().insert(key.clone(), bytes).unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+
+    /// Records the arrival of `bytes` on a disk of `total` bytes.
+    pub(crate) fn note_arrival(&self, bytes: u64, total: u64) {
+        if bytes as f64 > (self.context.config.disk_high - self.context.config.disk_low) * total as f64 {
+            *self.large_key_at.lock().expect("no panic under this lock") = Some(self.context.uptime());
+        }
+    }
+
+    /// Returns whether a key that exceeds the gap between the watermarks has arrived within the request timeout.
+    pub(crate) fn has_recent_large_key(&self) -> bool {
+        let at = *self.large_key_at.lock().expect("no panic under this lock");
+        at.is_some_and(|at| self.context.uptime() < at + self.context.config.request_patience)
+    }
+
+    /// Records that `key` is gone.
+    pub(crate) fn removed(&self, key: &Key) {
+        self.used.fetch_sub(self.sizes().remove(key).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Creates an empty reservation for a running update.
+    pub(crate) fn reserve(&self) -> Reservation<'_> {
+        Reservation { space: self, bytes: 0 }
+    }
+
+    /// Records that `key` did not fit.
+    pub(crate) fn refuse(&self, key: &Key, need: Need) {
+        self.refused().insert(key.clone(), need, self.context.uptime(), REFUSED_TTL);
+    }
+
+    /// Returns whether `key` recently did not fit.
+    pub(crate) fn has_refused(&self, key: &Key) -> bool {
+        self.refused().get(key, self.context.uptime()).is_some()
+    }
+
+    /// Returns the keys that recently did not fit.
+    pub(crate) fn refusals(&self) -> Vec<(Key, Need)> {
+        let (refused, now) = (self.refused(), self.context.uptime());
+        refused.keys().filter_map(|key| Some((key.clone(), *refused.get(key, now)?))).collect()
+    }
+
+    /// Marks the node as evicting, although it may accept keys, until the guard is dropped.
+    pub(crate) fn begin_eviction(&self) -> Arc<()> {
+        self.evictions.clone()
+    }
+
+    /// Returns whether keys are being evicted, or an update has yet to use the space that was freed for it.
+    pub(crate) fn is_evicting(&self) -> bool {
+        Arc::strong_count(&self.evictions) > 1
+    }
+
+    fn sizes(&self) -> MutexGuard<'_, BTreeMap<Key, u64>> {
+        self.sizes.lock().expect("no panic under this lock")
+    }
+
+    fn refused(&self) -> MutexGuard<'_, TtlMap<Key, Need>> {
+        self.refused.lock().expect("no panic under this lock")
+    }
+}
+
+/// Bytes that count as used until this is dropped.
+pub(crate) struct Reservation<'a> {
+    space: &'a Space,
+    bytes: u64,
+}
+
+impl Reservation<'_> {
+    /// Grows the reservation to `bytes`. Returns false if that would exceed `cache_size`.
+    pub(crate) fn grow_to(&mut self, bytes: u64) -> bool {
+        let Some(limit) = self.space.limit().filter(|_| bytes > self.bytes) else { return true };
+        let grown = |used: u64| used.checked_add(bytes - self.bytes).filter(|used| *used <= limit);
+        let fits = self.space.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
+        if fits {
+            self.bytes = bytes;
+        }
+        fits
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.space.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
