@@ -23,7 +23,8 @@ groups:
           action: "Check the network and power of the failed nodes. `datad-gossip status` shows how long the pause lasts."
 
       - alert: DatadUnderReplicated
-        expr: max by (job) (datad_under_replicated) > 0
+        # A full cache and a pin that the origin lacks do not count. Older releases have only the second metric.
+        expr: max by (job) (datad_awaiting_repair or datad_under_replicated) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -64,6 +65,45 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} found corrupt replicas and is restoring them"
           action: "Its disk may be failing: check its kernel log and `smartctl`."
+
+      - alert: DatadDegraded
+        expr: datad_degraded > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is degraded and cannot store keys"
+          action: "`datad-gossip doctor` shows the cause. The node recovers by itself once that is fixed."
+
+      - alert: DatadOriginProblem
+        expr: datad_origin_problems > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use an origin: {{ $labels.kind }}"
+          action: "`datad-gossip doctor` names the origin. If it is `unreachable`, other nodes reach it: check the network of this node."
+
+      - alert: DatadPeerUnreachable
+        expr: datad_peers_unreachable > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $value }} live members"
+          action: "`datad-gossip doctor` names them. Allow UDP between the nodes in both directions."
+
+      - alert: DatadDiskTooSmall
+        expr: datad_keys_too_large > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "some keys are larger than the whole disk of {{ $labels.instance }}"
+          action: "They go to nodes with enough space. Give this node a larger disk or `--cache-size`."
+
+      - alert: DatadVanishedData
+        expr: increase(datad_vanished_keys_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "keys have vanished from the data folder of {{ $labels.instance }}"
+          action: "They are restored from replicas. Find out what deletes files there."
 
       - alert: DatadWaiting
         expr: datad_waiting_for > 0

@@ -136,3 +136,52 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: "{}", value: 1 }]
       - { expr: 'ALERTS{alertname="DatadActorFails"}', eval_time: 2h }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_degraded{job="datad",instance="a"}', values: '0 1x10 0x10' }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DatadDegraded", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadDegraded"}', eval_time: 18m }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_origin_problems{job="datad",instance="a",kind="unreachable"}', values: '0 1x10 0x10' }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DatadOriginProblem", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadOriginProblem"}', eval_time: 18m }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_peers_unreachable{job="datad",instance="a"}', values: '0 1x10 0x10' }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DatadPeerUnreachable", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadPeerUnreachable"}', eval_time: 18m }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_keys_too_large{job="datad",instance="a"}', values: '0 1x10 0x10' }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DatadDiskTooSmall", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadDiskTooSmall"}', eval_time: 18m }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_vanished_keys_total{job="datad",instance="a"}', values: '0 9x80' }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="DatadVanishedData", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadVanishedData"}', eval_time: 70m }
+  - interval: 1m
+    input_series:
+      - { series: 'datad_under_replicated{job="datad",instance="a"}', values: '7x60' }
+      - { series: 'datad_awaiting_repair{job="datad",instance="a"}', values: '0x30 1x30' }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="DatadUnderReplicated"}', eval_time: 25m }
+      - expr: count(ALERTS{alertname="DatadUnderReplicated", alertstate="firing"})
+        eval_time: 55m
+        exp_samples: [{ labels: "{}", value: 1 }]

@@ -62,7 +62,14 @@ async fn nodes_and_origins_that_are_down() {
     let lost = ["n2", "n3", "n4"];
     lost.iter().for_each(|name| cluster.by_name_mut(name).kill9());
     upstream.set_down(true);
-    let alerts = ["DatadRepairsPaused", "DatadNodeDown", "DatadUnderReplicated", "DatadErrors", "DatadOriginFails"];
+    let alerts = [
+        "DatadRepairsPaused",
+        "DatadNodeDown",
+        "DatadUnderReplicated",
+        "DatadErrors",
+        "DatadOriginFails",
+        "DatadOriginProblem",
+    ];
     for alert in alerts {
         for number in 10..20 {
             let _ = get(door, &format!("/file{number}")).await;
@@ -152,6 +159,40 @@ async fn disks_that_fill_up_or_rot() {
 }
 
 #[tokio::test]
+async fn disks_that_lose_data_are_too_small_or_turn_read_only() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let upstream = Upstream::start().await;
+    for (name, bytes) in [("a", 10), ("b", 10), ("large", 33 << 20)] {
+        upstream.put_file(name, vec![0; bytes], "text/plain");
+    }
+    let on_it = |node: &mut Serve| node.use_data(disk.path());
+    let cluster = Cluster::start_with(1, QUICK, &["--files", &upstream.files_url()], on_it).await;
+    let node = &cluster.nodes[0];
+    get(node.http, "/a").await.unwrap();
+    cluster.until_held("a", 1).await;
+    let prometheus = Prometheus::start(cluster.folder(), &cluster);
+    prometheus.until_scraped(1).await;
+    let run = |program: &str, arguments: &[&str]| {
+        assert!(Command::new(program).args(arguments).arg(disk.path()).status().unwrap().success());
+    };
+
+    node.kept().into_iter().for_each(|(path, ..)| std::fs::remove_file(path).unwrap());
+    prometheus.until_alert("DatadVanishedData", true).await;
+    assert!(get(node.http, "/large").await.unwrap().status.is_server_error());
+    prometheus.until_alert("DatadDiskTooSmall", true).await;
+    run("mount", &["-o", "remount,size=64m"]);
+    run("mount", &["--bind", "-o", "ro", disk.path().to_str().unwrap()]);
+    let _ = get(node.http, "/b").await;
+    prometheus.until_alert("DatadDegraded", true).await;
+    let error = node.ask(&["wait", "--timeout", "2s"]).await.unwrap_err();
+    for text in [error, node.ask(&["status"]).await.unwrap(), node.ask(&["members"]).await.unwrap()] {
+        assert!(text.contains("n1 is degraded: "), "{text}");
+    }
+    run("umount", &["--lazy"]);
+    until_all(&prometheus, &["DatadVanishedData", "DatadDiskTooSmall", "DatadDegraded"], false).await;
+}
+
+#[tokio::test]
 async fn updates_that_wait_for_an_updater() {
     let upstream = Upstream::start().await;
     for number in 0..8 {
@@ -221,6 +262,30 @@ async fn pass_back(from: Arc<UdpSocket>, through: Arc<UdpSocket>, to: SocketAddr
             let _ = through.send_to(&datagram[..length], to).await;
         }
     }
+}
+
+#[tokio::test]
+async fn two_nodes_that_cannot_reach_each_other() {
+    let upstream = Upstream::start().await;
+    let (mut cluster, mut links) = (Cluster::start(1, QUICK, &["--files", &upstream.files_url()]).await, Vec::new());
+    // Both connect to n1, but accept no connections.
+    for name in ["n2", "n3"] {
+        let mut node = cluster.node(name);
+        let link = Link::to(node.port).await;
+        link.lose_one_in(1);
+        node.without_seeds();
+        node.add_seeds(&[cluster.nodes[0].port]);
+        node.with("--advertise", &format!("127.0.0.1:{}", link.port));
+        node.restart().await;
+        cluster.nodes.push(node);
+        links.push(link);
+    }
+    let prometheus = Prometheus::start(cluster.folder(), &cluster);
+    prometheus.until_alert("DatadPeerUnreachable", true).await;
+    let is_named = async || cluster.nodes[0].ask(&["status"]).await.unwrap().contains("n2 cannot reach n3");
+    eventually("the third node names the link", is_named).await;
+    links.iter().for_each(|link| link.lose_one_in(0));
+    prometheus.until_alert("DatadPeerUnreachable", false).await;
 }
 
 #[tokio::test]
