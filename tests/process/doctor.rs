@@ -1,5 +1,7 @@
 //! `doctor`: each planted fault is named with what to do, and a healthy cluster has none.
 
+mod outcomes;
+
 use std::{
     net::{TcpListener, UdpSocket},
     os::unix::fs::symlink,

@@ -2,6 +2,8 @@
 //! take new keys, and it goes on when there is space. Skipped, with a line about it, where mounting
 //! is not permitted.
 
+mod eviction;
+
 use std::{
     collections::BTreeSet,
     io::{ErrorKind, Write},
