@@ -52,9 +52,10 @@ pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Turns off the conversions that run a program, or whose result depends on the machine or the version of git.
 const ATTRIBUTES: &str = "* -filter -export-subst !working-tree-encoding !diff\n";
-/// git streams files above the threshold, and treats them as binary.
+/// git streams files above the threshold, and treats them as binary. By default, the length of abbreviated ids would
+/// depend on how a mirror is packed.
 const SETTINGS: &str = "[core]\n\trepositoryFormatVersion = 1\n\tbare = true\n\tbigFileThreshold = 16m\n\
-    \tpackedGitWindowSize = 32m\n\tpackedGitLimit = 256m\n\tprotectNTFS = false\n[tar]\n\tumask = 002\n";
+    \tpackedGitWindowSize = 32m\n\tpackedGitLimit = 256m\n\tprotectNTFS = false\n\tabbrev = 7\n[tar]\n\tumask = 002\n";
 
 /// The arguments of git.
 pub(super) struct Command {
