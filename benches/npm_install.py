@@ -53,9 +53,12 @@ def publish(installed, root, url):
         digest = base64.b64encode(hashlib.sha512(tarball.read_bytes()).digest()).decode()
         dist = {"tarball": f"{url}/{tarball.name}", "integrity": f"sha512-{digest}"}
         packages[manifest["name"]][manifest["version"]] = manifest | {"dist": dist}
+    manifests = [manifest for versions in packages.values() for manifest in versions.values()]
+    demands = {demand for manifest in manifests for demand in manifest.get("dependencies", {}).items()}
     for name, versions in packages.items():
+        tags = ["latest"] + [tag for demanded, tag in demands if demanded == name and tag.isalpha()]
         (root / name).parent.mkdir(exist_ok=True)
-        document = {"name": name, "versions": versions, "dist-tags": {"latest": max(versions)}}
+        document = {"name": name, "versions": versions, "dist-tags": dict.fromkeys(tags, max(versions))}
         (root / f"{name}.json").write_text(json.dumps(document))
     return sum(map(len, packages.values()))
 

@@ -25,12 +25,14 @@ with_skopeo() {
 
 # Runs a daemon of its own, which needs root.
 with_containerd() {
-  mkdir -p hosts/registry.invalid
-  echo "server = \"http://$NODE/oci\"" >hosts/registry.invalid/hosts.toml
+  # The image has its original name, so containerd selects the mirror with `?ns=`.
+  local registry=${ORIGIN#http://}
+  mkdir -p "hosts/$registry"
+  printf 'server = "http://%s"\n[host]\n' "$NODE" >"hosts/$registry/hosts.toml"
   printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >config.toml
   containerd --config config.toml --root "$PWD/root" --state "$PWD/state" --address "$PWD/socket" >log 2>&1 &
   trap 'kill $!; wait' EXIT
   until [ -S socket ]; do kill -0 $!; sleep 0.1; done
-  ctr --address "$PWD/socket" content fetch --hosts-dir hosts --user "ci:$TOKEN" registry.invalid/team/demo:latest
+  ctr --address "$PWD/socket" content fetch --hosts-dir hosts --user "ci:$TOKEN" "$registry/team/demo:latest"
   print_version root/io.containerd.content.v1.content
 }
