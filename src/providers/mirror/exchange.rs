@@ -15,6 +15,7 @@ use super::{
     escape::has_escapes,
     expiry,
     fetch::DOCUMENT,
+    resource::with_header,
     rules::{Lifetime, matching},
     site::{Confirmation, Site, base_name, request_for},
 };
@@ -95,6 +96,19 @@ impl Exchange<'_> {
         }
     }
 
+    /// Serves the requested key, which `index` links to. Clients with a lock file never request the index, so a cold artifact
+    /// first caches its variant for `media_type`. Otherwise each artifact would download it again.
+    pub(super) async fn serve_artifact(&self, index: &str, media_type: &str) -> Reply {
+        if !self.cluster.is_held_or_fetching(self.key) {
+            let variant = self.site.key(&with_header(index, &header::ACCEPT, media_type))?;
+            if !self.cluster.is_held(&variant) && !self.cluster.is_held(&self.site.key(index)?) {
+                // The fetch of the artifact reports a failure.
+                let _ = Box::pin(self.whole(&variant, Lifetime::Forever)).await;
+            }
+        }
+        self.serve(self.key).await
+    }
+
     /// Serves the requested key, which is a document. Ranges do not apply.
     pub(super) async fn serve_document(&self) -> Reply {
         let headers = self.client_headers(&[header::IF_MATCH, header::IF_NONE_MATCH]);
@@ -108,6 +122,7 @@ impl Exchange<'_> {
         let rendered = async { Stored::open(stored).await?.render(base).await };
         let (length, content) = rendered.await.map_err(|error| self.failure(error))?;
         head.headers.typed_insert(ContentLength(length));
+        head.headers.append(header::VARY, HeaderValue::from_static("x-forwarded-host, x-forwarded-proto"));
         Ok(Response::from_parts(head, if self.request.method == Method::HEAD { empty() } else { content }))
     }
 
@@ -141,7 +156,8 @@ impl Exchange<'_> {
             return Ok(url.as_str().trim_end_matches('/').to_owned());
         }
         let headers = &self.request.headers;
-        let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let parse = |name: &str| headers.get(name)?.to_str().ok()?.split(',').next()?.trim().parse::<Authority>().ok();
+        let host = parse("x-forwarded-host").or_else(|| parse("host"));
         let host = host.or_else(|| self.request.uri.authority().cloned()).filter(|host| !host.as_str().contains('@'));
         let host = host.ok_or_else(|| RouteError::Request("it has no valid Host header".to_owned()))?;
         let is_https = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"));

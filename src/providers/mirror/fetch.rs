@@ -141,14 +141,16 @@ impl Fetch<'_> {
         Ok(Fetched { url, response })
     }
 
-    /// Reads only copies that exist. Causing a fetch could deadlock, because the caller occupies an updater.
+    /// Reads only copies that exist or are being fetched. Causing a fetch could deadlock, because the caller occupies an updater.
     async fn cached_link(&self, index: &Index, name: &str) -> Option<Link> {
         /// Covers a holder that dies or evicts the index in between.
         const TIMEOUT: Duration = Duration::from_secs(5);
         let cluster = self.site.cluster()?;
         let variant = index.variant.map(|(name, _)| with_header(&index.path, &header::ACCEPT, name));
         for resource in variant.into_iter().chain([index.path.clone()]) {
-            let Some(key) = self.site.key(&resource).ok().filter(|key| cluster.is_held(key)) else { continue };
+            let Some(key) = self.site.key(&resource).ok().filter(|key| cluster.is_held_or_fetching(key)) else {
+                continue;
+            };
             let read = async {
                 let response = cluster.request(&key, request_for(&key, None)).await.ok()?;
                 Stored::open(response.into_body()).await.ok()?.find(name).await.ok()?

@@ -25,6 +25,7 @@ const INDEXES: [&str; 8] =
     ["Packages", "Sources", "Translation-", "Contents-", "Components-", "Commands-", "icons-", "Index"];
 /// The most components of a suite's name, as in `stable/updates`.
 const SUITE_DEPTH_MAX: usize = 3;
+const GRACE: Duration = Duration::from_secs(30);
 const ALWAYS_VALIDATE: Lifetime = Lifetime::Fixed(Duration::ZERO);
 
 pub(super) struct Apt;
@@ -59,7 +60,12 @@ impl Preset for Apt {
         if self.lifetime(exchange.path) == Lifetime::Forever || !INDEXES.iter().any(|index| name.starts_with(index)) {
             return exchange.serve(exchange.key).await;
         }
-        match serve_index(exchange, Lifetime::Forever).await {
+        // apt has just read the release file, which must not expire in between. Other tools may never request it.
+        let lifetime = match exchange.policy.lifetime(exchange.key) {
+            Lifetime::Fixed(max_age) | Lifetime::AtMost(max_age) => Lifetime::Fixed(max_age.saturating_add(GRACE)),
+            other => other,
+        };
+        match serve_index(exchange, lifetime).await {
             // The origin may have published since the release file was stored.
             Err(MountError::Route(_)) => serve_index(exchange, ALWAYS_VALIDATE).await,
             reply => reply,

@@ -7,7 +7,7 @@
 //! | `crates/serde/1.0.0/download` | `serde/1.0.0` |
 
 use async_trait::async_trait;
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode, header};
 use serde::Deserialize;
 use serde_json::json;
 use url::Url;
@@ -91,7 +91,9 @@ async fn serve_config(exchange: &Exchange<'_>) -> Reply {
     exchange.whole(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
     let (url, requires_login) = (exchange.mirror_url()?, exchange.request.extensions.get::<RequiresLogin>().is_some());
     let config = json!({ "dl": format!("{url}/crates"), "api": url, "auth-required": requires_login });
-    Ok(json_response(StatusCode::OK, &config))
+    let mut response = json_response(StatusCode::OK, &config);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
 }
 
 fn index(path: &str, url: Url, rewrite: Rewrite) -> Index {
@@ -114,6 +116,9 @@ pub(in crate::providers::mirror) fn list_versions(editor: &mut Editor<'_>, _: &s
         name: String,
         vers: String,
         cksum: String,
+    }
+    if editor.text.trim().is_empty() {
+        return Err("the index file is empty".to_owned());
     }
     for line in editor.text.lines().filter(|line| !line.trim().is_empty()) {
         let Version { name, vers, cksum } = json(line)?;

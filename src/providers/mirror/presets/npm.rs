@@ -100,7 +100,10 @@ impl Preset for Npm {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
-        if is_tarball(exchange.path) { exchange.serve(exchange.key).await } else { exchange.serve_document().await }
+        match split(exchange.path) {
+            Some((package, _)) if is_tarball(exchange.path) => exchange.serve_artifact(package, ABBREVIATED).await,
+            _ => exchange.serve_document().await,
+        }
     }
 }
 

@@ -89,8 +89,8 @@ impl Preset for Pypi {
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
         let requested = exchange.request.uri.path();
-        if exchange.path.contains('/') {
-            return exchange.serve(exchange.key).await;
+        if let Some((project, _)) = exchange.path.split_once('/') {
+            return exchange.serve_artifact(project, JSON).await;
         }
         if requested.ends_with('/') {
             return exchange.serve_document().await;
@@ -114,9 +114,15 @@ pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, project: &s
     match page.editor.text.trim_start().chars().next() {
         Some('{') if project == PROJECTS => json::<&RawValue>(page.editor.text).map(drop),
         Some('{') => page.rewrite_json(),
+        Some('<') if !is_index(page.editor.text) => Err("the HTML page is not a package index".to_owned()),
         Some('<') => Ok(visit_tags(page.editor.text, |tag| page.rewrite_tag(&tag))?),
         _ => Err("the page is neither HTML nor JSON".to_owned()),
     }
+}
+
+/// Tells the page of a project, which may have no files, from an error page without links.
+fn is_index(html: &str) -> bool {
+    ["href", "HREF", "Links for", "links for", "pypi:repository-version"].into_iter().any(|mark| html.contains(mark))
 }
 
 struct Page<'e, 'a> {
@@ -205,7 +211,9 @@ mod tests {
 
     #[test]
     fn broken_pages_are_errors() {
-        for page in ["", "Bad Gateway", "<a href=\"a.wh", "{\"files\":[", "{}", "{\"files\":[{}]}"] {
+        for page in
+            ["", "Bad Gateway", "<h1>Maintenance</h1>", "<a href=\"a.wh", "{\"files\":[", "{}", "{\"files\":[{}]}"]
+        {
             assert!(rewritten(page).is_err(), "{page}");
         }
     }
