@@ -74,13 +74,16 @@ impl Files {
             Some(pieces) => {
                 body(StreamBody::new(stream::iter(pieces).map(|piece| Ok::<_, BoxError>(Frame::data(piece)))))
             }
-            None => {
-                let file = self.cache.open(key, object).await?;
-                let kept = cache_key(object).map(|hash| (self.cache.memory.clone(), hash));
-                content(file, object.sums.clone(), range, kept).await?
-            }
+            // Boxed, to keep the future of a memory hit small.
+            None => Box::pin(self.read_from_disk(key, object, range)).await?,
         };
         Ok(response)
+    }
+
+    async fn read_from_disk(&self, key: &Key, object: &Object, range: Range<u64>) -> io::Result<Body> {
+        let file = self.cache.open(key, object).await?;
+        let kept = cache_key(object).map(|hash| (self.cache.memory.clone(), hash));
+        content(file, object.sums.clone(), range, kept).await
     }
 
     /// Serves a peer the manifest, a blob by its hash, or a range of one.

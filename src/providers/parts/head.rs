@@ -8,6 +8,9 @@ use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use super::conditional::{Outcome, Validators, decide};
 use crate::provider::{Body, empty, full};
 
+/// Enough for the headers that all layers add, so that the map never grows.
+const RESPONSE_HEADERS: usize = 16;
+
 /// Returns the response without its body, and the byte range to send, if any.
 pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Option<Range<u64>>) {
     let (status, range) = match decide(&request.method, &request.headers, &known) {
@@ -24,6 +27,7 @@ pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Op
     let mut response = Response::new(empty());
     *response.status_mut() = status;
     let headers = response.headers_mut();
+    headers.reserve(RESPONSE_HEADERS);
     headers.typed_insert(known.etag);
     headers.typed_insert(AcceptRanges::bytes());
     if let Some(modified) = known.modified {

@@ -80,12 +80,13 @@ impl Draft {
                 self.buffered.get_or_init(|| (written.sha256.clone(), buffer.into()));
                 return Ok(written);
             };
+            buffer.reserve((size.unwrap_or(0) as usize).saturating_sub(buffer.len()));
             buffer.extend_from_slice(&chunk);
         }
         let staging = self.staging().await?;
         let (part, bytes) =
             (staging.path().join(format!("part-{number}")), stream::iter([Ok(buffer.into())]).chain(bytes));
-        write(&self.store.durable, part, |sha256| blob_path(staging, sha256), bytes, expected, incoming).await
+        Box::pin(write(&self.store.durable, part, |sha256| blob_path(staging, sha256), bytes, expected, incoming)).await
     }
 
     /// Writes a blob to the staging directory.

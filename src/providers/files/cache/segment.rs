@@ -114,7 +114,10 @@ impl<'a> Staged<'a> {
     fn write(store: &'a KeyStore, target: &'a Path, record: &[u8]) -> io::Result<Self> {
         let staged = Self { store, temporary: store.unused("tmp"), target, is_published: false };
         with_folder(store, &staged.temporary, || store.durable.append_unsynced(&staged.temporary, record))?;
-        store.durable.system().create_folder(target.parent().expect("a record is in a shard"))?;
+        let shard = target.parent().expect("a record is in a shard");
+        if !store.durable.exists(shard)? {
+            store.durable.system().create_folder(shard)?;
+        }
         Ok(staged)
     }
 

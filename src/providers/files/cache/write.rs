@@ -121,7 +121,7 @@ impl Cache {
         let manifest = if self.journal.is_enabled() && record::small_object(&manifest).is_some() {
             self.write_record(draft, manifest).await?
         } else {
-            self.write_directory(draft, manifest).await?
+            Box::pin(self.write_directory(draft, manifest)).await?
         };
         self.memory.replace(&manifest.key.clone(), Some(manifest));
         Ok(())
