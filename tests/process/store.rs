@@ -14,13 +14,15 @@ use super::{
     harness::{Cluster, Load, QUICK, Serve, Upstream, eventually, get},
 };
 
-/// Makes `fsync` wait for as long as the file `$STALL` exists.
+/// Makes `fsync` wait for as long as the file `$STALL` exists, and then fail if `$FAIL` does.
 const STALLING_DISK: &str = r#"
+#include <errno.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 int fsync(int file) {
   while (access(getenv("STALL"), F_OK) == 0) usleep(1000);
+  if (access(getenv("FAIL"), F_OK) == 0) return errno = EIO, -1;
   return syscall(SYS_fsync, file);
 }"#;
 
@@ -80,25 +82,56 @@ async fn old_keys_are_served_while_they_are_converted_and_kill_9_loses_none() {
 #[tokio::test]
 async fn clients_do_not_wait_for_a_stalled_disk_but_claims_do() {
     let (folder, upstream) = (tempfile::tempdir().unwrap(), Upstream::start().await);
-    let [source, library, stall] = ["disk.c", "disk.so", "stall"].map(|name| folder.path().join(name));
+    let [source, library, stall, fail] = ["disk.c", "disk.so", "stall", "fail"].map(|name| folder.path().join(name));
     fs::write(&source, STALLING_DISK).unwrap();
     assert!(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().unwrap().success());
     let on_stalling_disk = |node: &mut Serve| {
         node.with_variable("LD_PRELOAD", library.to_str().unwrap());
         node.with_variable("STALL", stall.to_str().unwrap());
-        node.with_variable("DATAD_FILES_COMMIT_WAIT", "1ms");
+        node.with_variable("FAIL", fail.to_str().unwrap());
+        node.wrap(&["env", "-u", "DATAD_FILES_COMMIT_WAIT"]);
     };
-    let cluster = Cluster::start_with(2, QUICK, &["--files", &upstream.files_url()], on_stalling_disk).await;
+    let mut cluster = Cluster::start_with(2, QUICK, &["--files", &upstream.files_url()], on_stalling_disk).await;
     cluster.until_converged().await;
-    upstream.put_file("1", "1", "text/plain");
-    fs::write(&stall, "").unwrap();
-    for node in &cluster.nodes {
-        check(node.http, 1).await.unwrap();
-        assert!(node.ready_holders("1").await.is_empty());
-    }
-    fs::remove_file(stall).unwrap();
+    let fetch_while_stalled = async |cluster: &Cluster, number: usize| {
+        let name = number.to_string();
+        upstream.put_file(&name, name.clone(), "text/plain");
+        fs::write(&stall, "").unwrap();
+        for node in &cluster.nodes {
+            check(node.http, number).await.unwrap();
+            assert!(node.ready_holders(&name).await.is_empty());
+        }
+        assert_eq!(upstream.reads(&name), 1);
+    };
+    fetch_while_stalled(&cluster, 1).await;
+    fs::remove_file(&stall).unwrap();
     cluster.until_held("1", 2).await;
     assert_eq!(upstream.reads("1"), 1);
+
+    // The nodes die during the commit.
+    fetch_while_stalled(&cluster, 2).await;
+    cluster.nodes.iter_mut().for_each(Serve::kill9);
+    fs::remove_file(&stall).unwrap();
+    for node in &mut cluster.nodes {
+        node.restart().await;
+    }
+    cluster.until_members_are(2).await;
+    let port = cluster.nodes[0].http;
+    check(port, 2).await.unwrap();
+    cluster.until_held("2", 2).await;
+    cluster.until_converged().await;
+
+    // The commit fails.
+    fetch_while_stalled(&cluster, 3).await;
+    fs::rename(&stall, &fail).unwrap();
+    eventually("the update fails", async || cluster.nodes.iter().any(|node| node.log().contains("update failed")))
+        .await;
+    for node in &cluster.nodes {
+        assert!(node.ready_holders("3").await.is_empty());
+        assert_eq!(stored(node).0.len(), 2);
+    }
+    fs::remove_file(&fail).unwrap();
+    eventually("it is stored", async || check(port, 3).await.is_ok() && stored(&cluster.nodes[0]).0.len() == 3).await;
 }
 
 #[tokio::test]
