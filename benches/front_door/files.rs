@@ -20,7 +20,7 @@ const MANY_FILES: usize = 12_288;
 const SMALL_MEMORY: (&str, &str) = ("DATAD_FILES_MEMORY_BYTES", "4194304");
 const LARGE_BYTES: usize = 200 << 20;
 
-/// Requests `files` files by Zipf's law with exponent 1. With `unique`, a header keeps responses from being reused.
+/// Requests `files` files by Zipf's law with exponent 1. With `unique`, a condition keeps responses from being reused.
 const ZIPF: &str = r"
 local sums, heads, sent = {[0] = 0}, {}, 0
 init = function()
@@ -37,7 +37,7 @@ request = function()
     if sums[middle] < drawn then low = middle + 1 else high = middle end
   end
   sent = sent + 1
-  return heads[low] .. (unique and 'X-Unique: ' .. id .. '-' .. sent .. '\r\n\r\n' or '\r\n')
+  return heads[low] .. (unique and 'If-None-Match: \34' .. id .. '-' .. sent .. '\34\r\n\r\n' or '\r\n')
 end";
 
 /// Fetches new files in each turn, through one node.

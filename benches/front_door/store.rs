@@ -42,7 +42,12 @@ pub(crate) fn measure(options: &Options) {
     print("  disk for each file", format!("{:.1} KiB", bytes as f64 / 1024.0 / files as f64));
     print("  inodes for each file", format!("{:.2}", inodes as f64 / files as f64));
 
-    let cluster = origin.cluster(options, &[ONE_NODE, ("DATAD_CACHE_SIZE", &(files * 2_048).to_string())]);
+    // Last copies go without a request to the origin, once they have been unused for the request timeout.
+    let half = (files * 2_048).to_string();
+    let cluster = origin.cluster(
+        options,
+        &[ONE_NODE, ("DATAD_CACHE_SIZE", &half), ("DATAD_LAST_COPIES", "drop"), ("DATAD_REQUEST_TIMEOUT", "1s")],
+    );
     let mut most = 0;
     let before = until_keys(&cluster, |keys| keys < std::mem::replace(&mut most, keys));
     let started = Instant::now();
