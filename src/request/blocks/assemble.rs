@@ -58,9 +58,10 @@ async fn with_body(
     let range = requested.map_or(0..map.version().size, |(first, last)| first..last.saturating_add(1));
     head.headers.remove(BLOCK_MAP);
     head.headers.typed_insert(ContentLength(range.end - range.start));
+    // `Fetched` also means fresh. Only a fetch of the first block confirms the version before the response starts.
     if let Some(served_by) = head.extensions.get_mut::<ServedBy>()
         && served_by.found != Found::Old
-        && map.segments(range.clone()).any(|segment| shared.lookup.ready_holders(&segment.block).is_empty())
+        && map.segments(range.clone()).take(1).any(|segment| shared.lookup.ready_holders(&segment.block).is_empty())
     {
         served_by.found = Found::Fetched;
     }

@@ -113,6 +113,17 @@ async fn a_download_is_aborted_if_the_origin_changes_the_file() {
 }
 
 #[tokio::test]
+async fn a_partly_cached_file_is_validated_like_any_other() {
+    let origin = Origin::start().await;
+    let options = ["--files", &origin.url, "--cache-rule", "* max-age=0s"];
+    let cluster = Cluster::start_with(1, QUICK, &options, use_small_blocks).await;
+    origin.put("model", 5 * MIB);
+    request(&cluster.nodes[0], "GET", "model", &[("range", "bytes=0-9")]).await;
+    until_stored(&cluster, "model", 1, 1).await;
+    assert_serves(&cluster.nodes[0], "model", &origin.put("model", 5 * MIB)).await;
+}
+
+#[tokio::test]
 async fn a_file_stays_whole_without_working_ranges_and_a_strong_etag() {
     let origin = Origin::start().await;
     let cluster = cluster(1, &origin).await;
