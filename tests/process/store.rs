@@ -34,7 +34,7 @@ pub(super) fn stored(node: &Serve) -> (Vec<PathBuf>, Vec<PathBuf>) {
 
 /// Requests a file whose content is its name.
 pub(super) async fn check(port: u16, number: usize) -> Result<(), String> {
-    let response = get(port, &format!("/{number}")).await.map_err(|error| error.to_string())?;
+    let response = get(port, &format!("/{number}")).await?;
     let is_right = response.status == 200 && response.text() == number.to_string();
     if is_right { Ok(()) } else { Err(format!("{number}: {} {}", response.status, response.text())) }
 }
