@@ -521,7 +521,7 @@ mod tests {
             git_origin: Some(vec!["a/=b".into()]),
             git_cache_bytes: Some(7),
             git_ssh_config: Some("/x".into()),
-            blocks: BlockOptions::default(),
+            blocks: toml::from_str("block_threshold_bytes = 1\nblock_bytes = 2").unwrap(),
             files: Some("-odd name".into()),
             files_prefix: Some(vec!["a/".into(), "b".into()]),
             exec: Some("./mirror".into()),
