@@ -114,9 +114,9 @@ impl Access {
         let bearer = headers.typed_get::<Authorization<Bearer>>();
         let basic = headers.typed_get::<Authorization<Basic>>();
         let presented = bearer.as_ref().map(Authorization::token).or(basic.as_ref().map(Authorization::password));
-        // Cargo sends its token without a scheme.
+        // Cargo sends its token without a scheme. The admin token always needs one.
         let bare = || headers.get(header::AUTHORIZATION)?.to_str().ok().filter(|text| !text.contains(' '));
-        let presented = presented.or_else(bare);
+        let presented = presented.or_else(|| bare().filter(|token| !self.is_admin_token(token)));
         let (mut expires_ms, mut token_error) = (None, None);
         let identity = match (peer, presented) {
             (Peer::Unix, _) => Identity::Operator,
