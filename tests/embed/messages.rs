@@ -319,7 +319,7 @@ async fn a_node_of_an_older_version_is_not_sent_messages() {
     let all = client.call_all(&key("k"), count("one")).await.unwrap();
     assert_eq!(*all[0].1.as_ref().unwrap(), 1);
     let error = all[1].1.as_ref().unwrap_err().to_string();
-    assert!(error.contains("old: its version is too old"), "{error}");
+    assert!(error.contains("old: its version does not support"), "{error}");
 }
 
 /// Makes its handler misbehave.

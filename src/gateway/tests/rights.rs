@@ -101,7 +101,8 @@ async fn every_endpoint_checks_rights() {
             let (method, path) = (method.to_uppercase(), path.replace("{key}", "x/held").replace("{name}", "n1"));
             let open = ["/-/healthz", "/-/readyz", "/-/openapi.json"].contains(&path.as_str());
             for (who, refused) in [("bob", 403), ("", 401), ("stranger", 401)] {
-                let partly = (who == "bob" && path == "/-/") || ["/-/keys", "/-/pins"].contains(&path.as_str());
+                let partly =
+                    (who == "bob" && path == "/-/") || ["/-/keys", "/-/mirrors", "/-/pins"].contains(&path.as_str());
                 // Forges sign their requests instead.
                 let expected = if path == "/-/webhook" {
                     403

@@ -29,9 +29,10 @@ impl Host {
             assert!(make.status().await.unwrap().success());
         }
         let show = path.display();
+        // With another home, the shell does not run the startup files of the user, which can take seconds.
         let server = format!(
             "HostKey {show}/host\nAuthorizedKeysFile {show}/client.pub\nStrictModes no\nUsePAM no\nPidFile none\n\
-             PasswordAuthentication no\nPermitRootLogin prohibit-password\n"
+             PasswordAuthentication no\nPermitRootLogin prohibit-password\nSetEnv HOME={show}\n"
         );
         fs::write(path.join("server"), server).unwrap();
         let user = String::from_utf8(Command::new("id").arg("-un").output().await.unwrap().stdout).unwrap();
