@@ -122,11 +122,16 @@ impl Journal {
 
     /// Atomically and durably creates or replaces the record of `key`.
     pub(super) async fn put(self: &Arc<Self>, key: &Key, record: Bytes) -> io::Result<()> {
-        match self.try_put(key, record.clone()).await {
+        let result = match self.try_put(key, record.clone()).await {
             // The failure closed the segment, so the retry first reclaims its space.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => self.try_put(key, record).await,
             result => result,
+        };
+        if result.is_err() {
+            // The record may be logged, and a restart should not apply it. If this fails too, the background task retries.
+            let _ = self.checkpoint(|segment| segment.has_failed).await;
         }
+        result
     }
 
     async fn try_put(self: &Arc<Self>, key: &Key, record: Bytes) -> io::Result<()> {
