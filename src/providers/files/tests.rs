@@ -268,8 +268,8 @@ async fn copies_from_peers_are_verified() {
     eventually("no draft is left", || fs::read_dir(lab.path("copy/tmp")).unwrap().count() == 0).await;
 }
 
-/// Counts the bytes of contents that each peer sends. `old` ignores ranges, and `liar` spoils every part.
-struct Counting(Arc<Files>, Mutex<std::collections::BTreeMap<NodeName, usize>>);
+/// Counts the bytes of contents that are read from each peer. `old` ignores ranges, and `liar` spoils every part.
+struct Counting(Arc<Files>, Arc<Mutex<std::collections::BTreeMap<NodeName, usize>>>);
 
 #[async_trait]
 impl PeerFetch for Counting {
@@ -280,11 +280,16 @@ impl PeerFetch for Counting {
         let is_content = request.uri().path().starts_with("/contents/");
         let (parts, content) = self.0.export(key, request).await?.into_parts();
         let mut content = content.collect().await?.to_bytes().to_vec();
-        if is_content {
-            *self.1.lock().unwrap().entry(peer.clone()).or_default() += content.len();
-            content[0] ^= u8::from(peer.as_str() == "liar");
+        if !is_content {
+            return Ok(Response::from_parts(parts, full(content)));
         }
-        Ok(Response::from_parts(parts, full(content)))
+        content[0] ^= u8::from(peer.as_str() == "liar");
+        let (counts, peer, length) = (self.1.clone(), peer.clone(), content.len());
+        let counted = full(content).map_frame(move |frame| {
+            *counts.lock().unwrap().entry(peer.clone()).or_default() += length;
+            frame
+        });
+        Ok(Response::from_parts(parts, body(counted)))
     }
 }
 
@@ -297,7 +302,7 @@ async fn a_large_object_is_copied_from_all_holders_at_once_and_what_one_spoils_c
     holder.update(&key("large"), alone()).await.unwrap();
     for (names, few) in [(&["a", "b", "c"][..], ""), (&["a", "liar", "b"], "liar"), (&["old", "a"], ""), (&["old"], "")]
     {
-        let fetch = Arc::new(Counting(holder.clone(), Mutex::default()));
+        let fetch = Arc::new(Counting(holder.clone(), Arc::default()));
         let peers = names.iter().map(|name| NodeName::new(name).unwrap()).collect();
         let context = UpdateContext::new(crate::provider::UpdateReason::Repair, peers, fetch.clone());
         let copy = lab.open(&format!("copy-{}", names.concat()), None);
