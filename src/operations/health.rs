@@ -13,7 +13,7 @@ use crate::{
     },
     key::{Key, NodeName},
     net::{CallError, wire::calls::Health},
-    runtime::Shared,
+    runtime::{Shared, ports::balancer::Summary},
 };
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Response {
 /// Returns this node's report.
 pub(crate) async fn report(shared: &Shared) -> Report {
     let unreachable = unreachable(shared, DIAL_TIMEOUT).await;
-    let shortages = shared.ports.balancer.summarize().await.unwrap_or_default().tally;
+    let Summary { tally: shortages, saves_space, .. } = shared.ports.balancer.summarize().await.unwrap_or_default();
     let (now, disk) = (shared.context.uptime(), &shared.disk);
     let error = |key: &Key| shared.routing.origins.backoff().last_failure(now, key)?.reply.error_text();
     let (too_large, (damaged, _)) = (too_large(shared), disk.integrity.counts());
@@ -64,7 +64,9 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     Report {
         trouble: shared.lifecycle.degraded_reason(),
         is_scanning: !disk.scanned.load(Ordering::Acquire),
-        is_low_on_space: disk.watermarks().pressure() != DiskPressure::Low || !disk.space.refusals().is_empty(),
+        is_low_on_space: saves_space
+            || disk.watermarks().pressure() != DiskPressure::Low
+            || !disk.space.refusals().is_empty(),
         errors: shortages.values().filter_map(|group| Some((group.first.clone(), error(&group.first)?))).collect(),
         shortages,
         unreachable,

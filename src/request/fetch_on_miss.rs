@@ -32,7 +32,7 @@ use crate::{
         },
     },
     provider::UpdateReason,
-    runtime::Shared,
+    runtime::{Shared, disk::DISK_FULL},
 };
 
 /// The hops of an `Ensure` call: to the leader, and from there to the node that *it* considers the leader.
@@ -114,8 +114,9 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                 match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
                     // This node is full or draining. Another one leads as soon as gossip has spread that.
+                    // If it has made space meanwhile, it fetches the key after the backoff.
                     Some(Ensured::Failed { reason, .. })
-                        if !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
+                        if reason == DISK_FULL || !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
                     {
                         debug!(%key, %reason, "this node declined the fetch");
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());

@@ -33,6 +33,7 @@ use super::{
     vouching::{ask_owners, drop_replica, vouch},
 };
 use crate::{
+    config::LastCopies,
     core::{
         balancer::{
             Action, Backoff, Blockers, DiskPressure, EvictionReason, Need, Outlook, PlanInput, PlannedAction, Queue,
@@ -277,7 +278,10 @@ impl State {
             // Checks again keys that were not copied because the disk was full.
             self.start_sweep();
         }
-        if self.is_settled() && self.may_drop() {
+        // Each node that fills up unsettles the view, so a busy pure cache cannot wait for that.
+        let is_pure_cache = self.parts.context.config.last_copies == LastCopies::Drop;
+        let is_ready = self.is_settled() || (is_pure_cache && !is_joining(&self.parts.lookup.view.load()));
+        if is_ready && self.may_drop() {
             self.disk_pressure.search(&self.parts, &self.myself, held, &self.vouched_until);
         }
     }
@@ -324,7 +328,9 @@ impl State {
         }
         for _ in 0..self.parts.context.limits.slice_keys {
             let Some(key) = self.queue.next() else { return };
-            match self.plan(&key) {
+            let plan = self.plan(&key);
+            self.shortages.note(self.parts.context.uptime(), &key, plan.2);
+            match plan {
                 // With all its replicas elsewhere, the key only moves here; missing ones are more
                 // urgent.
                 (Action::Copy, false, _) => self.ensure(key, OriginAccess::PeersOnly, UpdateReason::Rebalance),
@@ -531,7 +537,7 @@ impl State {
                 return false;
             }
             if is_last || is_urgent {
-                self.disk_pressure.evicts(now);
+                self.disk_pressure.evicts(now, is_urgent);
             }
             if is_last {
                 self.parts.disk.confirmed().set(key, until);
@@ -566,6 +572,7 @@ impl State {
             tally: self.shortages.tally(self.parts.context.uptime(), |key| self.parts.lookup.ready_holders(key).len()),
             max_replicas: self.shortages.max_replicas(),
             idle,
+            saves_space: self.disk_pressure.is_short_for_new_keys(&self.parts),
             waiting: self.queue.waiting(),
             running: self.queue.running(),
         }

@@ -36,13 +36,15 @@ pub(super) struct DiskMonitor {
     backlog: Vec<Candidate>,
     /// When this node last evicted a last copy.
     evicted: Option<Duration>,
+    /// Whether that eviction was unpaced. Refilling its space with replicas would soon cause the next one.
+    was_urgent: bool,
 }
 
 impl DiskMonitor {
     /// Measures the free space if that is due. [`Message::Measured`] follows.
     pub(super) fn measure(&mut self, parts: &Parts, actor: &ActorRef<Message>) {
         // Updates measure, too. If one has filled the disk, requests may be waiting for an eviction.
-        let is_full = |room: DiskWatermarks| room.pressure() == DiskPressure::Full;
+        let is_full = |room: DiskWatermarks| room.needs_eviction();
         let has_filled = is_full(parts.disk.watermarks()) && !self.room.is_some_and(is_full);
         if self.looking || (parts.context.uptime() < self.next_look && !has_filled) {
             return;
@@ -95,7 +97,7 @@ impl DiskMonitor {
 
     /// Shrinks a full cache to its low watermark at once. [`Message::OriginsAsked`] follows.
     fn shrink(&mut self, parts: &Parts, actor: &ActorRef<Message>) {
-        if parts.disk.watermarks().pressure() != DiskPressure::Full {
+        if !parts.disk.watermarks().needs_eviction() {
             return;
         }
         self.finding = true;
@@ -134,13 +136,15 @@ impl DiskMonitor {
     }
 
     /// Records an eviction in favour of new keys.
-    pub(super) fn evicts(&mut self, now: Duration) {
-        self.evicted = Some(now);
+    pub(super) fn evicts(&mut self, now: Duration, is_urgent: bool) {
+        (self.evicted, self.was_urgent) = (Some(now), is_urgent);
     }
 
     /// Returns whether the free space is reserved for new keys, because last copies were evicted recently.
     pub(super) fn is_short_for_new_keys(&self, parts: &Parts) -> bool {
-        self.is_evicting(parts.context.uptime()) && parts.disk.watermarks().pressure() != DiskPressure::Low
+        let disk = parts.disk.watermarks();
+        self.is_evicting(parts.context.uptime())
+            && (disk.pressure() != DiskPressure::Low || (self.was_urgent && disk.is_near_low()))
     }
 
     /// Returns true once when that reservation ends.

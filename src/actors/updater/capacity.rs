@@ -10,7 +10,7 @@ use crate::{
     key::Key,
     operations::disk_watch::measure,
     provider::{Progress, UpdateError, UpdateReason},
-    runtime::disk::DiskState,
+    runtime::disk::{DISK_FULL, DiskState},
 };
 
 /// How often an update is retried after an eviction. Its size may be unknown, and others may take the space.
@@ -31,7 +31,7 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
     if let Some(reason) = parts.disk.degraded() {
         return UpdateError::Failed(format!("this node is degraded: {reason}"));
     }
-    let why = if parts.disk.accepts() { "this node accepts no new keys" } else { "this node's disk is full" };
+    let why = if parts.disk.accepts() { "this node accepts no new keys" } else { DISK_FULL };
     UpdateError::NoRoom(why.into())
 }
 
@@ -70,8 +70,9 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             }
         }
         space.refuse(key, need);
+        let is_full = need == Need::Unknown || !is_optional(parts, key, reason);
         // This happens before the callers get the failure, so that they retry at a node with space.
-        measure(&parts.context, &parts.disk, &parts.membership, true).await;
+        measure(&parts.context, &parts.disk, &parts.membership, is_full).await;
         return result;
     }
 }
@@ -86,6 +87,18 @@ fn may_evict_for(parts: &Parts, key: &Key, reason: UpdateReason) -> bool {
         }
 }
 
+/// Returns whether the update only adds a replica of an unpinned key that stays available without it.
+fn is_optional(parts: &Parts, key: &Key, reason: UpdateReason) -> bool {
+    matches!(reason, UpdateReason::Repair | UpdateReason::Rebalance)
+        && parts.lookup.policy.pinned(key).is_none()
+        && parts.lookup.ready_holders(key).iter().any(|name| parts.lookup.view.load().is_staying(name))
+}
+
+/// Returns the largest size that an update may announce.
+pub(super) fn announced_bytes_max(parts: &Parts, key: &Key, reason: UpdateReason) -> u64 {
+    if is_optional(parts, key, reason) { parts.disk.watermarks().replica_bytes_max() } else { u64::MAX }
+}
+
 /// Asks the balancer for space. Returns whether to retry the update.
 async fn make_room(parts: &Parts, key: &Key, need: Need) -> bool {
     tokio::time::sleep(CLEANUP_DELAY).await;
@@ -93,11 +106,12 @@ async fn make_room(parts: &Parts, key: &Key, need: Need) -> bool {
         && (accepts_keys(parts) || parts.lookup.own_claim(key).is_some_and(HolderState::has_it))
 }
 
-/// Runs the provider's `update`, and cancels it as soon as it announces or receives more than `cache_size` allows.
-pub(super) async fn within_cache_size(
+/// Runs the provider's `update`, and cancels it as soon as it exceeds `cache_size` or `announced_max`.
+pub(super) async fn within_limits(
     disk: Arc<DiskState>,
     key: Key,
     progress: Progress,
+    announced_max: u64,
     update: impl Future<Output = Result<(), UpdateError>>,
 ) -> Result<(), UpdateError> {
     let (received, expected) = (progress.bytes(), progress.expected().unwrap_or(0));
@@ -106,12 +120,12 @@ pub(super) async fn within_cache_size(
     let exceeded = poll_fn(|_| {
         let announced = progress.expected().unwrap_or(0).saturating_sub(expected);
         let bytes = announced.max(progress.bytes().saturating_sub(received));
-        if reservation.grow_to(bytes) { Poll::Pending } else { Poll::Ready(bytes) }
+        if announced <= announced_max && reservation.grow_to(bytes) { Poll::Pending } else { Poll::Ready(bytes) }
     });
     tokio::select! {
         biased;
         result = update => result?,
-        bytes = exceeded => return Err(UpdateError::NoRoom(format!("No space left in cache_size for {bytes} bytes"))),
+        bytes = exceeded => return Err(UpdateError::NoRoom(format!("No space left for {bytes} bytes"))),
     }
     disk.space.stored(&key).await;
     Ok(())

@@ -16,7 +16,7 @@ use tracing::{Instrument, Span, debug, info, warn};
 
 use super::{
     Parts, blocks,
-    capacity::{accepts_keys, no_room, with_eviction, within_cache_size},
+    capacity::{accepts_keys, announced_bytes_max, no_room, with_eviction, within_limits},
     coordination::{has_the_newest, is_missed, let_others_finish, yield_to_older},
     forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
 };
@@ -376,7 +376,8 @@ async fn update_once(
     let context = context.with_parent_holders(parent_holders.unwrap_or_default());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     let running = blocks::update(parts, provider.clone(), key.clone(), context.clone());
-    let running = within_cache_size(parts.disk.clone(), key.clone(), progress.clone(), running);
+    let announced_max = announced_bytes_max(parts, key, *reason);
+    let running = within_limits(parts.disk.clone(), key.clone(), progress.clone(), announced_max, running);
     let running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);

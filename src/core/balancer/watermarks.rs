@@ -94,6 +94,26 @@ impl DiskWatermarks {
         self.seen
     }
 
+    /// Returns the usage at which evictions start. A pure cache starts early, so that it rarely has to refuse keys.
+    fn eviction_mark(&self) -> f64 {
+        if self.has_hysteresis { self.high } else { self.low.midpoint(self.high) }
+    }
+
+    pub(crate) fn needs_eviction(&self) -> bool {
+        self.pressure == DiskPressure::Full || self.seen.is_some_and(|seen| seen.share() >= self.eviction_mark())
+    }
+
+    /// Returns whether the usage is above the low watermark, or less than the gap between the watermarks below it.
+    pub(crate) fn is_near_low(&self) -> bool {
+        self.seen.is_some_and(|seen| seen.share() >= self.low - (self.high - self.low))
+    }
+
+    /// Returns the size limit for an optional replica. A larger one would be evicted at once, and then copied again.
+    pub(crate) fn replica_bytes_max(&self) -> u64 {
+        let bytes = |seen: Capacity| (self.eviction_mark() - seen.share().min(self.low)) * seen.total as f64;
+        self.seen.map_or(u64::MAX, |seen| bytes(seen) as u64)
+    }
+
     /// Returns the free bytes. Without a measurement there is no limit.
     pub(crate) fn free(&self) -> u64 {
         self.seen.map_or(u64::MAX, |seen| seen.total.saturating_sub(seen.used))

@@ -13,6 +13,8 @@ use crate::{core::balancer::Need, key::Key, provider::Capacity, runtime::Context
 
 /// File systems allocate whole blocks, usually of this size.
 const BLOCK_BYTES: u64 = 4_096;
+/// An estimate of what a provider stores beside the content.
+const METADATA_BYTES: u64 = 512;
 /// How many keys that did not fit are remembered, and for how long.
 const REFUSED_MAX: usize = 16_384;
 const REFUSED_TTL: Duration = Duration::from_secs(900);
@@ -55,7 +57,7 @@ impl Space {
     /// Asks the provider how much space `key` takes.
     pub(crate) async fn size_of(&self, key: &Key) -> Option<u64> {
         let bytes = self.context.provider.as_ref()?.describe(key).await.ok()?.bytes?;
-        bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)
+        bytes.saturating_add(METADATA_BYTES).checked_next_multiple_of(BLOCK_BYTES)
     }
 
     /// Records that `key` was found or updated.

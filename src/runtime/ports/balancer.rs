@@ -40,6 +40,8 @@ pub(crate) struct Summary {
     /// The highest replica count of a key that awaits repair, or 0.
     pub(crate) max_replicas: usize,
     pub(crate) idle: bool,
+    /// Whether the node keeps its free space for new keys instead of replicas.
+    pub(crate) saves_space: bool,
     pub(crate) waiting: usize,
     pub(crate) running: usize,
 }

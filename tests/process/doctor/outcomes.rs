@@ -142,7 +142,8 @@ async fn a_pack_that_is_damaged_after_a_check_is_found_without_further_requests(
     eventually("the mirror is indexed", has_bitmap).await;
     rot(&pack, 200_000);
     rot(&pack, 200_001);
-    assert!(Checkout::clone(node.http, "/org/repo", &[]).await.is_err());
+    // This fails, unless the request is hedged to the other holder.
+    let _ = Checkout::clone(node.http, "/org/repo", &[]).await;
     let found = async {
         while counter("damage_found").await == 0 {
             tokio::time::sleep(Duration::from_millis(500)).await;

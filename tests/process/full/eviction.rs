@@ -90,3 +90,22 @@ async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_used_before
     let members = node.ask(&["members"]).await.unwrap();
     assert!(members.contains("n1 has too small a disk for `huge`"), "{members}");
 }
+
+#[tokio::test]
+async fn a_replicated_pure_cache_serves_every_request_while_it_turns_over_and_then_converges() {
+    let upstream = Upstream::start().await;
+    let config = format!("{CONFIG}last_copies = \"drop\"\ncache_size = \"4MB\"\n");
+    let cluster = Cluster::start(3, &config, &["--files", &upstream.files_url()]).await;
+    let client = async |node: &Serve| {
+        for number in 0..80 {
+            let key = format!("{}/{number}", node.name);
+            upstream.put_file(&key, vec![0; 100_000], "text/plain");
+            let response = get(node.http, &format!("/{key}")).await.unwrap();
+            assert!(response.status == 200, "{}", response.text());
+        }
+    };
+    futures::future::join_all(cluster.nodes.iter().map(client)).await;
+    for node in &cluster.nodes {
+        node.ask(&["wait"]).await.unwrap();
+    }
+}
