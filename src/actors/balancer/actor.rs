@@ -309,7 +309,10 @@ impl State {
             // There is an even newer version, or the provider versions equal data differently.
             self.pause(&key, REFRESH_BACKOFF);
         }
-        self.parts.disk.leftovers().remove(&key);
+        let was_dropped = self.parts.disk.leftovers().remove(&key).is_some();
+        if was_dropped && self.parts.disk.watermarks().pressure() == DiskPressure::Full {
+            self.disk_pressure.measure_soon();
+        }
         self.parts.disk.confirmed().remove(&key);
         self.mark_dirty([key]);
         self.launch();

@@ -59,6 +59,11 @@ impl DiskMonitor {
         });
     }
 
+    /// Makes the next measurement due now, because requests may be waiting for the space that a removal has freed.
+    pub(super) fn measure_soon(&mut self) {
+        self.next_look = Duration::ZERO;
+    }
+
     /// Finishes a measurement. Returns whether there is space again for keys that were skipped.
     pub(super) fn measured(&mut self, parts: &Parts) -> bool {
         let room = parts.disk.watermarks();
