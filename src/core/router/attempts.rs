@@ -58,6 +58,8 @@ pub(crate) struct Attempts {
     failed: Vec<Attempt>,
     /// The nodes among them that gave no answer in this round.
     unanswered: Vec<NodeName>,
+    /// The nodes whose response was rejected while their copy was stale.
+    stale: Vec<NodeName>,
     /// The number of failures that count towards `limit`: of all nodes that refused, and of those
     /// that gave no answer in this round.
     spent: usize,
@@ -93,6 +95,7 @@ impl Attempts {
             tried: broke_off.into_iter().collect(),
             failed: Vec::new(),
             unanswered: Vec::new(),
+            stale: Vec::new(),
             spent: 0,
             broken: 0,
             ensures: 0,
@@ -138,6 +141,19 @@ impl Attempts {
         }
         for lacked in self.failed.extract_if(.., |attempt| matches!(attempt.error, AttemptError::NotHeld)) {
             self.tried.retain(|name| *name != lacked.node);
+        }
+    }
+
+    /// Records that `node` responded from a stale copy.
+    pub(crate) fn was_stale(&mut self, node: NodeName) {
+        self.stale.push(node);
+    }
+
+    /// Lets such nodes be tried again once they are current: they may catch up while other holders hang.
+    pub(crate) fn forgive_updated(&mut self, is_current: impl Fn(&NodeName) -> bool) {
+        for node in self.stale.extract_if(.., |node| is_current(node)) {
+            self.tried.retain(|name| *name != node);
+            self.failed.retain(|attempt| attempt.node != node);
         }
     }
 

@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::state::{Ended, Router, Running, Served, ValidationState};
 use crate::{
-    core::router::Verdict,
+    core::{registry::HolderState, router::Verdict},
     key::NodeName,
     provider::{Body, version_in},
     request::{
@@ -77,6 +77,8 @@ impl Router {
     fn further_candidates(&mut self, waited: Duration) -> Vec<NodeName> {
         self.attempts.reachable_again(&reachable(&self.shared, &self.key, self.attempts.unanswered()));
         self.attempts.forgive_lacking();
+        let (index, key) = (&self.shared.lookup.index, &self.key);
+        self.attempts.forgive_updated(|node| index.state(key, node) == Some(HolderState::Ready));
         ranked(&self.shared, self.attempts.untried(to_ask(&self.shared, &self.key, &self.attempts, waited)))
     }
 
@@ -152,6 +154,9 @@ impl Router {
         let response = buffered.map_err(|error| AttemptError::Unreachable(error.to_string()))?;
         if verdict == Verdict::Final {
             return Ok(response);
+        }
+        if self.shared.lookup.index.state(&self.key, node) == Some(HolderState::Stale) {
+            self.attempts.was_stale(node.clone());
         }
         self.selection.offer(verdict, version_in(response.headers()), (node.clone(), response));
         Err(AttemptError::Refused("its copy is incomplete or outdated".to_owned()))
