@@ -13,6 +13,7 @@ use std::{
 
 use http::{Method, StatusCode};
 use http_body_util::Empty;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{
@@ -210,12 +211,17 @@ async fn a_repository_that_does_not_fit_on_a_disk_goes_elsewhere_until_there_is_
     assert_ne!(cluster.until_held(&key, 1).await, ["n1"]);
     until_n1_accepts(&cluster, false).await;
     is_clean(n1, &kept, "git").await;
-    // A held repository does not fit any more either, and stays as it was.
+    // A held repository does not fit any more either. With no node to fail over to, it stays as it was.
+    cluster.nodes[1..].iter().for_each(|node| node.signal(Signal::STOP));
+    eventually("n1 is alone", || async { n1.state_of("n2").await == "dead" && n1.state_of("n3").await == "dead" })
+        .await;
     upstream.commit(&old, &[("blob", &large)]).await;
     assert!(n1.ask(&["update", &old, "--wait"]).await.unwrap_err().contains("No space left"));
-    let clone = Checkout::clone(n2.http, &format!("/{old}"), &[]).await.unwrap();
+    let clone = Checkout::clone(n1.http, &format!("/{old}"), &[]).await.unwrap();
     assert_eq!(clone.read("file"), "old");
     is_clean(n1, &kept, "git").await;
+    cluster.nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    cluster.until_members_are(3).await;
 
     disk.make_room();
     until_n1_accepts(&cluster, true).await;

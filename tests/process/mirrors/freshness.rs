@@ -174,5 +174,6 @@ async fn the_timeout_covers_the_check_but_not_the_update() {
         assert!(response.text().contains(&head) && response.header("cache-status").contains("stale"));
     }
     let checks = lab.upstream.requests() - requests;
-    assert!(checks <= 3, "{checks} of 9 listings waited for an origin that hangs");
+    // Each of the two holders checks once, and then probes in the background.
+    assert!(checks <= 2 * 3, "{checks} of 9 listings waited for an origin that hangs");
 }
