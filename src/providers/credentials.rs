@@ -56,7 +56,7 @@ impl OriginCredentials {
     /// Parses lines of `HOST USER PASSWORD`, `HOST helper COMMAND` or `HOST app ID FILE`, or a netrc file (`machine
     /// HOST login USER password PASSWORD`). A host without a port matches every port. `COMMAND` is a value for git's
     /// `credential.helper`. `ID` and `FILE` are a GitHub App's ID and private key, which is read immediately. Helpers
-    /// and apps apply to git only. `HOST bearer TOKEN` sends a bearer token, and `HOST authorization VALUE` any other
+    /// and apps apply to git only. `HOST bearer: TOKEN` sends a bearer token, and `HOST authorization: VALUE` any other
     /// `Authorization` header. Lines that begin with `#` are comments.
     ///
     /// # Errors
@@ -115,8 +115,9 @@ fn line((number, line): &(usize, &str)) -> Result<Entry, CredentialsError> {
     };
     let secret = match user {
         "helper" => Secret::Helper(rest.to_owned()),
-        "bearer" => Secret::Header(sensitive(&format!("Bearer {rest}")).map_err(invalid)?),
-        "authorization" => Secret::Header(sensitive(rest).map_err(invalid)?),
+        // No user name contains a colon, so these keywords cannot shadow one.
+        "bearer:" => Secret::Header(sensitive(&format!("Bearer {rest}")).map_err(invalid)?),
+        "authorization:" => Secret::Header(sensitive(rest).map_err(invalid)?),
         "app" => {
             let (id, file) =
                 rest.split_once(char::is_whitespace).ok_or_else(|| invalid("expected HOST app ID FILE"))?;

@@ -68,7 +68,7 @@ async fn npm_metadata_names_each_clients_host_and_survives_a_broken_origin() {
     })
     .await;
     let settings = format!("{}[mirror.js]\nkind = 'npm'\nurl = '{}'\nmax_age = '0s'", config(), origin.url);
-    let credentials = "127.0.0.1 bearer secret";
+    let credentials = "127.0.0.1 bearer: secret";
     let cluster =
         Cluster::start_with(1, &settings, &[], |node| node.with_variable("DATAD_ORIGIN_CREDENTIALS", credentials))
             .await;
