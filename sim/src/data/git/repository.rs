@@ -244,7 +244,8 @@ impl Repository {
     pub(super) fn prune(&self, id: &str, head: Option<&str>) -> io::Result<()> {
         let mut references = self.references()?;
         let others: Vec<String> = references.branches.keys().filter(|name| *name != branch_of(id)).cloned().collect();
-        if others.iter().all(|name| Some(&**name) == head && references.branches[name] == id) {
+        let has_head = head.is_none_or(|head| references.branches.contains_key(head));
+        if has_head && others.iter().all(|name| Some(&**name) == head && references.branches[name] == id) {
             return Ok(());
         }
         references.branches.retain(|name, _| !others.contains(name));
