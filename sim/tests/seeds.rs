@@ -112,10 +112,10 @@ fn a_run_with_branches_is_repeated_by_its_script() {
 
 #[test]
 fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
-    let text = "lasts = \"8s\"\n[cluster]\nnodes = 2\n[data]\nkeys = 1\nfetch_max = \"20ms\"\n[expect]\nfailed_max = 0\n\
+    let text = "lasts = \"8s\"\n[cluster]\nnodes = 1\n[data]\nkeys = 1\n[expect]\nfailed_max = 0\n\
         [[fault]]\nat = \"5s\"\nfor = \"2s\"\nkind = \"upstream-down\"\n\
         [[request]]\nat = \"5s\"\nnode = \"n1\"\nkey = \"key/0\"\n\
-        [[fault]]\nat = \"7s\"\nkind = \"drain\"\nnodes = [\"n2\"]\n[node]\nreplicas = 1";
+        [[fault]]\nat = \"7s\"\nkind = \"change\"\nkeys = [\"key/0\"]\n[node]\nreplicas = 1";
     let options = Options::new(1, Script::parse(text).unwrap());
     let whole = run(&options);
     let violation = whole.violation.as_ref().unwrap();
