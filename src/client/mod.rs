@@ -330,7 +330,7 @@ impl Client {
     }
 
     /// Takes `node` out of service. It stops accepting keys, hands over those that only it holds, and leaves.
-    /// `patience` is the timeout; with `None`, the drain continues until it has made no progress for this node's
+    /// `time_limit` is the timeout; with `None`, the drain continues until it has made no progress for this node's
     /// `drain_timeout`. Unless `force` is set, the last live holder
     /// of a key does not leave, and the result lists such keys. The node serves requests until it is stopped, and
     /// returns to service when it restarts.
@@ -339,10 +339,15 @@ impl Client {
     ///
     /// # Errors
     /// See [`DrainError`].
-    pub async fn drain(&self, node: &NodeName, force: bool, patience: Option<Duration>) -> Result<Drained, DrainError> {
+    pub async fn drain(
+        &self,
+        node: &NodeName,
+        force: bool,
+        time_limit: Option<Duration>,
+    ) -> Result<Drained, DrainError> {
         let ms = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
         let stalled = calls::DrainTimeout::Stalled(ms(self.shared.context.config.drain_timeout));
-        let timeout = patience.map(ms).map_or(stalled, calls::DrainTimeout::Total);
+        let timeout = time_limit.map(ms).map_or(stalled, calls::DrainTimeout::Total);
         if *node == self.shared.context.name {
             return Ok(drain::drain(&self.shared, force, timeout).await);
         }

@@ -242,10 +242,10 @@ impl Net {
             return close(&old);
         }
         // Far less than the second within which a request has to be answered.
-        let patience = self.silence_max / 3;
+        let timeout = self.silence_max / 3;
         self.tasks.spawn(async move {
             let question = Vouch { keys: Vec::new(), ring: 0 };
-            if let Err(error) = old.call(question, patience).await
+            if let Err(error) = old.call(question, timeout).await
                 && !error.was_answered()
             {
                 debug!(peer = %old.name, %error, "an older connection is dead");

@@ -250,16 +250,16 @@ impl Net {
         }
     }
 
-    /// Stops everything and waits, at most `patience`, until peers know that connections are
+    /// Stops everything and waits, at most `timeout`, until peers know that connections are
     /// closed. Then the port is free.
-    pub(crate) async fn close(&self, patience: Duration) {
+    pub(crate) async fn close(&self, timeout: Duration) {
         self.abort();
         self.tasks.close();
         let told = async {
             self.tasks.wait().await;
             self.endpoint.wait_idle().await;
         };
-        if tokio::time::timeout(patience, told).await.is_err() {
+        if tokio::time::timeout(timeout, told).await.is_err() {
             debug!("peers did not acknowledge the end of their connections");
         }
         // The endpoint also keeps the socket that it had before.

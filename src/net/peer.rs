@@ -119,19 +119,19 @@ impl Peer {
         self.connection.close_reason().is_none()
     }
 
-    /// Sends a call, and waits at most `patience` for the answer. Dropping the future cancels the
+    /// Sends a call, and waits at most `timeout` for the answer. Dropping the future cancels the
     /// call.
-    pub(crate) async fn call<R: NodeRequest>(&self, request: R, patience: Duration) -> Result<R::Answer, CallError> {
+    pub(crate) async fn call<R: NodeRequest>(&self, request: R, timeout: Duration) -> Result<R::Answer, CallError> {
         tracing::trace!(peer = %self.name, call = std::any::type_name::<R>().rsplit("::").next(), "calls");
         let call: Call = request.into();
         let call = call.for_revision(self.revision).ok_or(CallError::Unknown)?;
-        match self.ask(call, patience).await? {
+        match self.ask(call, timeout).await? {
             Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
             reply => R::read(reply).map_err(|_| CallError::Unexpected),
         }
     }
 
-    async fn ask(&self, call: Call, patience: Duration) -> Result<Reply, CallError> {
+    async fn ask(&self, call: Call, timeout: Duration) -> Result<Reply, CallError> {
         let span = trace::span_within!("call", peer = %self.name);
         let mut fields = HeaderMap::new();
         trace::pass_on(&span, &mut fields);
@@ -148,9 +148,9 @@ impl Peer {
                 .await?
                 .ok_or_else(|| CallError::Broken("the peer closed the stream without a response".into()))
         };
-        let reply = tokio::time::timeout(patience, exchange.instrument(span))
+        let reply = tokio::time::timeout(timeout, exchange.instrument(span))
             .await
-            .unwrap_or(Err(CallError::Timeout(patience)))?;
+            .unwrap_or(Err(CallError::Timeout(timeout)))?;
         self.note_answer();
         Ok(reply)
     }

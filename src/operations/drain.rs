@@ -205,12 +205,12 @@ pub(crate) async fn at_peer(
     timeout: DrainTimeout,
 ) -> Result<Drained, CallError> {
     let peer = shared.peers.peer(node).await?;
-    let (DrainTimeout::Total(patience_ms) | DrainTimeout::Stalled(patience_ms)) = timeout;
-    let total = Duration::from_millis(patience_ms.into()) + REPLY_TIMEOUT;
+    let (DrainTimeout::Total(timeout_ms) | DrainTimeout::Stalled(timeout_ms)) = timeout;
+    let total = Duration::from_millis(timeout_ms.into()) + REPLY_TIMEOUT;
     let limit = if matches!(timeout, DrainTimeout::Total(_)) { total } else { CALL_MAX };
     let (calls::Drained { left, remaining, keys }, unchecked) =
         match peer.call(calls::DrainUntil { force, timeout }, limit).await {
-            Err(CallError::Unknown) => (peer.call(calls::Drain { force, patience_ms }, total).await?, 0),
+            Err(CallError::Unknown) => (peer.call(calls::Drain { force, timeout_ms }, total).await?, 0),
             reply => reply?,
         };
     Ok(Drained { node: node.clone(), left, remaining, keys, unchecked })
@@ -224,7 +224,7 @@ pub(crate) async fn for_peer(shared: &Arc<Shared>, call: calls::DrainUntil) -> (
 
 /// Drains this node at the request of a peer that has no separate count of unchecked keys.
 pub(crate) async fn for_older_peer(shared: &Arc<Shared>, call: calls::Drain) -> calls::Drained {
-    let call = calls::DrainUntil { force: call.force, timeout: DrainTimeout::Total(call.patience_ms) };
+    let call = calls::DrainUntil { force: call.force, timeout: DrainTimeout::Total(call.timeout_ms) };
     let (drained, unchecked) = for_peer(shared, call).await;
     calls::Drained { remaining: drained.remaining + unchecked, ..drained }
 }
@@ -244,15 +244,15 @@ async fn say(shared: &Arc<Shared>, goodbye: AdvertisedState) {
     let _ = tokio::time::timeout(GOODBYE_TIMEOUT, shared.ports.membership.leave(goodbye)).await;
 }
 
-/// Announces a temporary shutdown, and spends up to `patience` handing over the keys that only this node holds.
-pub(crate) async fn retire(shared: &Arc<Shared>, patience: Duration) {
-    let deadline = Instant::now() + patience;
+/// Announces a temporary shutdown, and spends up to `time_limit` handing over the keys that only this node holds.
+pub(crate) async fn retire(shared: &Arc<Shared>, time_limit: Duration) {
+    let deadline = Instant::now() + time_limit;
     if shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire) {
         return;
     }
     shared.lifecycle.leaving.store(true, Ordering::Release);
     let _ = shared.ports.membership.announce(AdvertisedState::Leaving);
-    if patience.is_zero() {
+    if time_limit.is_zero() {
         return;
     }
     if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
@@ -281,8 +281,8 @@ async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) {
     let Some(name) = view.ring().walk(&key).find(takes).cloned() else { return };
     let copied = async {
         let peer = shared.peers.peer(&name).await.ok()?;
-        let patience = deadline.saturating_duration_since(Instant::now());
-        match peer.call(KeepCopy { key: key.clone() }, patience).await {
+        let time_limit = deadline.saturating_duration_since(Instant::now());
+        match peer.call(KeepCopy { key: key.clone() }, time_limit).await {
             Ok(Ensured::Ready(_)) => Some(()),
             _ => None,
         }

@@ -173,17 +173,17 @@ async fn of_member(
     name: &NodeName,
     after: u64,
     key: Option<Key>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Vec<Event>, CallError> {
-    let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
-    let question = calls::Events { after, key, patience_ms };
-    let lines = shared.peers.peer(name).await?.call(question, patience + REPLY_TIMEOUT).await?;
+    let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+    let question = calls::Events { after, key, timeout_ms };
+    let lines = shared.peers.peer(name).await?.call(question, timeout + REPLY_TIMEOUT).await?;
     // A later version may send a line that this one cannot read.
     Ok(lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
 /// Serves a long poll: returns this node's events after number `after`, optionally only those about `key`.
-pub(crate) async fn tell(shared: &Shared, after: u64, key: Option<&Key>, patience: Duration) -> Vec<String> {
+pub(crate) async fn tell(shared: &Shared, after: u64, key: Option<&Key>, timeout: Duration) -> Vec<String> {
     let told = async {
         let mut after = after;
         loop {
@@ -203,7 +203,7 @@ pub(crate) async fn tell(shared: &Shared, after: u64, key: Option<&Key>, patienc
             }
         }
     };
-    tokio::time::timeout(patience, told).await.unwrap_or_default()
+    tokio::time::timeout(timeout, told).await.unwrap_or_default()
 }
 
 /// Collects the events about `key` from all live members. Cancel safe.

@@ -89,8 +89,8 @@ async fn heal(shared: &Arc<Shared>, key: &Key) {
     if has_other || !shared.disk.integrity.is_damaged(key) {
         return;
     }
-    let patience_ms = u32::try_from(HEAL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-    let wanted = Wanted { apart_from: std::slice::from_ref(me), ..Wanted::for_request(key, patience_ms) };
+    let timeout_ms = u32::try_from(HEAL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+    let wanted = Wanted { apart_from: std::slice::from_ref(me), ..Wanted::for_request(key, timeout_ms) };
     match ensure(shared, &wanted).await {
         Ok(Ensured::Ready(_)) => {}
         outcome => debug!(%key, ?outcome, "cannot repair the only copy yet"),

@@ -211,8 +211,8 @@ async fn refresh_at(
     let outcome = if *node == parts.context.name {
         refresh(parts, key.clone(), from, timeout).await
     } else {
-        let patience_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let request = calls::Refresh { key: key.clone(), from, patience_ms };
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let request = calls::Refresh { key: key.clone(), from, timeout_ms };
         let asked = async { parts.peers.peer(node).await?.call(request, timeout).await };
         match asked.await {
             Ok(ensured) => Ok(ensured),

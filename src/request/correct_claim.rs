@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The delay before an unreadable copy is repaired.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Corrects the ledger after the provider rejected a request for a claimed key.
 ///
@@ -54,9 +54,9 @@ async fn give_up(shared: Arc<Shared>, key: Key, why: String, done: oneshot::Send
     if is_news && lost.is_known() {
         shared.context.spawn(refetch_lost_version(shared.clone(), key.clone(), lost));
     }
-    let pause = u64::try_from(FAILURE_PAUSE.as_millis()).unwrap_or(u64::MAX);
+    let pause = u64::try_from(FAILURE_BACKOFF.as_millis()).unwrap_or(u64::MAX);
     let state = ClaimState::failed(&why, shared.context.world.unix_ms().saturating_add(pause));
-    shared.ports.balancer.pause(key.clone(), FAILURE_PAUSE);
+    shared.ports.balancer.pause(key.clone(), FAILURE_BACKOFF);
     shared.ports.registry.note_claim(key, state, Why::Damaged);
     let _ = done.send(());
 }

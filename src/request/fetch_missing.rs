@@ -82,8 +82,8 @@ pub(crate) async fn renew(
         let outcome = if node == shared.context.name {
             renew_here(shared, key, wanted, timeout).await.map_err(CallError::Refused)
         } else {
-            let patience_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-            let request = calls::Renew { key: key.clone(), at_least: wanted.clone(), patience_ms };
+            let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+            let request = calls::Renew { key: key.clone(), at_least: wanted.clone(), timeout_ms };
             async { shared.peers.peer(&node).await?.call(request, timeout).await }.await
         };
         let error = match outcome {

@@ -63,8 +63,8 @@ pub(crate) struct Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     /// Describes the fetch for a client's request, with a timeout in milliseconds.
-    pub(crate) fn for_request(key: &'a Key, patience_ms: u32) -> Self {
-        let deadline = Instant::now() + Duration::from_millis(patience_ms.into());
+    pub(crate) fn for_request(key: &'a Key, timeout_ms: u32) -> Self {
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
         Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached }
     }
 
@@ -288,16 +288,16 @@ async fn ask_through_another(
 }
 
 async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Result<Ensured, CallError> {
-    let patience = wanted.deadline.saturating_duration_since(Instant::now());
-    let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+    let timeout = wanted.deadline.saturating_duration_since(Instant::now());
+    let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     let (key, hops, ring) = (wanted.key.clone(), wanted.hops - 1, shared.lookup.view.load().ring().fingerprint());
     let answer = async {
         let peer = shared.peers.peer(name).await?;
         // Leave time for the peer's "pending" reply, which it sends at the same deadline.
-        let patience = patience + RETRY;
+        let timeout = timeout + RETRY;
         match wanted.origin {
-            OriginAccess::Bypass => peer.call(calls::Create { key, patience_ms, hops, ring }, patience).await,
-            _ => peer.call(calls::Ensure { key, patience_ms, hops, ring }, patience).await,
+            OriginAccess::Bypass => peer.call(calls::Create { key, timeout_ms, hops, ring }, timeout).await,
+            _ => peer.call(calls::Ensure { key, timeout_ms, hops, ring }, timeout).await,
         }
     };
     tokio::select! {
@@ -354,7 +354,7 @@ mod tests {
         let ring = shared.lookup.view.load().ring().fingerprint();
         let wanted = Wanted { hops: 0, ..Wanted::for_request(&key, 20_000) };
         assert_eq!(ensure(shared, &wanted).await, Err(Rejection::Elsewhere { ring }));
-        let request = |hops| calls::Ensure { key: key.clone(), patience_ms: 10_000, hops, ring };
+        let request = |hops| calls::Ensure { key: key.clone(), timeout_ms: 10_000, hops, ring };
         let to_a = b.shared().peers.peer(a.name()).await.unwrap();
         let refused = to_a.call(request(0), TIMEOUT).await.unwrap_err();
         let elsewhere = Rejection::Elsewhere { ring };

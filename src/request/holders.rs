@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// How often a request checks whether a holder has become reachable.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for a node with the newest version before it takes an old one.
 const NEWEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -59,7 +59,7 @@ pub(super) fn reachable(shared: &Shared, key: &Key, unanswered: &[NodeName]) -> 
 /// take much longer than a link stays cut.
 pub(super) async fn until_reachable(shared: &Shared, key: &Key, unanswered: &[NodeName]) -> Vec<NodeName> {
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
         let found = reachable(shared, key, unanswered);
         if !found.is_empty() {
             return found;

@@ -129,9 +129,9 @@ async fn handled(shared: &Shared, key: &Key, request: Request<Body>) -> Response
         Ok(message) => Request::from_parts(parts, message),
         Err(error) => return provider::refusal(StatusCode::BAD_REQUEST, error.to_string()),
     };
-    let patience = shared.context.config.request_patience;
-    let answer = tokio::time::timeout(patience, shared.context.handlers.answer(key, message)).await;
-    let late = |_| provider::refusal(StatusCode::GATEWAY_TIMEOUT, format!("the handler timed out after {patience:?}"));
+    let timeout = shared.context.config.request_patience;
+    let answer = tokio::time::timeout(timeout, shared.context.handlers.answer(key, message)).await;
+    let late = |_| provider::refusal(StatusCode::GATEWAY_TIMEOUT, format!("the handler timed out after {timeout:?}"));
     answer.unwrap_or_else(late)
 }
 

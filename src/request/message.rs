@@ -44,21 +44,22 @@ pub(crate) async fn deliver_to(
     key: &Key,
     request: Request<Body>,
 ) -> Result<Response<Body>, Undelivered> {
-    let patience = shared.context.config.request_patience;
+    let timeout = shared.context.config.request_patience;
     let (parts, body) = request.into_parts();
     let (may_repeat, request) = (RequestPolicy::new(None, &parts).is_idempotent, Request::from_parts(parts, body));
-    let (error, may_have_acted) =
-        match tokio::time::timeout(patience, attempt_at(shared, node, key, Target::Handler, request, may_repeat)).await
-        {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(Failure::Node(error))) => {
-                let may_have_acted = error.may_have_acted();
-                (error, may_have_acted)
-            }
-            Ok(Err(Failure::NotSent(_, reason) | Failure::Request(reason))) => {
-                (AttemptError::Unreachable(reason), false)
-            }
-            Err(_) => (AttemptError::Timeout, true),
-        };
+    let (error, may_have_acted) = match tokio::time::timeout(
+        timeout,
+        attempt_at(shared, node, key, Target::Handler, request, may_repeat),
+    )
+    .await
+    {
+        Ok(Ok(response)) => return Ok(response),
+        Ok(Err(Failure::Node(error))) => {
+            let may_have_acted = error.may_have_acted();
+            (error, may_have_acted)
+        }
+        Ok(Err(Failure::NotSent(_, reason) | Failure::Request(reason))) => (AttemptError::Unreachable(reason), false),
+        Err(_) => (AttemptError::Timeout, true),
+    };
     Err(Undelivered { error, may_have_acted })
 }

@@ -212,7 +212,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_response_moves_to_another_holder_if_its_sender_is_silent_but_not_if_it_is_slow() {
         let [first, looks] = PAUSES;
-        for (answers, patience) in [(0, first), (20, first + 20 * looks)] {
+        for (answers, timeout) in [(0, first), (20, first + 20 * looks)] {
             let (mut sender, body) = http_body_util::channel::Channel::<Bytes, BoxError>::new(1);
             let rest = part("\"v\"", "bytes 3-5/6", provider::full("def"));
             let (body, asked) =
@@ -221,7 +221,7 @@ mod tests {
             let begun = Instant::now();
             assert_eq!(text(body).await, "abcdef");
             assert_eq!(*asked.lock().unwrap(), ["bytes=3-5"]);
-            assert_eq!(begun.elapsed(), patience);
+            assert_eq!(begun.elapsed(), timeout);
         }
         let (mut sender, body) = http_body_util::channel::Channel::<Bytes, BoxError>::new(1);
         // Every other answer is late.

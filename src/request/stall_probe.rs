@@ -132,7 +132,7 @@ pub(crate) async fn probing<T>(shared: &Arc<Shared>, key: &Key, node: &NodeName,
 
 /// Returns whether `node` replies to a probe.
 async fn answers(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> bool {
-    let patience = TIMEOUT.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
+    let time_limit = TIMEOUT.max(shared.context.config.profile.initial_rtt * ROUND_TRIPS);
     let asked = async {
         let Ok(peer) = shared.peers.peer(node).await else { return false };
         // One call serves all requests that wait for this peer.
@@ -142,9 +142,9 @@ async fn answers(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> bool {
             }
             return true;
         }
-        peer.call(Progress { key: key.clone() }, patience).await.map_or_else(|error| error.was_answered(), |_| true)
+        peer.call(Progress { key: key.clone() }, time_limit).await.map_or_else(|error| error.was_answered(), |_| true)
     };
-    timeout(patience, asked).await.unwrap_or(false)
+    timeout(time_limit, asked).await.unwrap_or(false)
 }
 
 /// Whether a live node other than `sender` has `key`.

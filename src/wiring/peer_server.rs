@@ -73,25 +73,25 @@ impl PeerService for PeerServer {
     async fn call(&self, from: &Peer, call: Call) -> Reply {
         let shared = &self.0;
         match call {
-            Call::Ensure(calls::Ensure { key, patience_ms, hops, ring }) => {
-                let wanted = Wanted { hops, ..Wanted::for_request(&key, patience_ms) };
+            Call::Ensure(calls::Ensure { key, timeout_ms, hops, ring }) => {
+                let wanted = Wanted { hops, ..Wanted::for_request(&key, timeout_ms) };
                 calls::Ensure::respond(ensured(shared, from, &wanted, ring).await)
             }
-            Call::Create(calls::Create { key, patience_ms, hops, ring }) => {
-                let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, patience_ms) };
+            Call::Create(calls::Create { key, timeout_ms, hops, ring }) => {
+                let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, timeout_ms) };
                 calls::Create::respond(ensured(shared, from, &wanted, ring).await)
             }
             Call::Explain(calls::Explain { key }) => {
                 let report = local_report(shared, &key).await.map_err(|_| Rejection::Stopping);
                 calls::Explain::respond(report.map(|report| Box::new(report.into())))
             }
-            Call::Refresh(calls::Refresh { key, from: sources, patience_ms }) => {
-                let patience = Duration::from_millis(patience_ms.into());
-                calls::Refresh::respond(refresh(&shared.as_ref().into(), key, sources, patience).await)
+            Call::Refresh(calls::Refresh { key, from: sources, timeout_ms }) => {
+                let timeout = Duration::from_millis(timeout_ms.into());
+                calls::Refresh::respond(refresh(&shared.as_ref().into(), key, sources, timeout).await)
             }
-            Call::Renew(calls::Renew { key, at_least, patience_ms }) => {
-                let patience = Duration::from_millis(patience_ms.into());
-                calls::Renew::respond(renew_here(shared, &key, &at_least, patience).await)
+            Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
+                let timeout = Duration::from_millis(timeout_ms.into());
+                calls::Renew::respond(renew_here(shared, &key, &at_least, timeout).await)
             }
             Call::Validate(calls::Validate { key, max_age_ms }) => {
                 calls::Validate::respond(failover::validate(shared, &key, Duration::from_millis(max_age_ms)).await)
@@ -122,9 +122,9 @@ impl PeerService for PeerServer {
             Call::Progress(calls::Progress { key }) => {
                 calls::Progress::respond(Ok(shared.routing.running_updates.progress(&key)))
             }
-            Call::Events(calls::Events { after, key, patience_ms }) => {
-                let patience = Duration::from_millis(patience_ms.into());
-                calls::Events::respond(Ok(events::tell(shared, after, key.as_ref(), patience).await))
+            Call::Events(calls::Events { after, key, timeout_ms }) => {
+                let timeout = Duration::from_millis(timeout_ms.into());
+                calls::Events::respond(Ok(events::tell(shared, after, key.as_ref(), timeout).await))
             }
             Call::KeyActivity(call) => Reply::Activity(activity::local(&shared.as_ref().into(), &call.key)),
             Call::FailingKeys(call) => Reply::FailingKeys(activity::local_failing_keys(&shared.as_ref().into(), &call)),

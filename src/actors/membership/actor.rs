@@ -219,9 +219,9 @@ impl State {
         for member in view.alive().filter(|member| member.name != *me) {
             let _ = self.chitchat.gossip(member.address);
         }
-        let patience = self.local_view.parts.context.config.profile.gossip_interval * GOODBYE_ROUNDS;
+        let timeout = self.local_view.parts.context.config.profile.gossip_interval * GOODBYE_ROUNDS;
         tokio::spawn(async move {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(timeout).await;
             let _ = reply.send(());
         });
     }

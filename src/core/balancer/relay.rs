@@ -46,7 +46,7 @@ impl Relays {
     /// Returns whether this node still waits for `key` at `now`. `giver`: the claim of the owner that gives it, or
     /// `None` without one.
     pub(crate) fn waits(&mut self, key: &Key, now: Duration, giver: Option<Option<HolderState>>) -> bool {
-        let patience = match giver {
+        let timeout = match giver {
             None | Some(Some(HolderState::Ready | HolderState::Failed)) => {
                 self.remove(key);
                 return false;
@@ -54,7 +54,7 @@ impl Relays {
             Some(Some(HolderState::Fetching)) => COPY_TIMEOUT,
             Some(_) => BEGIN_TIMEOUT,
         };
-        let waits = now < *self.since.entry(key.clone()).or_insert(now) + patience;
+        let waits = now < *self.since.entry(key.clone()).or_insert(now) + timeout;
         if waits {
             self.looks.set(key, now + BEGIN_TIMEOUT);
         } else {

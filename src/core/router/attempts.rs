@@ -32,7 +32,7 @@ const BROKEN_MAX: usize = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The backoff after a node has lacked the key twice: the leader that names it has an outdated claim.
-const LACKING_PAUSE: Duration = Duration::from_millis(500);
+const NOT_HELD_BACKOFF: Duration = Duration::from_millis(500);
 
 /// What to do next about a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,7 +119,7 @@ impl Attempts {
             }
             if self.ensures < ENSURES_MAX {
                 if std::mem::take(&mut self.lacks_again) {
-                    return Step::Wait(LACKING_PAUSE);
+                    return Step::Wait(NOT_HELD_BACKOFF);
                 }
                 self.ensures += 1;
                 self.has_ensured = true;

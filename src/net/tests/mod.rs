@@ -433,7 +433,7 @@ async fn answers_from_parts_leave_room_for_other_requests_and_those_of_one_clien
 async fn a_call_that_is_not_answered_ends_by_its_deadline() {
     let (a, b) = pair();
     let peer = a.net.peer(b.net.advertise(), None).await.unwrap();
-    let call = wire::calls::Refresh { key: key("x"), from: vec![], patience_ms: 1 };
+    let call = wire::calls::Refresh { key: key("x"), from: vec![], timeout_ms: 1 };
     let error = peer.call(call, Duration::from_millis(50)).await.unwrap_err();
     assert!(matches!(error, CallError::Timeout(_)), "{error}");
 }

@@ -50,7 +50,7 @@ pub(crate) trait NodeRequest: Into<Call> {
 pub(crate) struct Ensure {
     pub(crate) key: Key,
     /// How long the caller waits, in milliseconds.
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
     /// How often the call may still be passed on.
     pub(crate) hops: u8,
     /// Fingerprint of the ring that the caller planned with.
@@ -62,7 +62,7 @@ pub(crate) struct Ensure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Create {
     pub(crate) key: Key,
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
     pub(crate) hops: u8,
     pub(crate) ring: u64,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Create {
 pub(crate) struct Refresh {
     pub(crate) key: Key,
     pub(crate) from: Vec<NodeName>,
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
 }
 
 /// Asks what a node knows of `node`'s ledger beyond `position`. The answer is `None` if nothing.
@@ -116,7 +116,7 @@ pub(crate) struct PullCatalog {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Drain {
     pub(crate) force: bool,
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
 }
 
 /// The answer to [`Drain`].
@@ -158,16 +158,16 @@ pub(crate) struct Progress {
 pub(crate) struct Renew {
     pub(crate) key: Key,
     pub(crate) at_least: AtLeast,
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
 }
 
 /// Asks a node for its own events after number `after`, those about `key` or all. The node waits until there are some,
-/// for `patience_ms` at most. The answer is a line of JSON for each.
+/// for `timeout_ms` at most. The answer is a line of JSON for each.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Events {
     pub(crate) after: u64,
     pub(crate) key: Option<Key>,
-    pub(crate) patience_ms: u32,
+    pub(crate) timeout_ms: u32,
 }
 
 /// Asks a holder to make sure that its copy was the origin's at most `max_age_ms` ago.
@@ -287,8 +287,8 @@ impl Call {
     /// The call as a peer of this revision understands it; `None` if it does not.
     pub(crate) fn for_revision(self, revision: u16) -> Option<Self> {
         match self {
-            Self::Renew(Renew { key, patience_ms, .. }) if revision < REVISION_VERSIONS => {
-                Some(Self::Refresh(Refresh { key, from: Vec::new(), patience_ms }))
+            Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
+                Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
             }
             call => (revision >= call.since()).then_some(call),
         }

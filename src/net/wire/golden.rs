@@ -49,9 +49,9 @@ fn the_wire_form_of_every_message_is_pinned() {
         StreamHeader::Call(request.into())
     }
     pinned(&StreamHeader::Hello(hello.clone()), "0001026e3105007f00000107");
-    pinned(&call(Ensure { key: key.clone(), patience_ms: 300, hops: 2, ring: 7 }), "010003612f62fb2c010207");
+    pinned(&call(Ensure { key: key.clone(), timeout_ms: 300, hops: 2, ring: 7 }), "010003612f62fb2c010207");
     let from = vec![name.clone()];
-    pinned(&call(Refresh { key: key.clone(), from, patience_ms: 1 }), "010103612f6201026e3101");
+    pinned(&call(Refresh { key: key.clone(), from, timeout_ms: 1 }), "010103612f6201026e3101");
     pinned(&call(Pull { node: name.clone(), position }), "0102026e31010203");
     pinned(&call(Vouch { keys: vec![key.clone()], ring: 1 }), "01030103612f6201");
     let stamp = Stamp { time: HlcTimestamp { ms: 300, count: 2 }, node: name.clone() };
@@ -61,7 +61,7 @@ fn the_wire_form_of_every_message_is_pinned() {
     let intents = "0303612f62fb2c0102026e31000303612f62fb2c0102026e310103612f62fb2c0102026e3102";
     pinned(&call(Intend { records: records.clone() }), &format!("0104{intents}"));
     pinned(&call(PullCatalog { after: Some(key.clone()) }), "01050103612f62");
-    pinned(&call(Drain { force: true, patience_ms: 300 }), "010601fb2c01");
+    pinned(&call(Drain { force: true, timeout_ms: 300 }), "010601fb2c01");
     pinned(&Reply::Drained(Drained { left: true, remaining: 2, keys: vec![key.clone()] }), "0601020103612f62");
     pinned(&call(Explain { key: key.clone() }), "010703612f62");
     let data = Data { version: Some("v".into()), bytes: Some(3), updated_ms: None };
@@ -80,7 +80,7 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Refused(busy), "0307fb2c01");
     pinned(&call(PullGone), "0108");
     pinned(&call(KeepCopy { key: key.clone() }), "010903612f62");
-    pinned(&call(Create { key: key.clone(), patience_ms: 300, hops: 2, ring: 7 }), "010a03612f62fb2c010207");
+    pinned(&call(Create { key: key.clone(), timeout_ms: 300, hops: 2, ring: 7 }), "010a03612f62fb2c010207");
     let gone = GoneMember { name: name.clone(), incarnation: 5, address: advertise, weight: 100, left: true, age_s: 9 };
     let removed = RemovedMember { name: name.clone(), incarnation: 5, age_s: 300 };
     let (gone, removed) = (vec![gone], vec![removed]);
@@ -92,8 +92,8 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&call(Progress { key: key.clone() }), "010b03612f62");
     pinned(&Reply::Progress(Some(300)), "0a01fb2c01");
     let at_least = "c0ffee".parse().unwrap();
-    pinned(&call(Renew { key: key.clone(), at_least, patience_ms: 300 }), "010c03612f6206633066666565fb2c01");
-    pinned(&call(Events { after: 300, key: Some(key.clone()), patience_ms: 1 }), "010dfb2c010103612f6201");
+    pinned(&call(Renew { key: key.clone(), at_least, timeout_ms: 300 }), "010c03612f6206633066666565fb2c01");
+    pinned(&call(Events { after: 300, key: Some(key.clone()), timeout_ms: 1 }), "010dfb2c010103612f6201");
     pinned(&Reply::Events(vec!["{}".into()]), "0b01027b7d");
     let known = Presumption { at: (position.incarnation, position.version), keys: 3 };
     pinned(&call(PullPresumed { node: name.clone(), known, after: Some(key.clone()) }), "010e026e310102030103612f62");

@@ -16,7 +16,7 @@ use crate::{
     request::{
         attempt::attempt_at,
         failure::Failure,
-        holders::{PAUSE, ranked, reachable, to_ask, waits_in_vain},
+        holders::{RECONNECT_INTERVAL, ranked, reachable, to_ask, waits_in_vain},
         policy::Target,
         prebuffer::prebuffer,
         stall_probe::is_lost,
@@ -53,7 +53,7 @@ impl Router {
             }
             let may_hedge = self.may_repeat();
             let awaits_link = waiting.is_empty() && !self.attempts.unanswered().is_empty();
-            let pause = if awaits_link { hedge_after.min(PAUSE) } else { hedge_after };
+            let pause = if awaits_link { hedge_after.min(RECONNECT_INTERVAL) } else { hedge_after };
             tokio::select! {
                 Some(ended) = running.next() => {
                     if let Some(served) = self.handle(ended).await? {
