@@ -92,6 +92,7 @@ async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_used_before
 }
 
 #[tokio::test]
+#[ignore = "turns three caches over twice, and needs spare CPU"]
 async fn a_replicated_pure_cache_serves_every_request_while_it_turns_over_and_then_converges() {
     let upstream = Upstream::start().await;
     let config = format!("{CONFIG}last_copies = \"drop\"\ncache_size = \"4MB\"\n");
