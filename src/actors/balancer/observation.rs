@@ -34,7 +34,9 @@ impl KeyObservation {
         let claims = parts.lookup.holders(key);
         let live: Vec<_> = claims.iter().filter(|(name, _)| view.is_alive(name)).cloned().collect();
         let mut live_owners = parts.lookup.effective_owners(&view, key);
-        let owners_wanted = live_owners.len();
+        let asked = parts.lookup.policy.replicas(key);
+        // A node that has just restarted is not on the ring yet. Its copy is not surplus while an owner is missing.
+        let owners_wanted = live_owners.len() + usize::from(live_owners.len() < asked && view.is_a_member_arriving());
         live_owners.retain(|name| view.is_staying(name));
         // A failure on another node does not make a key exist. Neither does a copy of a forgotten
         // key on a dead member.
@@ -42,7 +44,6 @@ impl KeyObservation {
         let counted = if standing.forgotten { &live } else { &claims };
         let known = standing.pinned.is_some() || counted.iter().any(|(_, state)| state.has_it());
         let dead_have_it = claims.iter().any(|(name, state)| state.has_it() && !view.is_alive(name));
-        let asked = parts.lookup.policy.replicas(key);
         Self { known, dead_have_it, live_owners, owners_wanted, asked, leader: parts.lookup.leader(key), live }
     }
 
