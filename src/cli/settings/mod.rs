@@ -381,7 +381,7 @@ mod tests {
             Some(schema) => is_valid(schema, value),
             None => more.is_object() && is_valid(more, value),
         };
-        match schema["type"].as_str().unwrap() {
+        schema::types(schema).into_iter().any(|kind| match kind {
             "object" => value.as_object().is_some_and(|table| table.iter().all(fits)),
             "array" => value.as_array().is_some_and(|list| list.iter().all(|item| is_valid(&schema["items"], item))),
             "string" => value.is_string(),
@@ -389,7 +389,7 @@ mod tests {
             "integer" => value.is_u64(),
             "number" => value.is_number(),
             other => panic!("{other}"),
-        }
+        })
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn row(option: &Arg) -> String {
     }
     names.push(format!("`{}`", aliases::variables(option)[0]));
     if options().get_arguments().any(|setting| setting.get_id() == option.get_id()) {
-        let kind = schema::kind(option)["type"].as_str().unwrap_or("table or array").replace("object", "table");
+        let kind = schema::types(&schema::kind(option)).join(" or ").replace("object", "table");
         names.push(format!("`{}` ({kind})", aliases::standard_name(option)));
     }
     let help = option.get_long_help().or(option.get_help()).unwrap().to_string();

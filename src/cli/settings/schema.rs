@@ -86,3 +86,10 @@ pub(super) fn kind(option: &Arg) -> Value {
         _ => json!({ "type": "string" }),
     }
 }
+
+/// Returns the types that `schema` allows.
+#[cfg(test)]
+pub(super) fn types(schema: &Value) -> Vec<&str> {
+    let kind = &schema["type"];
+    kind.as_array().map_or(std::slice::from_ref(kind), Vec::as_slice).iter().filter_map(Value::as_str).collect()
+}
