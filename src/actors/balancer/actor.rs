@@ -539,7 +539,8 @@ impl State {
             if now >= until || is_promised || !self.may_still_drop(key, *eviction_reason, scope) {
                 return false;
             }
-            if is_last || is_urgent {
+            // With `keep`, replicas matter more than space for new keys, so they return as soon as they fit.
+            if is_last || (is_urgent && self.parts.context.config.last_copies != LastCopies::Keep) {
                 self.disk_pressure.evicts(now, is_urgent);
             }
             if is_last {
