@@ -40,8 +40,9 @@ use crate::{
 
 /// Keys that are sized or removed concurrently.
 const BATCH_KEYS: usize = 64;
-/// A last copy stays this long after a use, so that the requests that waited for its fetch get it.
-const GRACE: Duration = Duration::from_secs(2);
+/// A last copy stays this long after a use, so that the requests that waited for its fetch get it. Access times are
+/// rounded down to seconds, so this guarantees two.
+const GRACE: Duration = Duration::from_secs(3);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
