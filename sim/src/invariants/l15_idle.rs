@@ -22,7 +22,11 @@ pub fn check_backlogs(core: &CoreSeen) -> Result<(), Violation> {
     for (name, status, _) in core.words()? {
         // Replicas beyond the number of remaining members stay missing, and the status has to show
         // that. Property 13 checks that each key is on as many nodes as there are.
-        let lacks_more_than_members = status.under_replicated > 0 && status.waiting_for.is_empty();
+        // A full cache needs nothing from the operator, so it is given as the reason of a shortage instead.
+        let accepting = core.words()?.filter(|(_, status, _)| !status.full).count();
+        let lacks_space = accepting < core.words()?.count()
+            && status.lacking.iter().any(|shortage| shortage.replicas > accepting && shortage.reason.is_some());
+        let lacks_more_than_members = status.under_replicated > 0 && status.waiting_for.is_empty() && !lacks_space;
         if status.hot > 0 {
             return Err(Violation::liveness(15, format!("{name} still has {} hot keys", status.hot)));
         }
