@@ -2,8 +2,9 @@
 //!
 //! - `serve` runs the origin on `$PORT`. By default that is nginx, for the folder `$ROOT`.
 //! - `publish VERSION` adds a version of the package `demo`.
-//! - `with_CLIENT` installs its latest version from `$NODE`, logging in with `$TOKEN`, and prints that version last.
-//!   `$HTTPS` is the URL of the same node behind a certificate from `$CA`.
+//! - `with_CLIENT` installs its latest version from `$URL`, logging in with `$TOKEN`, and prints that version last.
+//!   `$NODE` is the host and port of that URL, and `$HTTPS` the same mirror behind a certificate from `$CA`.
+//! - `remove` withdraws the package, so that installs fail. Only `tests/field` calls it.
 //!
 //! `DATAD_TEST_INSTALLS` sets the number of concurrent cold installs.
 //! With `DATAD_TEST_TIERS`, clients go through a lower tier whose first upstream URL is dead.
@@ -51,7 +52,8 @@ impl Script {
         command.arg("-euc").arg(format!(". \"$SCRIPTS/common.sh\"; . \"$SCRIPTS/{}.sh\"; {call}", self.kind));
         command.env_clear().env("PATH", std::env::var("PATH").unwrap()).env("HOME", &home).current_dir(home);
         command.envs([("SCRIPTS", SCRIPTS), ("TOKEN", TOKEN), ("ORIGIN", &self.origin), ("CARGO", env!("CARGO"))]);
-        command.envs(std::env::var_os("DATAD_TEST_TIERS").map(|_| ("TIERS", "1")));
+        // A lower tier does not know the host of the origin, so it cannot select a mirror by it.
+        command.envs(std::env::var_os("DATAD_TEST_TIERS").map(|_| ("NAME_MIRROR", "1")));
         command.env("ROOT", self.folder.path().join("root")).env("PORT", self.port.to_string()).kill_on_drop(true);
         command
     }
@@ -66,8 +68,9 @@ impl Script {
 
     async fn install(&self, client: &str, port: u16) -> String {
         let tls = Tls::before_address(([127, 0, 0, 1], port).into()).await;
-        let (https, ca) = (tls.https(), tls.authority());
-        self.run(&format!("NODE=127.0.0.1:{port} HTTPS={https} CA='{}'; with_{client}", ca.display())).await
+        let (https, ca, kind) = (tls.https(), tls.authority(), self.kind);
+        let urls = format!("NODE=127.0.0.1:{port} URL=http://$NODE/{kind} HTTPS={https}/{kind}");
+        self.run(&format!("{urls} CA='{}'; with_{client}", ca.display())).await
     }
 
     async fn lower_tier(&self, upper: &Cluster) -> Cluster {

@@ -3,6 +3,15 @@ publish() {
   printf 'Package: demo\nVersion: %s+a~b\nArchitecture: all\nMaintainer: tests\nDescription: demo\n' "$1" >demo/DEBIAN/control
   echo "$1" >demo/version
   dpkg-deb --build demo "$ROOT/pool"
+  write_indexes "$1"
+}
+
+remove() {
+  rm "$ROOT"/pool/*
+  write_indexes 9.9.9
+}
+
+write_indexes() { # VERSION
   cd "$ROOT"
   apt-ftparchive packages pool | tee dists/stable/main/binary-amd64/Packages | gzip >dists/stable/main/binary-amd64/Packages.gz
   export GNUPGHOME=$ROOT/gnupg
@@ -22,8 +31,9 @@ with_apt() {
   mkdir -p etc/apt/{apt.conf.d,preferences.d} var/lib/apt/lists/partial var/cache/apt/archives/partial
   touch status
   echo "Dir \"$PWD\"; Dir::State::status \"$PWD/status\"; APT::Architecture amd64; APT::Sandbox::User \"$(id -un)\";" >apt.conf
-  echo "deb [signed-by=$ROOT/key.gpg] http://$NODE/apt stable main" >etc/apt/sources.list
-  echo "machine http://$NODE/apt login ci password $TOKEN" >etc/apt/auth.conf
+  echo "Acquire::https::CaInfo \"$CA\";" >>apt.conf
+  echo "deb [signed-by=$ROOT/key.gpg] $URL stable main" >etc/apt/sources.list
+  echo "machine $URL login ci password $TOKEN" >etc/apt/auth.conf
   export APT_CONFIG=$PWD/apt.conf
   apt-get update --error-on=any
   apt-get install --yes --download-only demo

@@ -7,6 +7,8 @@ publish() {
   printf '{"name":"demo","vers":"%s","deps":[],"features":{},"cksum":"%s"}\n' "$1" "$(sha256 "$ROOT/demo-$1.crate")" >>"$ROOT/de/mo/demo"
 }
 
+remove() { rm "$ROOT/de/mo/demo"; }
+
 with_cargo() {
   mkdir src .cargo
   touch src/lib.rs
@@ -15,7 +17,7 @@ with_cargo() {
 [source.crates-io]
 replace-with = "datad"
 [registries.datad]
-index = "sparse+http://$NODE/cargo/"
+index = "sparse+$URL/"
 credential-provider = "cargo:token"
 END
   PATH=$(dirname "$CARGO"):$PATH CARGO_REGISTRIES_DATAD_TOKEN=$TOKEN cargo fetch

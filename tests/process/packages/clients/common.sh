@@ -1,9 +1,10 @@
-# What the scripts of all kinds share; see ../installs.rs.
+# What the scripts of all kinds share; see ../installs.rs. tests/field runs them too.
 set -o pipefail
 PATH=$PATH:/usr/sbin
 mkdir -p "$ROOT"
 
 sha256() { sha256sum "$1" | cut -d' ' -f1; }
+url_with_login() { echo "${URL%%//*}//ci:$TOKEN@${URL#*//}"; }
 
 # Further directives for the server.
 nginx_rules=

@@ -13,6 +13,15 @@ publish() {
   echo version >info/files
   tar cjf "$file" info version
   printf '"%s":{%s,"sha256":"%s","size":%s}\n' "${file##*/}" "$fields" "$(sha256 "$file")" "$(stat -c%s "$file")" >>"$ROOT/packages"
+  write_indexes
+}
+
+remove() {
+  : >"$ROOT/packages"
+  write_indexes
+}
+
+write_indexes() {
   printf '{"info":{"subdir":"noarch","base_url":"%s"},"packages":{%s},"repodata_version":2}' \
     "$ORIGIN/pool" "$(paste -sd, "$ROOT/packages")" >"$ROOT/noarch/repodata.json"
   echo '{"info":{"subdir":"linux-64"},"packages":{}}' >"$ROOT/linux-64/repodata.json"
@@ -24,7 +33,7 @@ with_micromamba() {
   # It drops the credentials of a channel URL for packages that it finds in shards.
   echo "machine 127.0.0.1 login ci password $TOKEN" >.netrc
   micromamba create --yes --no-rc --root-prefix "$PWD/root" --prefix "$PWD/env" --platform linux-64 \
-    --override-channels --channel "http://$NODE/conda" demo >&2
+    --ssl-verify "$CA" --override-channels --channel "$URL" demo >&2
   cat env/version
 }
 

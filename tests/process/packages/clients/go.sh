@@ -9,10 +9,12 @@ publish() {
   python3 "$SCRIPTS/sumdb.py" "v$1"
 }
 
+remove() { rm -r "$ROOT/example.test"; }
+
 # go sends credentials only over HTTPS. Newer versions match the port of a machine, and older ones only its host.
 with_go() {
-  printf "machine %s login ci password $TOKEN\n" 127.0.0.1 "${HTTPS#https://}" >.netrc
-  GOPROXY=$HTTPS/go SSL_CERT_FILE=$CA GOSUMDB=$(cat "$ROOT/sumdb/verifier") \
+  printf "machine %s login ci password $TOKEN\n" 127.0.0.1 "$(cut -d/ -f3 <<<"$HTTPS")" >.netrc
+  GOPROXY=$HTTPS SSL_CERT_FILE=$CA GOSUMDB=$(cat "$ROOT/sumdb/verifier") \
     GOTOOLCHAIN=local GOFLAGS=-modcacherw go mod download example.test/Demo@latest
   ls go/pkg/mod/cache/download/sumdb/localhost/lookup/example.test/*
   cat go/pkg/mod/example.test/*/version

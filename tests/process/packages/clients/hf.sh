@@ -9,8 +9,24 @@ publish() {
   ln -sfn "$commit" "$ROOT/main"
 }
 
+remove() {
+  publish removal
+  rm "$ROOT/main/version"
+}
+
+hub_client() { HF_ENDPOINT=$URL HF_TOKEN=$TOKEN HF_HUB_DISABLE_TELEMETRY=1 python3 -; }
+
+# Reads one file of a branch without listing it, as transformers does.
+with_hf_hub_download() {
+  hub_client <<'END'
+from huggingface_hub import hf_hub_download
+
+print(open(hf_hub_download("team/demo", "version", cache_dir="single")).read().strip())
+END
+}
+
 with_huggingface_hub() {
-  HF_ENDPOINT=http://$NODE/hf HF_TOKEN=$TOKEN HF_HUB_DISABLE_TELEMETRY=1 python3 - <<'END'
+  hub_client <<'END'
 import os, pathlib
 import huggingface_hub as hub
 

@@ -21,11 +21,15 @@ publish_jar() { # GROUP ARTIFACT VERSION [JAR]
   for file in "$folder/$3"/* "$folder/maven-metadata.xml"; do sha1sum <"$file" | cut -c-40 >"$file.sha1"; done
 }
 
+remove() { rm -r "$ROOT/test/demo"; }
+
 with_mvn() {
+  local trust=$CA.p12
+  flock "$CA" sh -c '[ -e "$0" ] || keytool -importcert -noprompt -file "$1" -keystore "$0" -storepass public' "$trust" "$CA"
   cat >settings.xml <<END
 <settings>
   <localRepository>$PWD/repository</localRepository>
-  <mirrors><mirror><id>maven</id><mirrorOf>*</mirrorOf><url>http://$NODE/maven</url></mirror></mirrors>
+  <mirrors><mirror><id>maven</id><mirrorOf>*</mirrorOf><url>$URL</url></mirror></mirrors>
   <servers><server><id>maven</id><username>ci</username><password>$TOKEN</password></server></servers>
 </settings>
 END
@@ -35,6 +39,7 @@ END
   <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
 </project>
 END
-  MAVEN_OPTS=-XX:TieredStopAtLevel=1 mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
+  MAVEN_OPTS="-XX:TieredStopAtLevel=1 -Djavax.net.ssl.trustStore=$trust -Djavax.net.ssl.trustStorePassword=public" \
+    mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
   unzip -p repository/test/demo/*/*.jar version
 }

@@ -46,8 +46,10 @@ publish_package() { # NAME VERSION DEPENDENCIES
   printf '{"name":"%s","dist-tags":{"latest":"%s"},"versions":{%s}}' "$1" "$2" "$(paste -sd, "$ROOT/$1/versions")" >"$ROOT/$1.json"
 }
 
+remove() { rm -rf "$ROOT"/{demo,demo.json,storage/demo}; }
+
 install_with() {
-  printf '%s\n' "registry=http://$NODE/npm/" "//$NODE/npm/:_authToken=$TOKEN" >.npmrc
+  printf '%s\n' "registry=$URL/" "${URL#*:}/:_authToken=$TOKEN" >.npmrc
   echo '{"dependencies":{"demo":"^1.0.0"}}' >package.json
   "$@"
   cat node_modules/demo/version

@@ -15,21 +15,25 @@ publish() {
   skopeo --insecure-policy copy --dest-tls-verify=false tarball:layer.tgz "docker://127.0.0.1:$PORT/team/demo:latest"
 }
 
+remove() { rm -r "$ROOT/docker/registry/v2/repositories/team/demo/_manifests/tags/latest"; }
+
+# Without $NAME_MIRROR, the node has to select the mirror.
+registry_url() { if [ "${NAME_MIRROR:-}" ]; then echo "$URL"; else echo "http://$NODE"; fi; }
+
 print_version() { tar xzOf "$(find "$1" -type f -size +1M)" version; }
 
 with_skopeo() {
   skopeo login --authfile auth.json --tls-verify=false --username ci --password "$TOKEN" "$NODE"
-  skopeo --insecure-policy copy --authfile auth.json --src-tls-verify=false "docker://$NODE/team/demo:latest" dir:image
+  skopeo --insecure-policy copy --authfile auth.json --src-tls-verify=false "docker://$(registry_url | cut -d/ -f3-)/team/demo:latest" dir:image
   print_version image
 }
 
 # Runs a daemon of its own, which needs root.
 with_containerd() {
-  # The image has its original name, so containerd selects the mirror with `?ns=`. A lower tier does not know
-  # that host, so there the URL names the mirror.
-  local registry=${ORIGIN#http://}
+  # The image has its original name, which containerd sends as `?ns=`.
+  local registry=${ORIGIN#*//}
   mkdir -p "hosts/$registry"
-  printf 'server = "http://%s"\n[host]\n' "$NODE${TIERS:+/oci}" >"hosts/$registry/hosts.toml"
+  printf 'server = "%s"\n[host]\n' "$(registry_url)" >"hosts/$registry/hosts.toml"
   printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >config.toml
   containerd --config config.toml --root "$PWD/root" --state "$PWD/state" --address "$PWD/socket" >log 2>&1 &
   trap 'kill $!; wait' EXIT

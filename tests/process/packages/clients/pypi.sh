@@ -24,12 +24,14 @@ publish() {
   printf '{"meta":{"api-version":"1.0"},"name":"demo","files":[%s]}' "$(paste -sd, "$ROOT/files")" >"$ROOT/simple/demo/index.json"
 }
 
+remove() { rm -r "$ROOT"/demo-* "$ROOT/simple/demo"; }
+
 with_pip() {
-  PIP_CONFIG_FILE=/dev/null pip3 install --no-compile --disable-pip-version-check --index-url "http://ci:$TOKEN@$NODE/pypi/simple/" --target site Demo
+  PIP_CONFIG_FILE=/dev/null pip3 install --no-compile --disable-pip-version-check --index-url "$(url_with_login)/simple/" --target site Demo
   cat site/demo.txt
 }
 
 with_uv() {
-  uv pip install --no-config --no-python-downloads --default-index "http://ci:$TOKEN@$NODE/pypi/simple/" --target site Demo
+  uv pip install --no-config --no-python-downloads --default-index "$(url_with_login)/simple/" --target site Demo
   cat site/demo.txt
 }

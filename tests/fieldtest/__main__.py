@@ -1,0 +1,101 @@
+"""The command line of tests/field."""
+
+import argparse
+import resource
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from . import __doc__ as description
+from . import bulk, burst, busy, situations, soak, speed, upgrade
+from .lab import REPOSITORY, Failure, Lab, Options
+from .report import Report, Row
+from .workflow import RECIPES
+
+PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
+    "short": (situations.short, "seven clients: cold, warm, and in a brief outage after a restart"),
+    "workflows": (situations.workflows, "all clients, also after changes at the origin and in long outages"),
+    "cold-single": (partial(speed.cold_files, nodes=1), "600 cold files for 50 clients, on a single node"),
+    "cold": (speed.cold_files, "the same on a cluster"),
+    "absent": (speed.absent_names, "300 names that do not exist"),
+    "npm": (speed.npm_install, "an install of 300 npm packages"),
+    "clone": (speed.git_clone, "a clone of 32 MiB"),
+    "beside-downloads": (bulk.beside_downloads, "20 small files while another mirror downloads 24 large ones"),
+    "beside-clones": (bulk.beside_clones, "a clone after a push while 12 other repositories are first mirrored"),
+    "beside-blocks": (bulk.beside_blocks, "a file of 2 bytes while a model downloads in blocks"),
+    "burst": (burst.burst, "memory and descriptors for 2,000 concurrent cold requests"),
+    "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
+    "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),
+    "upgrade": (upgrade.upgrade, "an upgrade from --previous, node by node, under traffic"),
+}
+DEFAULT_PARTS = [name for name in PARTS if name not in ("short", "upgrade")]
+
+
+def executable(text: str) -> Path:
+    if not (found := shutil.which(text)):
+        raise argparse.ArgumentTypeError(f"{text} is not a program; build one with `cargo build --release`")
+    return Path(found).resolve()
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="tests/field",
+        description=description,
+        epilog="parts:\n" + "\n".join(f"  {name:18}{about}" for name, (_, about) in PARTS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("parts", nargs="*", metavar="PART", default=DEFAULT_PARTS, help="default: all but short and upgrade")
+    release = f"{REPOSITORY}/target/release/datad-gossip"
+    add("--program", type=executable, default=release, help="the binary to test (default: the release build)")
+    add("--previous", type=executable, help="the binary that `upgrade` starts from")
+    add("--nodes", type=positive, default=3, help="the size of the cluster in parts without faults (default: 3)")
+    add("--rounds", type=positive, default=3, help="repetitions of a comparison with the origin (default: 3)")
+    add("--seconds", type=positive, help="another duration for `soak` and `busy`")
+    add("--workflow", action="append", choices=RECIPES, metavar="NAME", help="run only these of: %(choices)s")
+    add("--no-timings", action="store_true", help="fail no row for its speed, as suits an unoptimized binary")
+    add("--keep", action="store_true", help="keep logs and data even if all is as expected")
+    arguments = parser.parse_intermixed_args()
+    if unknown := set(arguments.parts) - set(PARTS):
+        parser.error(f"unknown part {min(unknown)}; the parts are: {', '.join(PARTS)}")
+    return arguments
+
+
+def main() -> int:
+    given = parse_arguments()
+    options = Options(given.program, given.previous, given.nodes, given.rounds, given.seconds, given.workflow)
+    # Servers have their own process groups, so they end only if the stack unwinds.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+    report = Report(judges_time=not given.no_timings)
+    for name in given.parts:
+        folder, first_row = Path(tempfile.mkdtemp(prefix="field-")), len(report.rows)
+        try:
+            with Lab(folder, options) as lab:
+                PARTS[name][0](lab, report)
+        except (Failure, OSError) as failure:
+            report.add(Row(name, "aborted", problem=str(failure)))
+        except KeyboardInterrupt:
+            report.add(Row(name, "aborted", problem=f"interrupted; see {folder}"))
+            break
+        if given.keep or any(map(report.is_unexpected, report.rows[first_row:])):
+            print(f"The logs and data of `{name}` are in {folder}", file=sys.stderr)
+        else:
+            shutil.rmtree(folder)
+    print(report.table())
+    return int(any(map(report.is_unexpected, report.rows)))
+
+
+sys.exit(main())

@@ -1,0 +1,140 @@
+"""Takes all workflows through the same situations, side by side, and compares each outcome with a direct run."""
+
+import contextlib
+import itertools
+import os
+import time
+from collections.abc import Iterable, Iterator
+from typing import get_args
+
+from .client import Site
+from .cluster import Cluster
+from .lab import KIB, Failure, Lab, eventually, side_by_side
+from .origin import Outage
+from .report import Report
+from .workflow import RECIPES, Outcome, Workflow
+
+# By default, metadata expires after 60 s and an absence after 30 s.
+LONGEST_TTL_SECONDS = 62
+# A client may lose this much time to failing validations, but it must not wait for the request timeout of 60 s.
+OUTAGE_DELAY_SECONDS_MAX = 45
+CORES = len(os.sched_getaffinity(0))
+
+
+class Trial:
+    def __init__(self, lab: Lab, report: Report, names: Iterable[str]) -> None:
+        self.report = report
+        self.workflows = side_by_side(lambda name: Workflow(lab, name), lab.options.workflows or names, CORES)
+        self.cluster = Cluster(lab, [workflow.origin for workflow in self.workflows], size=3)
+        self.direct: dict[Workflow, Outcome] = {}
+        # Each situation enters the cluster at another node.
+        self.entries = (node for node in itertools.cycle(self.cluster.nodes) if node.process.poll() is None)
+
+    def change_origins(self, version: str | None) -> None:
+        """Publishes a version, or removes the package, and records what clients then get directly."""
+
+        def change(workflow: Workflow) -> None:
+            workflow.change_origin(f"publish {version}" if version else "remove")
+            outcome = self.direct[workflow] = workflow.install(Site(workflow.origin.url))
+            if not (outcome.version == version and outcome.files if version else outcome.error):
+                found = f"{outcome.summary} and {len(outcome.files)} files"
+                raise Failure(f"{workflow.name} gets {found} at its origin\n{outcome.error}")
+
+        side_by_side(change, self.workflows, CORES)
+
+    def begin(self) -> None:
+        self.change_origins("1.0.0")
+        for workflow, outcome in self.direct.items():
+            with self.report.row(workflow.name, "direct") as row:
+                row.seconds, row.traffic = outcome.seconds, outcome.traffic
+        self.compare("cold")
+        self.cluster.until_converged()
+        self.compare("warm", is_held=True)
+
+    def compare(self, situation: str, *, is_held: bool = False, is_outage: bool = False) -> None:
+        node = next(self.entries)
+
+        def check(workflow: Workflow) -> None:
+            client = workflow.recipe.outage_client if is_outage else None
+            direct, found = self.direct[workflow], workflow.install(self.cluster.site(workflow.origin, node), client)
+            with self.report.row(workflow.name, situation) as row:
+                row.seconds, row.speed, row.traffic = found.seconds, direct.seconds / found.seconds, found.traffic
+                check_answer(found, direct)
+                if not is_outage:
+                    check_traffic(found, direct, is_held)
+                # These installs are too short for a tight bound; speed.py has the measurements.
+                seconds_max = 2 * direct.seconds + (OUTAGE_DELAY_SECONDS_MAX if is_outage else 2)
+                if self.report.judges_time and found.seconds > seconds_max:
+                    raise Failure("too slow")
+
+        # In an outage, clients spend more of their time waiting.
+        side_by_side(check, self.workflows, CORES * (3 if is_outage else 1))
+
+    @contextlib.contextmanager
+    def outage(self, kind: Outage) -> Iterator[None]:
+        with contextlib.ExitStack() as outages:
+            for workflow in self.workflows:
+                outages.enter_context(workflow.origin.outage(kind))
+            yield
+
+    def restart_without_one_node(self) -> None:
+        lost, *others = self.cluster.nodes
+        lost.crash()
+        side_by_side(lambda node: node.stop(), others)
+        for node in others:
+            node.start()
+        eventually("the restarted nodes are ready", lambda: all(node.is_ready() for node in others))
+
+
+def check_answer(found: Outcome, direct: Outcome) -> None:
+    if found.summary != direct.summary:
+        raise Failure(f"{found.summary} instead of {direct.summary}\n{found.error}")
+    if found.files != direct.files:
+        names = sorted({name for name, _ in set(found.files) ^ set(direct.files)})
+        raise Failure(f"the installed files differ\n{names}")
+
+
+def check_traffic(found: Outcome, direct: Outcome, is_held: bool) -> None:
+    """Allows a validation for each request, and a few small documents more than the client needs."""
+    if found.traffic.requests > 2 * direct.traffic.requests + 2:
+        raise Failure(f"too many origin requests: {direct.traffic.requests} directly")
+    if found.traffic.body_bytes > (0 if is_held else 1.1 * direct.traffic.body_bytes) + 8 * KIB:
+        raise Failure(f"too many origin bytes: {direct.traffic.body_bytes:,} directly")
+
+
+@contextlib.contextmanager
+def outlasting_ttls() -> Iterator[None]:
+    """Ends when all that the cluster knew at its start has expired."""
+    expiry = time.monotonic() + LONGEST_TTL_SECONDS
+    yield
+    time.sleep(max(0, expiry - time.monotonic()))
+
+
+def short(lab: Lab, report: Report) -> None:
+    trial = Trial(lab, report, ["git", "curl", "pip", "npm", "skopeo", "cargo", "apt"])
+    trial.begin()
+    with trial.outage("503"):
+        trial.restart_without_one_node()
+        trial.compare("brief 503, restarted", is_outage=True)
+
+
+def workflows(lab: Lab, report: Report) -> None:
+    trial = Trial(lab, report, RECIPES)
+    trial.begin()
+    with outlasting_ttls():
+        trial.change_origins("1.1.0")
+    trial.compare("published")
+    trial.cluster.until_converged()
+    for kind in get_args(Outage):
+        with trial.outage(kind):
+            time.sleep(LONGEST_TTL_SECONDS)
+            trial.compare(kind, is_outage=True)
+    # A restart also resets what the nodes have learned about the outage.
+    for kind in get_args(Outage):
+        with trial.outage(kind):
+            trial.restart_without_one_node()
+            trial.compare(f"{kind}, restarted", is_outage=True)
+    with outlasting_ttls():
+        trial.cluster.nodes[0].start()
+        trial.change_origins(None)
+    trial.compare("removed")

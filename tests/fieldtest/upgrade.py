@@ -1,0 +1,38 @@
+"""A cluster of the previous release is upgraded node by node under traffic, and then serves its data without origins."""
+
+import contextlib
+
+from .client import download
+from .cluster import Cluster
+from .lab import MIB, Failure, Lab
+from .load import Load, WorkingSet
+from .origin import Origin
+from .report import Report
+
+# Together, the steps outlast the lifetime of metadata, so nodes of both versions validate for each other.
+STEP_SECONDS = 25
+
+
+def upgrade(lab: Lab, report: Report) -> None:
+    if not lab.options.previous:
+        raise Failure("--previous must name the binary of the previous release")
+    content, archive = WorkingSet(lab, 256 * MIB), Origin(lab, "archive")
+    cluster = Cluster(lab, [*content.origins, archive], size=3, program=lab.options.previous)
+    old_files = [archive.put("in-blocks.bin", 256 * MIB), *archive.put_small_files("small", 30)]
+    download(lab, cluster.sites(archive), old_files, clients=3)
+    cluster.until_converged()
+
+    load = Load(report, "upgrade", cluster, content, pause_seconds=0.25)
+    with load.phase("before", STEP_SECONDS):
+        pass
+    with archive.outage("503"):
+        for node in cluster.nodes:
+            with load.phase(node.name, STEP_SECONDS):
+                node.program = lab.options.program
+                load.restart(node)
+                download(lab, cluster.sites(archive), old_files, clients=3)
+    with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
+        for origin in content.origins:
+            outages.enter_context(origin.outage("503"))
+            held = [file for at, file in content.files if at is origin and load.requested[f"{at.name}/{file.path}"]]
+            download(lab, cluster.sites(origin), held, clients=6)
