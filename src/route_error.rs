@@ -17,6 +17,29 @@ pub struct Attempt {
     pub node: NodeName,
     /// Why it gave no response.
     pub error: AttemptError,
+    pub(crate) kind: FailureKind,
+}
+
+impl Attempt {
+    pub(crate) fn new(node: NodeName, error: AttemptError) -> Self {
+        Self { node, error, kind: FailureKind::Other }
+    }
+}
+
+/// The cause of a failed fetch, as far as code depends on it. It is a wire type, so variants are only appended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum FailureKind {
+    /// Any other cause, including those that only a later release knows.
+    #[default]
+    Other,
+    /// The origin forbids storing the response.
+    NoStore,
+    /// The origins form a loop, here or at an upstream tier.
+    Loop,
+    /// The key did not fit, or no node takes new keys.
+    NoRoom,
+    /// One node was full, and did not try.
+    NodeFull,
 }
 
 /// Why a node gave no response.
@@ -126,14 +149,21 @@ pub enum RouteError {
     Request(String),
 }
 
-/// Is part of the reason of a fetch that ran into a loop, here or at an upstream tier. Failures cross nodes as text.
+/// Explains [`FailureKind::Loop`] to the operator.
 pub(crate) const ORIGIN_LOOP: &str = "the origins form a loop; check --git, --files and --mirror on each tier";
 
 impl RouteError {
     /// Reports a request that `node` itself has sent to its origin.
     pub(crate) fn origin_loop(key: Key, node: NodeName) -> Self {
-        let attempts = vec![Attempt { node, error: AttemptError::FetchFailed(ORIGIN_LOOP.to_owned()) }];
+        let error = AttemptError::FetchFailed(ORIGIN_LOOP.to_owned());
+        let attempts = vec![Attempt { node, error, kind: FailureKind::Loop }];
         Self::Failed { key, retry_after: retry_after(&attempts), attempts }
+    }
+
+    /// Returns the cause of the failed fetch behind this error.
+    pub(crate) fn kind(&self) -> FailureKind {
+        let Self::Failed { attempts, .. } = self else { return FailureKind::Other };
+        attempts.iter().map(|attempt| attempt.kind).rfind(|kind| *kind != FailureKind::Other).unwrap_or_default()
     }
 
     /// Returns the HTTP status for this error.
@@ -144,16 +174,13 @@ impl RouteError {
             Self::Deleted { .. } => StatusCode::GONE,
             Self::Forbidden { .. } => StatusCode::FORBIDDEN,
             Self::Failed { attempts, .. } if are_overloaded(attempts) => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Failed { attempts, .. } if attempts.iter().any(is_loop) => StatusCode::LOOP_DETECTED,
+            Self::Failed { .. } if self.kind() == FailureKind::NoStore => StatusCode::FORBIDDEN,
+            Self::Failed { .. } if self.kind() == FailureKind::Loop => StatusCode::LOOP_DETECTED,
             Self::Failed { .. } => StatusCode::BAD_GATEWAY,
             Self::Pending { .. } => StatusCode::GATEWAY_TIMEOUT,
             Self::Request(_) => StatusCode::BAD_REQUEST,
         }
     }
-}
-
-fn is_loop(attempt: &Attempt) -> bool {
-    matches!(&attempt.error, AttemptError::FetchFailed(reason) if reason.contains(ORIGIN_LOOP))
 }
 
 /// Whether overload is the only problem.

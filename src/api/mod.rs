@@ -17,8 +17,6 @@
 //! | `usage` | `/-/usage` |
 //! | `plan` | `/-/plan` |
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
-//! | `repository` | `REPOSITORY/-/tree` and the other routes that read a git repository |
-//! | `problem` | everything that goes wrong (RFC 9457) |
 //!
 //! The `schema` module adds the constraints that `/-/openapi.json` cannot derive.
 
@@ -27,10 +25,7 @@ mod keys;
 mod members;
 mod mirrors;
 mod plan;
-mod problem;
 mod recording;
-#[cfg(any(feature = "gateway", feature = "git"))]
-pub(crate) mod repository;
 #[cfg(feature = "gateway")]
 mod schema;
 mod status;
@@ -50,11 +45,11 @@ pub use self::{
     members::{Drained, Member, Reloaded, RemovedMember},
     mirrors::Mirror,
     plan::{Plan, PlannedNode},
-    problem::{Attempt, Problem},
     recording::{Answered, Recorded},
     status::{Avoided, Clock, Disk, Draining, Finding, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status},
     usage::{OriginState, SourceUsage, Usage, UsageCounts, UsageMinute},
 };
+pub use crate::provider::problem::{Attempt, Problem};
 // Shared with the command line; not part of the API.
 #[doc(hidden)]
 pub use crate::util::plural::counted;

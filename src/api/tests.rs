@@ -127,7 +127,7 @@ fn a_member_and_its_counts_are_one_object() {
         observer: false,
         serves: Default::default(),
         serves_other: false,
-        is_upgraded: true,
+        capabilities: Default::default(),
         degraded: None,
         version: None,
     };
@@ -272,7 +272,7 @@ fn a_plan_counts_keys_and_bytes() {
 
 #[test]
 fn a_problem_has_more_than_a_status_and_may_come_from_any_server() {
-    let attempt = crate::route_error::Attempt { node: name("n1"), error: crate::route_error::AttemptError::Timeout };
+    let attempt = crate::route_error::Attempt::new(name("n1"), crate::route_error::AttemptError::Timeout);
     let problem = Problem {
         kind: "urn:datad-gossip:problem:no-answer".into(),
         title: "No node could answer".into(),

@@ -11,8 +11,8 @@ use http_body_util::BodyExt;
 use super::Client;
 use crate::{
     key::{Key, NodeName},
-    provider::{Body, Message, ToHandler, full, path_of, replies},
-    request::{ServedBy, Undelivered, deliver, deliver_to},
+    provider::{Body, Message, ToHandler, full, path_of, replies, served_by::ServedBy},
+    request::{Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
 
@@ -189,7 +189,7 @@ fn request<M: Message>(text: Bytes) -> Request<Body> {
 
 /// Builds the error for a message that was sent only to `node`.
 fn alone(key: &Key, node: &NodeName, error: AttemptError) -> MessageError {
-    let attempts = vec![Attempt { node: node.clone(), error }];
+    let attempts = vec![Attempt::new(node.clone(), error)];
     RouteError::Failed { key: key.clone(), retry_after: retry_after(&attempts), attempts }.into()
 }
 

@@ -31,10 +31,10 @@ use crate::{
     core::membership::MemberState,
     key::{Key, KeyError},
     provider::{
-        self, AT_LEAST, CLIENT, Mount, MountError, RequiresLogin,
+        self, AT_LEAST, CLIENT, FetchQuota, Mount, MountError, RequiresLogin,
+        served_by::ServedBy,
         tier::{LowerTier, OriginCall},
     },
-    request::{FetchQuota, ServedBy},
     route_error::ORIGIN_LOOP,
     util::{
         body::{BufferedBody, GuardedBody, ThrottledBody},

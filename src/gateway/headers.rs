@@ -6,13 +6,15 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::{
     hop,
     key::NodeName,
-    provider::{AT_LEAST, FRESH, VALIDATION},
-    request::{Found, NotStored, ServedBy},
+    provider::{
+        AT_LEAST, FRESH, VALIDATION,
+        header_names::NODE,
+        served_by::{Found, NotStored, ServedBy},
+    },
 };
 
 /// The prefix of internal headers. Nodes trust them, so clients must not be able to set them.
 const OWN_PREFIX: &str = "x-datad-";
-const NODE: HeaderName = HeaderName::from_static("x-datad-node");
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 /// Strips hop-by-hop headers, and all internal ones except [`AT_LEAST`].

@@ -7,9 +7,9 @@ use axum::{body::Body, response::Response};
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, header};
 
 use super::problem::Problem;
-use crate::{
-    api::repository::{COMMIT, INTERNAL_REDIRECT},
-    provider::{VALIDATION, VERSION},
+use crate::provider::{
+    VALIDATION, VERSION,
+    header_names::{COMMIT, INTERNAL_REDIRECT},
 };
 
 /// The request headers that also apply to the target.

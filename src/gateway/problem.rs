@@ -291,7 +291,7 @@ mod tests {
         );
         let later = RouteError::Failed {
             key: key(),
-            attempts: vec![Attempt { node, error }],
+            attempts: vec![Attempt::new(node, error)],
             retry_after: Duration::from_secs(30),
         };
         let cases: [(Problem, u16, Option<&str>); 9] = [
@@ -317,7 +317,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_problem_of_a_failed_request_has_the_key_and_the_error_of_each_node() {
-        let attempt = Attempt { node: NodeName::new("n1").unwrap(), error: AttemptError::Timeout };
+        let attempt = Attempt::new(NodeName::new("n1").unwrap(), AttemptError::Timeout);
         let error = RouteError::Failed { key: key(), attempts: vec![attempt], retry_after: Duration::ZERO };
         let document = document(Problem::from(error).into_response()).await;
         assert_eq!(document["type"], "urn:datad-gossip:problem:no-answer");

@@ -56,7 +56,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
                     Err(undelivered) => {
                         let may_retry = A::REPEATABLE || !undelivered.may_have_acted;
                         attempts.retain(|attempt| attempt.node != node);
-                        attempts.push(Attempt { node, error: undelivered.error });
+                        attempts.push(Attempt::new(node, undelivered.error));
                         if !may_retry {
                             return Err(failed(&self.key, attempts));
                         }

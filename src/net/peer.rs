@@ -16,7 +16,7 @@ use super::{
     errors::CallError,
     headers::list,
     transport::DIAL_TIMEOUT,
-    wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader},
+    wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
 };
 use crate::{
     key::NodeName,
@@ -144,8 +144,9 @@ impl Peer {
                 codec::write_frame(&mut send, &(opening, list(&fields))).await?;
             }
             let _ = send.finish();
-            codec::read_frame(&mut recv, codec::FRAME_BYTES_MAX)
+            codec::read_frame_with(&mut recv, codec::FRAME_BYTES_MAX)
                 .await?
+                .map(|reply| compat::incoming(reply, self.revision))
                 .ok_or_else(|| CallError::Broken("the peer closed the stream without a response".into()))
         };
         let reply = tokio::time::timeout(timeout, exchange.instrument(span))

@@ -25,7 +25,7 @@ use super::{
     },
     wire::{
         Delta, GOSSIP_BYTES_MAX, Hello, HelloRefusal, HelloReply, REVISION_VERSIONS, Rejection, Reply, StreamHeader,
-        gossip,
+        compat, gossip,
     },
 };
 use crate::util::{
@@ -274,11 +274,14 @@ async fn answer(
         StreamHeader::Call(call) => {
             let span = if headers.is_empty() { Span::none() } else { trace::span!("answer", peer = %peer.name) };
             trace::continue_from(&span, &headers::map(headers).unwrap_or_default());
-            let reply = tokio::select! {
+            let mut reply = tokio::select! {
                 reply = inbound.call(&peer, call).instrument(span) => reply.for_revision(peer.revision),
                 _ = send.stopped() => return Ok(()),
             };
-            codec::write_frame(&mut send, &reply).await?;
+            match compat::outgoing(&mut reply, peer.revision) {
+                Some(kind) => codec::write_frame(&mut send, &(reply, kind)).await?,
+                None => codec::write_frame(&mut send, &reply).await?,
+            }
             let _ = send.finish();
             Ok(())
         }

@@ -76,7 +76,7 @@ impl Cluster for Handle {
     async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError> {
         let Some(shared) = self.shared.upgrade() else {
             let error = AttemptError::Refused("the node has stopped".to_owned());
-            let attempts = vec![Attempt { node: self.node.clone(), error }];
+            let attempts = vec![Attempt::new(self.node.clone(), error)];
             return Err(RouteError::Failed { key: key.clone(), attempts, retry_after: RETRY_AFTER });
         };
         route(&shared, key, request).await

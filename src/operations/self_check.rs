@@ -102,7 +102,9 @@ async fn probe_origin(shared: &Shared, OriginProblem { origin, example, .. }: Or
     }
     match probe(&shared.context, origins, &example).await {
         Ok(None) | Err(UpdateError::Failed(_)) => {}
-        Err(UpdateError::Unavailable(_)) => origins.health().record_failed_probe(shared.context.uptime(), &origin),
+        Err(UpdateError::Unavailable(_) | UpdateError::Loop(_)) => {
+            origins.health().record_failed_probe(shared.context.uptime(), &origin)
+        }
         _ => origins.health().record_response(&origin),
     }
 }

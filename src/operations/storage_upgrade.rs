@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::runtime::Shared;
+use crate::{core::membership::Capability, runtime::Shared};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Duration = Duration::from_secs(60);
@@ -27,5 +27,5 @@ fn is_due(shared: &Shared) -> bool {
     shared.disk.scanned.load(Ordering::Acquire)
         && *shared.lifecycle.joined().borrow()
         && shared.context.uptime() >= shared.lookup.settled_at()
-        && shared.lookup.view.load().is_upgraded()
+        && shared.lookup.view.load().all_support(Capability::RECORDS)
 }

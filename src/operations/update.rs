@@ -20,7 +20,7 @@ use crate::{
     provider::AtLeast,
     request::{
         failover::Failover,
-        fetch_missing::{Renewed, refreshed, renew},
+        fetch_missing::{Renewed, renew},
         fetch_on_miss::{Found, RETRY, Wanted, find_or_fetch},
     },
     route_error::{Attempt, AttemptError, RouteError, retry_after},
@@ -115,22 +115,24 @@ pub(crate) async fn update_held(
 ) -> Option<Result<Vec<UpdatedReplica>, RouteError>> {
     let (mut holders, mut attempts) = (holders.into_iter(), Vec::new());
     while let Some(first) = holders.next() {
-        let error = match refresh_at(parts, key, &first, Vec::new(), timeout).await {
+        let attempt = match refresh_at(parts, key, &first, Vec::new(), timeout).await {
             Ok(source) => {
                 let others: Vec<_> = std::iter::once(first).chain(holders).filter(|node| *node != source).collect();
                 attempts.retain(|attempt: &Attempt| attempt.node != source);
                 let mut updated = copied(parts, key, source, others.into_iter(), timeout).await;
-                let missed = |Attempt { node, error }| UpdatedReplica { node, error: Some(error.to_string()) };
+                let missed = |Attempt { node, error, .. }| UpdatedReplica { node, error: Some(error.to_string()) };
                 updated.extend(attempts.into_iter().map(missed));
                 return Some(Ok(updated));
             }
             // The node has dropped the key in the meantime.
-            Err(AttemptError::NotHeld) => continue,
-            Err(AttemptError::Deleted) => return Some(Err(RouteError::Deleted { key: key.clone() })),
-            Err(error) => error,
+            Err(Attempt { error: AttemptError::NotHeld, .. }) => continue,
+            Err(Attempt { error: AttemptError::Deleted, .. }) => {
+                return Some(Err(RouteError::Deleted { key: key.clone() }));
+            }
+            Err(attempt) => attempt,
         };
-        let is_unreachable = matches!(error, AttemptError::Unreachable(_));
-        attempts.push(Attempt { node: first, error });
+        let is_unreachable = matches!(attempt.error, AttemptError::Unreachable(_));
+        attempts.push(attempt);
         if !is_unreachable {
             // The holder has already failed over if that could help.
             break;
@@ -151,7 +153,7 @@ async fn copied(
     let copies = holders.map(|node| {
         let source = vec![first.clone()];
         async move {
-            let error = refresh_at(parts, key, &node, source, timeout).await.err().map(|error| match error {
+            let error = refresh_at(parts, key, &node, source, timeout).await.err().map(|failed| match failed.error {
                 AttemptError::FetchFailed(reason) => reason,
                 other => other.to_string(),
             });
@@ -184,7 +186,7 @@ pub(crate) async fn create_at_leader(shared: &Arc<Shared>, wanted: &Wanted<'_>) 
                 let after = if let RouteError::Failed { retry_after, .. } = &error { *retry_after } else { RETRY };
                 let retry_after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
                 let (node, reason) = (shared.context.name.clone(), error.to_string());
-                return Ok(Ensured::Failed { node, reason, retry_after_ms });
+                return Ok(Ensured::Failed { node, reason, retry_after_ms, kind: error.kind() });
             }
             // The holders have dropped the key in the meantime.
             None if timeout <= RETRY => return Ok(Ensured::Pending),
@@ -203,14 +205,13 @@ pub(super) async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
     match create_at_leader(shared, &wanted).await {
         Ok(Ensured::Ready(nodes)) => Ok(nodes.into_iter().map(|node| UpdatedReplica { node, error: None }).collect()),
         Ok(Ensured::NotFound) => Err(RouteError::NotFound { key: key.clone() }),
-        Ok(Ensured::Forbidden(reason)) => Err(RouteError::Forbidden { key: key.clone(), reason }),
-        Ok(Ensured::Failed { node, reason, retry_after_ms }) => {
-            let attempt = Attempt { node, error: AttemptError::FetchFailed(reason) };
-            Err(failed(vec![attempt], Duration::from_millis(retry_after_ms.into())))
-        }
-        Ok(Ensured::Later { node, reason, retry_after_ms }) => {
-            let after = Duration::from_millis(retry_after_ms.into());
-            Err(failed(vec![Attempt { node, error: AttemptError::Later { reason, after } }], after))
+        Ok(Ensured::Forbidden(reason, _)) => Err(RouteError::Forbidden { key: key.clone(), reason }),
+        Ok(
+            ref failure @ (Ensured::Failed { ref node, retry_after_ms, .. }
+            | Ensured::Later { ref node, retry_after_ms, .. }),
+        ) => {
+            let attempts = Vec::from_iter(failure.clone().into_attempt(node.clone()));
+            Err(failed(attempts, Duration::from_millis(retry_after_ms.into())))
         }
         Ok(Ensured::Pending) => Err(RouteError::Pending { key: key.clone(), waited: started.elapsed() }),
         Err(_) => Err(failed(Vec::new(), Duration::from_secs(1))),
@@ -224,7 +225,8 @@ async fn refresh_at(
     node: &NodeName,
     from: Vec<NodeName>,
     timeout: Duration,
-) -> Result<NodeName, AttemptError> {
+) -> Result<NodeName, Attempt> {
+    let failed = |error| Err(Attempt::new(node.clone(), error));
     let outcome = if *node == parts.context.name {
         refresh(parts, key.clone(), from, timeout).await
     } else {
@@ -234,15 +236,15 @@ async fn refresh_at(
         match asked.await {
             Ok(ensured) => Ok(ensured),
             Err(CallError::Refused(refusal)) => Err(refusal),
-            Err(error @ CallError::Timeout(_)) => return Err(AttemptError::FetchFailed(error.to_string())),
-            Err(error) => return Err(AttemptError::Unreachable(error.to_string())),
+            Err(error @ CallError::Timeout(_)) => return failed(AttemptError::FetchFailed(error.to_string())),
+            Err(error) => return failed(AttemptError::Unreachable(error.to_string())),
         }
     };
     match outcome {
         Ok(Ensured::Ready(nodes)) => Ok(nodes.first().unwrap_or(node).clone()),
-        Ok(ensured) => refreshed(ensured).map_or_else(|| Ok(node.clone()), Err),
-        Err(Rejection::NotHeld) => Err(AttemptError::NotHeld),
-        Err(refusal) => Err(AttemptError::FetchFailed(refusal.to_string())),
+        Ok(ensured) => ensured.into_attempt(node.clone()).map_or_else(|| Ok(node.clone()), Err),
+        Err(Rejection::NotHeld) => failed(AttemptError::NotHeld),
+        Err(refusal) => failed(AttemptError::FetchFailed(refusal.to_string())),
     }
 }
 

@@ -2,27 +2,18 @@
 
 use std::{fmt, fmt::Write, str::FromStr};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use super::version::DataVersion;
-
-/// The response header with the [version](DataVersion) of the data; the response is at least that new. Providers with
-/// versions set it.
-pub const VERSION: HeaderName = HeaderName::from_static("x-datad-version");
+use super::{
+    header_names::{AT_LEAST, SECOND_OPINION, VERSION},
+    version::DataVersion,
+};
 
 /// Returns the version in a response's headers.
 pub(crate) fn version_in(headers: &HeaderMap) -> Option<DataVersion> {
     headers.get(VERSION)?.to_str().ok()?.parse().ok()
 }
-
-/// The request header that requires [at least](AtLeast) a version or a part.
-pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
-
-/// A response header that tells the node to try another replica, because this copy lacks something. The value is an
-/// [`AtLeast`], or `?1` if the missing item has no name. If no holder has a named item, one of them fetches it from the
-/// origin and the request is retried. As a last resort, the client gets this response without the header.
-pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
 
 /// The maximum length of a part's name: twice that of a git object id.
 const PART_BYTES_MAX: usize = 128;

@@ -13,14 +13,11 @@ use std::{fmt, ops::Range};
 
 use async_trait::async_trait;
 use headers::ETag;
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::{body::Body, errors::UpdateError};
+use super::{body::Body, errors::UpdateError, header_names::BLOCK_MAP};
 use crate::key::{KEY_BYTES_MAX, Key};
-
-/// The response header with a [`BlockMap`]. Such a response has no body: the node assembles it from the blocks.
-pub(crate) const BLOCK_MAP: HeaderName = HeaderName::from_static("datad-blocks");
 
 const MARKER: &str = "/%62lock/";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');

@@ -1,6 +1,7 @@
 //! The errors of a provider, and how the node reacts to them.
 
 use super::body::BoxError;
+use crate::route_error::{FailureKind, ORIGIN_LOOP};
 
 /// The provider failed. A retry may help.
 #[derive(Debug, thiserror::Error)]
@@ -114,6 +115,29 @@ pub enum UpdateError {
     /// and the node reports a credentials problem.
     #[error("{0}")]
     Denied(String),
+    /// The origin forbids storing its response. A mirror passes such a response through instead.
+    #[error("the origin forbids storing it (Cache-Control: no-store)")]
+    NoStore,
+    /// The named origin is a cache that waits for this one. Clients get 508; otherwise the node acts as for
+    /// [`Unavailable`](Self::Unavailable).
+    #[error("{0}: {ORIGIN_LOOP}")]
+    Loop(String),
+    /// The node was full, and did not call its provider. Providers return [`NoRoom`](Self::NoRoom).
+    #[doc(hidden)]
+    #[error("this node's disk is full")]
+    NodeFull,
+}
+
+impl UpdateError {
+    pub(crate) fn kind(&self) -> FailureKind {
+        match self {
+            Self::NoStore => FailureKind::NoStore,
+            Self::Loop(_) => FailureKind::Loop,
+            Self::NoRoom(_) => FailureKind::NoRoom,
+            Self::NodeFull => FailureKind::NodeFull,
+            _ => FailureKind::Other,
+        }
+    }
 }
 
 impl From<ProviderError> for ServeError {
@@ -124,7 +148,7 @@ impl From<ProviderError> for ServeError {
 
 impl From<ProviderError> for UpdateError {
     fn from(error: ProviderError) -> Self {
-        Self::Failed(error.to_string())
+        error.0.downcast::<std::io::Error>().map_or_else(|other| Self::Failed(other.to_string()), |io| (*io).into())
     }
 }
 

@@ -2,15 +2,9 @@
 
 use std::time::Duration;
 
-use http::HeaderName;
-
 use super::version::DataVersion;
 
-/// The response header that reports the validation of a request with a [maximum age](Freshness::MaxAge). Its value is `fresh`, or
-/// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
-pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
-
-/// The value of [`VALIDATION`] after a successful validation.
+/// The value of [`VALIDATION`](crate::provider::VALIDATION) after a successful validation.
 pub(crate) const FRESH: &str = "fresh";
 
 /// A response extension: the time since the origin had confirmed the data, when the request was validated.
@@ -31,7 +25,7 @@ pub enum Freshness {
 /// What a client gets if the validation fails or times out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum StalePolicy {
-    /// The existing copy, marked as stale in [`VALIDATION`] and `Cache-Status`.
+    /// The existing copy, marked as stale in [`VALIDATION`](crate::provider::VALIDATION) and `Cache-Status`.
     #[default]
     Serve,
     /// 503 Service Unavailable.

@@ -28,8 +28,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
 use super::{
-    at_least::SECOND_OPINION,
     body::{Body, BoxError, body, full},
+    header_names::SECOND_OPINION,
 };
 use crate::key::Key;
 

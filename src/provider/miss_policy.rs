@@ -74,6 +74,3 @@ impl fmt::Debug for PendingResponse {
         f.write_str("PendingResponse")
     }
 }
-
-/// Marks a [`MissPolicy::Part`] request that wants a response only once the download is complete and verified.
-pub(crate) const VERIFIED: http::HeaderName = http::HeaderName::from_static("x-datad-verified");

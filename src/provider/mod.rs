@@ -12,15 +12,18 @@
 mod at_least;
 mod blocks;
 mod body;
-mod client;
 mod errors;
 mod freshness;
+pub(crate) mod header_names;
 mod messages;
 mod metric;
 mod miss_policy;
 mod mount;
 mod ownership;
+pub(crate) mod problem;
+pub(crate) mod repository;
 mod scrub_throttle;
+pub(crate) mod served_by;
 pub(crate) mod tier;
 mod update;
 mod version;
@@ -41,12 +44,12 @@ pub(crate) use self::mount::MountCounts;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::RequiresLogin;
 pub use self::{
-    at_least::{AT_LEAST, AtLeast, NotAtLeast, SECOND_OPINION, VERSION},
+    at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},
     body::{Body, BodyError, BoxError, body, empty, full},
-    client::CLIENT,
     errors::{Damaged, ProviderError, ServeError, Unchecked, UpdateError},
-    freshness::{Freshness, StalePolicy, VALIDATION, Validation},
+    freshness::{Freshness, StalePolicy, Validation},
+    header_names::{AT_LEAST, CLIENT, SECOND_OPINION, VALIDATION, VERSION},
     messages::{Handlers, Message},
     metric::Metric,
     miss_policy::{MissPolicy, PendingResponse},
@@ -59,12 +62,12 @@ pub use self::{
 #[cfg(feature = "files")]
 pub(crate) use self::{blocks::FileVersion, mount::Frontend};
 pub(crate) use self::{
-    blocks::{BLOCK_MAP, Block, Segment},
+    blocks::{Block, Segment},
     errors::is_shortage,
     freshness::{FRESH, ValidatedAge},
+    header_names::{BLOCK_MAP, VERIFIED},
     messages::{ToHandler, path_of, refusal, replies},
-    miss_policy::VERIFIED,
-    mount::{Cluster, MountError},
+    mount::{Cluster, FetchQuota, MountError},
     update::Progress,
     version::AskedAt,
 };
@@ -85,6 +88,7 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///
 /// - **Required**: [`has`](Self::has), [`keys`](Self::keys), [`update`](Self::update), [`remove`](Self::remove),
 ///   [`serve`](Self::serve)
+/// - **Wrapping another provider**: [`inner`](Self::inner)
 /// - **Naming keys**: [`key_of`](Self::key_of), [`key_of_request`](Self::key_of_request),
 ///   [`key_of_repository`](Self::key_of_repository), [`parent_of`](Self::parent_of), [`origin_of`](Self::origin_of),
 ///   [`kind`](Self::kind)
@@ -92,7 +96,7 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///   [`authorize`](Self::authorize)
 /// - **Routing**: [`redirect_write`](Self::redirect_write), [`refuse`](Self::refuse),
 ///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable), [`mounts`](Self::mounts),
-///   [`mount_of`](Self::mount_of)
+///   [`mount_of`](Self::mount_of), [`has_affinity`](Self::has_affinity)
 /// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
 ///   [`has_part`](Self::has_part)
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
@@ -142,6 +146,19 @@ pub trait Provider: Send + Sync + 'static {
     /// This node cannot serve the key at all. The request goes to another holder; see [`ServeError`].
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError>;
 
+    // Wrapping
+
+    /// Returns the provider that this one wraps. Optional methods that the wrapper does not implement under either name then
+    /// call that provider, including methods that later releases add. Without this, a wrapper of `Git` or `Mirror` loses
+    /// validation, and serves outdated data.
+    ///
+    /// Four methods would give clients data without a call of the wrapper's [`serve`](Self::serve), so they are not delegated:
+    /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part),
+    /// [`begin_response`](Self::begin_response) and [`is_cacheable`](Self::is_cacheable). Forward them to opt in.
+    fn inner(&self) -> Option<&dyn Provider> {
+        None
+    }
+
     // Naming keys
 
     /// Maps a request path to its key. `path` has its leading slash and its percent escapes. By default each path is a
@@ -150,7 +167,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The path cannot name a key. The client gets 400 with the reason.
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        Key::from_path(path)
+        self.inner().map_or_else(|| Key::from_path(path), |inner| inner.key_of(path))
     }
 
     /// Maps a request URI to its key. The default ignores the query. Reject queries here that change the origin's
@@ -159,35 +176,36 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// As [`Provider::key_of`].
     fn key_of_request(&self, uri: &http::Uri) -> Result<Key, KeyError> {
-        self.key_of(uri.path())
+        let own = self.key_of(uri.path());
+        // Where a wrapper's `key_of` differs, it wins.
+        self.inner().filter(|inner| inner.key_of(uri.path()) == own).map_or(own, |inner| inner.key_of_request(uri))
     }
 
     /// Maps the URLs or the path of a repository, as a forge's webhook reports them, to its key. The default knows
     /// none.
     fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
-        let _ = (urls, path);
-        None
+        self.inner()?.key_of_repository(urls, path)
     }
 
     /// Returns the key that `key` belongs to, such as the repository of an LFS object. A child is placed and replicated
     /// by itself, but rights, pins, forgets and reported sizes follow its parent. Its key must start with the parent's
     /// key and a slash, and a parent has no parent. This is called often, so it must be cheap. The default is `None`.
     fn parent_of(&self, key: &Key) -> Option<Key> {
-        let _ = key;
-        None
+        self.inner()?.parent_of(key)
     }
 
     /// Names the origin of `key`, usually a host. Fair scheduling, backoff and circuit breakers apply by origin, so
     /// that one failing origin does not affect the others. The default is the first component of the key. A provider
     /// with a single origin returns a constant.
     fn origin_of(&self, key: &Key) -> String {
-        key.components().next().unwrap_or_default().to_owned()
+        self.inner()
+            .map_or_else(|| key.components().next().unwrap_or_default().to_owned(), |inner| inner.origin_of(key))
     }
 
     /// Names the kind of data, such as `git`. Members refuse a node of a different kind, because its keys would mean
     /// nothing to them. `None`, the default, matches every kind.
     fn kind(&self) -> Option<String> {
-        None
+        self.inner()?.kind()
     }
 
     // Access
@@ -198,8 +216,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The rule that excludes it.
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
-        let _ = key;
-        Ok(())
+        self.inner().map_or(Ok(()), |inner| inner.may_fetch(key))
     }
 
     /// Checks that the rules allow fetching at least one key that matches `pattern`, in which `*` is any run of
@@ -208,8 +225,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The rule that excludes them all.
     fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
-        let _ = pattern;
-        Ok(())
+        self.inner().map_or(Ok(()), |inner| inner.may_fetch_some(pattern))
     }
 
     /// Returns the key whose read permission also covers `key`, such as the document for one of its attachments. The
@@ -243,21 +259,19 @@ pub trait Provider: Send + Sync + 'static {
         body: &[u8],
         has_cluster_token: bool,
     ) -> Option<Response<Body>> {
-        let _ = (key, request, body, has_cluster_token);
-        None
+        self.inner()?.redirect_write(key, request, body, has_cluster_token)
     }
 
     /// Returns a response that does not depend on the data, such as 405 Method Not Allowed. The node calls this first,
     /// so such a request causes no fetch. The default is `None`.
     fn refuse(&self, key: &Key, request: &http::request::Parts) -> Option<Response<Body>> {
-        let _ = (key, request);
-        None
+        self.inner()?.refuse(key, request)
     }
 
     /// Returns whether the request may be retried or hedged at another node. The default goes by the method (RFC 9110,
     /// section 9.2.2).
     fn is_idempotent(&self, request: &http::request::Parts) -> bool {
-        request.method.is_idempotent()
+        self.inner().map_or(request.method.is_idempotent(), |inner| inner.is_idempotent(request))
     }
 
     /// Returns whether identical requests for one key get identical responses until its data changes. A node that does
@@ -269,19 +283,17 @@ pub trait Provider: Send + Sync + 'static {
     /// Returns whether a holder builds the response at great cost and then caches it. Nodes send such requests for a key to
     /// the same holder, and hedge them only after six seconds. The default is false.
     fn has_affinity(&self, request: &http::request::Parts) -> bool {
-        let _ = request;
-        false
+        self.inner().is_some_and(|inner| inner.has_affinity(request))
     }
 
-    /// Returns the mirrors within this provider. Only a provider that wraps others implements this, by forwarding it.
+    /// Returns the mirrors within this provider. Only a provider that combines several others implements this.
     fn mounts(&self) -> Vec<Mount> {
-        Vec::new()
+        self.inner().map(Provider::mounts).unwrap_or_default()
     }
 
     /// Returns the one of [`Provider::mounts`] that handles the client requests for `key`.
     fn mount_of(&self, key: &Key) -> Option<&Mount> {
-        let _ = key;
-        None
+        self.inner()?.mount_of(key)
     }
 
     // Freshness
@@ -291,8 +303,7 @@ pub trait Provider: Send + Sync + 'static {
     /// This is called for each idempotent request, also on nodes that do not hold the key, so it must be cheap. `body`
     /// is the whole request body, or empty if that exceeds 256 KiB.
     fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
-        let _ = (key, request, body);
-        Freshness::Any
+        self.inner().map_or(Freshness::Any, |inner| inner.freshness(key, request, body))
     }
 
     /// Compares the local copy with the origin by a cheap request, and changes nothing.
@@ -305,8 +316,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The origin did not confirm either. The request's [`StalePolicy`] applies.
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        let _ = key;
-        Ok(Validation::Changed(None))
+        if let Some(inner) = self.inner() { inner.validate(key).await } else { Ok(Validation::Changed(None)) }
     }
 
     /// Returns the version that [`UpdateContext::version`] gave to the local data. The node calls this after each
@@ -316,8 +326,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The version cannot be read. The data counts as of unknown age.
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
-        let _ = key;
-        Ok(None)
+        if let Some(inner) = self.inner() { inner.version(key).await } else { Ok(None) }
     }
 
     /// Returns whether the local copy can serve the named part, such as a commit of a repository. By default there are
@@ -326,8 +335,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The data cannot be read.
     async fn has_part(&self, key: &Key, part: &str) -> Result<bool, ProviderError> {
-        let _ = (key, part);
-        Ok(false)
+        if let Some(inner) = self.inner() { inner.has_part(key, part).await } else { Ok(false) }
     }
 
     // Cache misses
@@ -387,14 +395,13 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// As [`Provider::serve`].
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.serve(key, request).await
+        if let Some(inner) = self.inner() { inner.export(key, request).await } else { self.serve(key, request).await }
     }
 
-    /// Returns the provider that may split `key` into blocks, or that `key` is a block of. A wrapper of the files provider
-    /// forwards this together with [`Provider::parent_of`]. With `None`, the default, files stay whole.
+    /// Returns the provider that may split `key` into blocks, or that `key` is a block of. With `None`, the default,
+    /// files stay whole.
     fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {
-        let _ = key;
-        None
+        self.inner()?.block_source(key)
     }
 
     /// Reads all local data of the key and checks it, for instance against hashes. Report the bytes read to
@@ -405,8 +412,7 @@ pub trait Provider: Send + Sync + 'static {
     /// [`ServeError::Failed`] means that the data is damaged. The node replaces it by an update with
     /// [`UpdateContext::is_damaged`].
     async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
-        let _ = (key, throttle);
-        Ok(())
+        if let Some(inner) = self.inner() { inner.verify(key, throttle).await } else { Ok(()) }
     }
 
     /// Returns the disk usage, according to the file system or a quota. It must be cheap: the node calls it every few
@@ -416,7 +422,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The provider cannot determine it. The last known value stays.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
-        Ok(None)
+        if let Some(inner) = self.inner() { inner.capacity().await } else { Ok(None) }
     }
 
     /// Makes a small test write where keys are stored. The node calls this after a failed update. While it keeps failing,
@@ -426,7 +432,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The write failed.
     async fn probe_storage(&self) -> std::io::Result<()> {
-        Ok(())
+        if let Some(inner) = self.inner() { inner.probe_storage().await } else { Ok(()) }
     }
 
     /// Returns whether the key could be fetched from its origin again. When all nodes are full, the last copy of an
@@ -437,15 +443,16 @@ pub trait Provider: Send + Sync + 'static {
     /// The origin cannot be reached, and the copy stays. After [`UpdateError::Later`] or several errors in a row, the
     /// node backs off.
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
-        let _ = key;
-        Ok(None)
+        if let Some(inner) = self.inner() { inner.is_at_origin(key).await } else { Ok(None) }
     }
 
     /// Is called once at startup. `watch(prefix)` streams the keys that this node gains and loses, like
     /// [`Client::ownership`](crate::Client::ownership). Use it for work that a key's owners do, such as building an
     /// index. The default does nothing.
     fn follow_ownership(&self, watch: WatchOwnership<'_>) {
-        let _ = watch;
+        if let Some(inner) = self.inner() {
+            inner.follow_ownership(watch);
+        }
     }
 
     /// Converts stored data to a format that earlier releases cannot read. The node calls this in the background after each
@@ -455,7 +462,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The conversion is incomplete. The node tries again later.
     async fn upgrade_storage(&self) -> Result<(), ProviderError> {
-        Ok(())
+        if let Some(inner) = self.inner() { inner.upgrade_storage().await } else { Ok(()) }
     }
 
     // Monitoring
@@ -466,8 +473,7 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The key is absent or unreadable.
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
-        let _ = key;
-        Ok(Description::default())
+        if let Some(inner) = self.inner() { inner.describe(key).await } else { Ok(Description::default()) }
     }
 
     /// Returns metrics to add to the node's own. It is called for each scrape, so it must be cheap. By default there
@@ -483,15 +489,16 @@ pub trait Provider: Send + Sync + 'static {
         let kind = self.kind().unwrap_or_default();
         let word = kind.split(|c: char| !c.is_alphanumeric()).find(|word| !word.is_empty()).unwrap_or(UNNAMED_SOURCE);
         let mirrors = self.mounts().into_iter().map(|mount| mount.0.name().to_owned()).filter(|name| !name.is_empty());
-        mirrors.map(|name| (format!("{name}/"), name)).chain([(String::new(), word.to_owned())]).collect()
+        let own = mirrors.map(|name| (format!("{name}/"), name)).chain([(String::new(), word.to_owned())]);
+        own.chain(self.inner().filter(|inner| inner.kind() == self.kind()).into_iter().flat_map(Provider::sources))
+            .collect()
     }
 
     // Former names
 
     /// The former name of [`Provider::miss_policy`], whose default calls it.
     fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
-        let _ = (key, request, body);
-        MissPolicy::Wait
+        self.inner().map_or(MissPolicy::Wait, |inner| inner.miss_policy(key, request, body))
     }
 
     /// The former name of [`Provider::head_from_origin`], whose default calls it.
@@ -528,18 +535,21 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// As [`Provider::authorize`].
     async fn admits(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
-        let _ = (key, credential);
-        Err(UpdateError::Failed("this provider cannot delegate authorization to its origin".to_owned()))
+        let unable = || UpdateError::Failed("this provider cannot delegate authorization to its origin".to_owned());
+        self.inner().ok_or_else(unable)?.authorize(key, credential).await
     }
 
     /// The former name of [`Provider::acl_key`], whose default calls it.
     fn read_as(&self, key: &Key) -> Key {
-        self.parent_of(key).unwrap_or_else(|| key.clone())
+        let parent = self.parent_of(key);
+        // Where a wrapper's `parent_of` differs, it wins.
+        let inner = self.inner().filter(|inner| inner.parent_of(key) == parent);
+        inner.map(|inner| inner.acl_key(key)).or(parent).unwrap_or_else(|| key.clone())
     }
 
     /// The former name of [`Provider::metrics`], whose default calls it.
     fn measures(&self) -> Vec<Metric> {
-        Vec::new()
+        self.inner().map(Provider::metrics).unwrap_or_default()
     }
 }
 

@@ -49,6 +49,10 @@ pub(crate) trait Frontend: Send + Sync {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequiresLogin;
 
+/// A request extension that charges the client before the origin is asked for a missing part. The error is the time to wait.
+#[derive(Clone)]
+pub(crate) struct FetchQuota(pub(crate) Arc<dyn Fn() -> Result<(), Duration> + Send + Sync>);
+
 /// The requests that this node has received for a mirror.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MountCounts {

@@ -73,6 +73,8 @@ struct Counted {
     expected: AtomicU64,
     /// Reports of work that transferred no bytes.
     signs: AtomicU64,
+    /// Whether the update has reached a built-in provider that relies on validation.
+    validates: OnceLock<()>,
 }
 
 impl Progress {
@@ -116,6 +118,16 @@ impl UpdateContext {
             may_split: false,
             wanted_parts: Vec::new(),
         }
+    }
+
+    /// Lets the provider suite find a wrapper that hides the caller's validation.
+    #[cfg(any(feature = "files", feature = "git"))]
+    pub(crate) fn note_validates(&self) {
+        let _ = self.progress.0.validates.set(());
+    }
+
+    pub(crate) fn validates(&self) -> bool {
+        self.progress.0.validates.get().is_some()
     }
 
     /// Returns why the update runs.

@@ -91,7 +91,12 @@ impl ByPrefix {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "a default would ignore the parts")]
 impl Provider for ByPrefix {
+    fn inner(&self) -> Option<&dyn Provider> {
+        None
+    }
+
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
         let provider = self.part_at(path).map_or(&self.others, |(_, provider)| provider);
         self.checked(path, provider.key_of(path)?)
@@ -167,6 +172,10 @@ impl Provider for ByPrefix {
         if self.parts.iter().any(is_in_a_part) { Ok(()) } else { allowed }
     }
 
+    fn acl_key(&self, key: &Key) -> Key {
+        self.of(key).acl_key(key)
+    }
+
     fn read_as(&self, key: &Key) -> Key {
         self.of(key).acl_key(key)
     }
@@ -237,6 +246,10 @@ impl Provider for ByPrefix {
         });
     }
 
+    fn is_cacheable(&self, request: &Parts) -> bool {
+        self.at(&request.uri).is_cacheable(request)
+    }
+
     fn is_shared(&self, request: &Parts) -> bool {
         self.at(&request.uri).is_cacheable(request)
     }
@@ -249,8 +262,16 @@ impl Provider for ByPrefix {
         self.of(key).serve(key, request).await
     }
 
+    async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+        self.of(key).head_from_origin(key, request).await
+    }
+
     async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
         self.of(key).head_from_origin(key, request).await
+    }
+
+    fn miss_policy(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
+        self.of(key).miss_policy(key, request, body)
     }
 
     fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
@@ -269,6 +290,15 @@ impl Provider for ByPrefix {
         self.of(key).serve_part(key, request).await
     }
 
+    fn begin_response(
+        &self,
+        key: &Key,
+        request: &Request<Bytes>,
+        awaited: PendingResponse,
+    ) -> Result<Response<Body>, PendingResponse> {
+        self.of(key).begin_response(key, request, awaited)
+    }
+
     fn begin(
         &self,
         key: &Key,
@@ -280,6 +310,10 @@ impl Provider for ByPrefix {
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         self.of(key).is_at_origin(key).await
+    }
+
+    async fn authorize(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
+        self.of(key).authorize(key, credential).await
     }
 
     async fn admits(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
@@ -310,6 +344,10 @@ impl Provider for ByPrefix {
 
     async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
         self.of(key).describe(key).await
+    }
+
+    fn metrics(&self) -> Vec<Metric> {
+        self.all().flat_map(|provider| provider.metrics()).collect()
     }
 
     fn measures(&self) -> Vec<Metric> {

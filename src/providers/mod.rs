@@ -79,7 +79,7 @@ fn exists_at_origin<T>(result: Result<T, UpdateError>) -> Result<Option<bool>, U
     match result {
         Ok(_) => Ok(Some(true)),
         Err(UpdateError::NotFound) => Ok(Some(false)),
-        Err(UpdateError::Forbidden(_)) => Ok(None),
+        Err(UpdateError::Forbidden(_) | UpdateError::NoStore) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -20,7 +20,7 @@ use http::{HeaderMap, StatusCode, header};
 use url::{Position, Url};
 
 use super::credentials::scrub;
-use crate::{provider::UpdateError, route_error::ORIGIN_LOOP};
+use crate::provider::UpdateError;
 
 /// The backoff after a rate limit that names no time.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(60);
@@ -38,6 +38,8 @@ pub(crate) enum OriginError {
     RateLimited { reason: String, after: Duration },
     #[error("{0}")]
     Unavailable(String),
+    #[error("{0}")]
+    Loop(String),
 }
 
 impl OriginError {
@@ -73,7 +75,7 @@ impl OriginError {
             (Some(after), _) => Self::RateLimited { reason, after },
             (None, 404 | 410) => Self::NotFound,
             (None, 401 | 403 | 451) => Self::Denied(reason),
-            (None, 508) => Self::Unavailable(format!("{reason}: {ORIGIN_LOOP}")),
+            (None, 508) => Self::Loop(reason),
             (None, _) => Self::Unavailable(reason),
         }
     }
@@ -82,6 +84,7 @@ impl OriginError {
 impl From<OriginError> for UpdateError {
     fn from(error: OriginError) -> Self {
         match error {
+            OriginError::Loop(reason) => Self::Loop(reason),
             OriginError::NotFound => Self::NotFound,
             OriginError::Denied(reason) => Self::Denied(reason),
             OriginError::RateLimited { reason, after } => Self::Later { reason, after },

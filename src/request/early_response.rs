@@ -22,12 +22,14 @@ use super::{
     prebuffer::prebuffer,
     resume::Resumable,
     route::{Router, Waiting, refetch},
-    served_by::{Found, ServedBy},
 };
 use crate::{
     key::{Key, NodeName},
     net::wire::{Purpose, calls::Progress},
-    provider::{self, Body, MissPolicy, PendingResponse},
+    provider::{
+        self, Body, MissPolicy, PendingResponse,
+        served_by::{Found, ServedBy},
+    },
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
 };

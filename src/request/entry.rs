@@ -10,13 +10,16 @@ use super::{
     blocks::{assemble, needs_assembly},
     early_response::send,
     route::Router,
-    served_by::{Found, ServedBy},
     zone_reads,
 };
 use crate::{
     core::registry::HolderState,
     key::Key,
-    provider::{AT_LEAST, AtLeast, Body, VALIDATION, version_in},
+    provider::{
+        AT_LEAST, AtLeast, Body, VALIDATION,
+        served_by::{Found, ServedBy},
+        version_in,
+    },
     route_error::RouteError,
     runtime::{CacheKey, CacheValidator, Shared},
     util::trace,

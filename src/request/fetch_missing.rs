@@ -95,11 +95,11 @@ pub(crate) async fn renew(
                 }
                 AttemptError::FetchFailed("it cannot update its copy".to_owned())
             }
-            Ok(ensured) => match refreshed(ensured) {
+            Ok(ensured) => match ensured.into_attempt(node.clone()) {
                 None => return Ok(Renewed::At(node)),
                 // The holder has already failed over if that could help.
-                Some(error) => {
-                    attempts.push(Attempt { node, error });
+                Some(attempt) => {
+                    attempts.push(attempt);
                     break;
                 }
             },
@@ -108,26 +108,13 @@ pub(crate) async fn renew(
             Err(CallError::Refused(refusal)) => refusal.into(),
             Err(error) => AttemptError::Unreachable(error.to_string()),
         };
-        attempts.push(Attempt { node, error });
+        attempts.push(Attempt::new(node, error));
     }
     if attempts.is_empty() {
         return Ok(Renewed::NotHeld);
     }
     let retry_after = retry_after(&attempts);
     Err(RouteError::Failed { key: key.clone(), attempts, retry_after })
-}
-
-/// Returns the error of a refresh, if it failed.
-pub(crate) fn refreshed(outcome: Ensured) -> Option<AttemptError> {
-    match outcome {
-        Ensured::Ready(_) => None,
-        Ensured::NotFound => Some(AttemptError::Deleted),
-        Ensured::Forbidden(reason) | Ensured::Failed { reason, .. } => Some(AttemptError::FetchFailed(reason)),
-        Ensured::Later { reason, retry_after_ms, .. } => {
-            Some(AttemptError::Later { reason, after: Duration::from_millis(retry_after_ms.into()) })
-        }
-        Ensured::Pending => Some(AttemptError::FetchFailed("timed out; the fetch continues".to_owned())),
-    }
 }
 
 /// Makes sure that the local copy has `wanted`. Returns [`Ensured::NotFound`] if the origin does not serve it.

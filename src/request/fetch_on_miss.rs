@@ -32,7 +32,8 @@ use crate::{
         },
     },
     provider::UpdateReason,
-    runtime::{Shared, disk::DISK_FULL},
+    route_error::FailureKind,
+    runtime::Shared,
 };
 
 /// The hops of an `Ensure` call: to the leader, and from there to the node that *it* considers the leader.
@@ -107,7 +108,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         if !ready.is_empty() {
             return Ok(Found::Held(ready));
         }
-        let asked_at = Instant::now();
+        let (asked_at, mut declined) = (Instant::now(), None);
         let answer = match whom_to_ask(shared, key) {
             None => no_taker(shared).filter(|_| started.elapsed() >= ROOM_TIMEOUT),
             Some(name) if name == shared.context.name => {
@@ -115,10 +116,13 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                     None => continue,
                     // This node is full or draining. Another one leads as soon as gossip has spread that.
                     // If it has made space meanwhile, it fetches the key after the backoff.
-                    Some(Ensured::Failed { reason, .. })
-                        if reason == DISK_FULL || !shared.disk.accepts() || shared.lookup.view.load().is_draining() =>
+                    Some(Ensured::Failed { reason, kind, .. })
+                        if kind == FailureKind::NodeFull
+                            || !shared.disk.accepts()
+                            || shared.lookup.view.load().is_draining() =>
                     {
                         debug!(%key, %reason, "this node declined the fetch");
+                        declined = Some(Ensured::Later { node: name, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind });
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());
                         None
                     }
@@ -154,7 +158,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
             }
         }
         if Instant::now() + RETRY >= deadline.min(seen_to + shared.context.config.request_patience) {
-            let untaken = if whom_to_ask(shared, key).is_none() { no_taker(shared) } else { None };
+            let untaken = if whom_to_ask(shared, key).is_none() { no_taker(shared) } else { declined };
             return fetched(untaken.unwrap_or(Ensured::Pending));
         }
         tokio::time::sleep(RETRY).await;
@@ -205,7 +209,7 @@ fn no_taker(shared: &Shared) -> Option<Ensured> {
         return None;
     };
     let (node, reason) = (shared.context.name.clone(), why.to_owned());
-    Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS })
+    Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind: FailureKind::NoRoom })
 }
 
 /// Returns whether all live members on the ring are full.
@@ -241,7 +245,8 @@ async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut
     Some(match ensured {
         Ok(Ok(ensured)) => ensured,
         Ok(Err(gone)) => {
-            Ensured::Failed { node: shared.context.name.clone(), reason: gone.to_string(), retry_after_ms: 1_000 }
+            let node = shared.context.name.clone();
+            Ensured::Failed { node, reason: gone.to_string(), retry_after_ms: 1_000, kind: FailureKind::Other }
         }
         Err(_) => Ensured::Pending,
     })

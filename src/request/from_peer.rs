@@ -10,13 +10,11 @@ use http::{Method, Request, Response};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{
-    correct_claim::correct_claim, local::serve_local, loop_check, policy::RequestPolicy, replay::Replay, route::Router,
-};
+use super::{correct_claim::correct_claim, local::serve_local, policy::RequestPolicy, replay::Replay, route::Router};
 use crate::{
     core::scrub::Why,
     key::Key,
-    net::wire::{Purpose, Rejection},
+    net::wire::{Purpose, Rejection, compat::answer_loop_check},
     provider::{self, Body, VALIDATION},
     runtime::Shared,
 };
@@ -31,7 +29,7 @@ pub(crate) async fn serve_peer(
     purpose: &Purpose,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
-    if let Some(response) = loop_check::respond(shared, key, request.headers()) {
+    if let Some(response) = answer_loop_check(request.headers(), |chain| shared.routing.tiers.admit(key, chain)) {
         return Ok(response);
     }
     let limit = shared.context.config.request_patience;

@@ -6,22 +6,21 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use http::{HeaderMap, HeaderName, Request, Response, StatusCode, request::Parts};
+use http::{StatusCode, request::Parts};
 use tokio::time::timeout;
 
 use crate::{
+    core::membership::Capability,
     key::{Key, NodeName},
-    net::wire::Purpose,
-    provider::{
-        Body, empty,
-        tier::{Chain, LowerTier},
+    net::{
+        CallError,
+        wire::{Purpose, calls::LoopCheck, compat},
     },
+    provider::tier::{Chain, LowerTier},
     route_error::RouteError,
     runtime::Shared,
 };
 
-/// Marks a peer's request as a loop check, and has the chain.
-const LOOP_CHECK: HeaderName = HeaderName::from_static("x-datad-loop-check");
 /// A slower node is skipped, because loops are rarer than failed nodes.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,22 +43,18 @@ async fn check_at(shared: &Shared, key: &Key, chain: &Chain, node: NodeName) -> 
     let is_loop = if node == shared.context.name {
         !shared.routing.tiers.admit(key, chain)
     } else {
-        let is_supported = shared.lookup.view.load().is_upgraded();
-        is_supported && timeout(TIMEOUT, ask(shared, key, chain, &node)).await == Ok(Some(StatusCode::LOOP_DETECTED))
+        timeout(TIMEOUT, ask(shared, key, chain, &node)).await == Ok(Some(true))
     };
     if is_loop { Err(RouteError::origin_loop(key.clone(), node)) } else { Ok(()) }
 }
 
-async fn ask(shared: &Shared, key: &Key, chain: &Chain, node: &NodeName) -> Option<StatusCode> {
-    let request = Request::head("/").header(LOOP_CHECK, chain.to_value()).body(empty()).ok()?;
+async fn ask(shared: &Shared, key: &Key, chain: &Chain, node: &NodeName) -> Option<bool> {
     let peer = shared.peers.peer(node).await.ok()?;
-    Some(peer.exchange(key, Purpose::Serve, request).await.ok()?.status())
-}
-
-/// Responds to a peer's request if it is a loop check.
-pub(super) fn respond(shared: &Shared, key: &Key, request: &HeaderMap) -> Option<Response<Body>> {
-    let is_admitted = shared.routing.tiers.admit(key, &Chain::parse(request, &LOOP_CHECK)?);
-    let mut response = Response::new(empty());
-    *response.status_mut() = if is_admitted { StatusCode::NO_CONTENT } else { StatusCode::LOOP_DETECTED };
-    Some(response)
+    match peer.call(LoopCheck { key: key.clone(), chain: chain.clone() }, TIMEOUT).await {
+        Err(CallError::Unknown) if shared.lookup.view.load().supports(node, Capability::LOOP_CHECKS) => {
+            let response = peer.exchange(key, Purpose::Serve, compat::loop_check(chain)).await.ok()?;
+            Some(response.status() == StatusCode::LOOP_DETECTED)
+        }
+        is_loop => is_loop.ok(),
+    }
 }

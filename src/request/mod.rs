@@ -51,22 +51,17 @@ mod resume;
 mod revalidate;
 mod route;
 mod served_body;
-mod served_by;
 mod stall_probe;
 #[cfg(test)]
 mod tests;
 mod validator;
 pub(crate) mod zone_reads;
 
-#[cfg(feature = "gateway")]
-pub(crate) use self::served_by::NotStored;
 pub(crate) use self::{
     early_response::progress_at_peer,
     entry::route,
     from_peer::serve_peer,
     message::{Undelivered, deliver, deliver_to},
-    policy::FetchQuota,
     relay::pass_on,
-    served_by::{Found, ServedBy},
     validator::validate_here,
 };

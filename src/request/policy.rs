@@ -1,6 +1,6 @@
 //! How a request is routed, decided once when it enters the node.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use http::{HeaderMap, header, request::Parts};
 
@@ -29,10 +29,6 @@ pub(super) enum Target {
     /// A message handler of the application. Its latency says nothing about the node.
     Handler,
 }
-
-/// A request extension that charges the client before the origin is asked for a missing part. The error is the time to wait.
-#[derive(Clone)]
-pub(crate) struct FetchQuota(pub(crate) Arc<dyn Fn() -> Result<(), Duration> + Send + Sync>);
 
 impl RequestPolicy {
     /// Derives the rules that do not depend on the body. An observer has no provider.

@@ -21,12 +21,10 @@ use tokio::time::{Instant, timeout};
 use super::cache_key::CacheKey;
 use crate::{
     limits::Limits,
-    provider::{self, Body},
+    provider::{self, Body, header_names::USES},
     util::{body::BufferedBody, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
-/// The number of clients that a request stands for, so that the holder can detect hot keys.
-const USES: HeaderName = HeaderName::from_static("x-datad-uses");
 /// Identical requests in flight.
 const CONCURRENCY: usize = 2;
 /// The largest shared response, as a multiple of [`Limits::hold_back_bytes`].

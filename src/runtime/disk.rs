@@ -24,9 +24,6 @@ use crate::{
     util::expiry_map::ExpiryMap,
 };
 
-/// The reason why a full node declines a fetch.
-pub(crate) const DISK_FULL: &str = "this node's disk is full";
-
 /// The state of the local data.
 pub(crate) struct DiskState {
     context: Arc<Context>,

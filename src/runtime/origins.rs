@@ -79,7 +79,9 @@ impl Origins {
         let (now, origin) = (self.context.uptime(), self.name_of(key));
         self.backoff().record_response(now, &origin, key, error);
         match error {
-            Some(UpdateError::Unavailable(reason)) => self.health().record_failure(now, &origin, key, reason),
+            Some(error @ (UpdateError::Unavailable(_) | UpdateError::Loop(_))) => {
+                self.health().record_failure(now, &origin, key, &error.to_string());
+            }
             Some(UpdateError::NoRoom(_) | UpdateError::Failed(_) | UpdateError::Forbidden(_)) => {}
             _ => self.health().record_response(&origin),
         }

@@ -101,6 +101,7 @@ impl PeerService for PeerServer {
                 calls::ValidateInstead::respond(validate_here(shared, &key, Duration::from_millis(max_age_ms)).await)
             }
             Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
+            Call::LoopCheck(call) => Reply::IsLoop(!shared.routing.tiers.admit(&call.key, &call.chain)),
             Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),
             Call::Pull(calls::Pull { node, position }) => {
                 let delta = shared.ports.ledgers.delta_since(Some(node), position).await;

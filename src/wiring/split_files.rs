@@ -6,6 +6,7 @@ use http::{Request, Response};
 use tracing::debug;
 
 use crate::{
+    core::membership::Capability,
     key::{Key, NodeName},
     net::wire::{Purpose, Rejection},
     provider::Body,
@@ -25,8 +26,8 @@ pub(super) async fn adapt_to_peer<F: Future<Output = Result<Response<Body>, Reje
     request: Request<Body>,
     serve: impl FnOnce(Request<Body>) -> F,
 ) -> Result<Response<Body>, Rejection> {
-    let is_upgraded = shared.lookup.view.load().member(peer).is_some_and(|member| member.is_upgraded);
-    let provider = shared.context.provider.as_ref().filter(|_| !is_upgraded);
+    let knows_blocks = shared.lookup.view.load().supports(peer, Capability::BLOCKS);
+    let provider = shared.context.provider.as_ref().filter(|_| !knows_blocks);
     let Some(source) = provider.and_then(|provider| provider.block_source(key)) else { return serve(request).await };
     if matches!(purpose, Purpose::Export) && source.block_map(key).await.is_some() {
         return Err(Rejection::Failed(format!("{key} is stored in blocks; upgrade {peer} to copy it")));

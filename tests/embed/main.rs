@@ -31,3 +31,4 @@ mod provider_suite;
 mod service;
 mod sqlite;
 mod watching;
+mod wrappers;

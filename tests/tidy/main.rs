@@ -29,6 +29,7 @@ const LIBRARY: [&str; 28] = [
     "testing",
     "config",
     "util",
+    "providers",
     "core",
     "net",
     "runtime",
@@ -43,7 +44,6 @@ const LIBRARY: [&str; 28] = [
     "node",
     "api",
     "gateway",
-    "providers",
     "malformed",
     "lib",
 ];

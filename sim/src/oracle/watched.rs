@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
-    key::{Key, KeyError},
+    key::Key,
     provider::{
-        Body, Capacity, DataVersion, Description, Freshness, MissPolicy, PendingResponse, Provider, ProviderError,
-        ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
+        Body, Capacity, Freshness, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext,
+        UpdateError, Validation,
     },
 };
 use futures::stream::BoxStream;
@@ -48,48 +48,8 @@ impl Watched {
 
 #[async_trait]
 impl Provider for Watched {
-    fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        self.inner.key_of(path)
-    }
-
-    fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
-        self.inner.key_of_repository(urls, path)
-    }
-
-    fn parent_of(&self, key: &Key) -> Option<Key> {
-        self.inner.parent_of(key)
-    }
-
-    fn kind(&self) -> Option<String> {
-        self.inner.kind()
-    }
-
-    fn may_fetch(&self, key: &Key) -> Result<(), String> {
-        self.inner.may_fetch(key)
-    }
-
-    fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
-        self.inner.may_fetch_some(pattern)
-    }
-
-    fn key_of_request(&self, uri: &http::Uri) -> Result<Key, KeyError> {
-        self.inner.key_of_request(uri)
-    }
-
-    fn origin_of(&self, key: &Key) -> String {
-        self.inner.origin_of(key)
-    }
-
-    fn acl_key(&self, key: &Key) -> Key {
-        self.inner.acl_key(key)
-    }
-
-    fn has_affinity(&self, request: &Parts) -> bool {
-        self.inner.has_affinity(request)
-    }
-
-    fn refuse(&self, key: &Key, request: &Parts) -> Option<Response<Body>> {
-        self.inner.refuse(key, request)
+    fn inner(&self) -> Option<&dyn Provider> {
+        Some(&*self.inner)
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
@@ -112,14 +72,6 @@ impl Provider for Watched {
             self.trap.pass(Moment::Updated).await;
         }
         outcome
-    }
-
-    async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
-        self.inner.version(key).await
-    }
-
-    async fn has_part(&self, key: &Key, part: &str) -> Result<bool, ProviderError> {
-        self.inner.has_part(key, part).await
     }
 
     async fn verify(&self, key: &Key, reading: &ScrubThrottle) -> Result<(), ServeError> {
@@ -157,10 +109,6 @@ impl Provider for Watched {
         capacity
     }
 
-    async fn probe_storage(&self) -> std::io::Result<()> {
-        self.inner.probe_storage().await
-    }
-
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         self.reach_origin()?;
         let said = self.inner.is_at_origin(key).await;
@@ -173,10 +121,6 @@ impl Provider for Watched {
     async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
         self.reach_origin()?;
         self.inner.head_from_origin(key, request).await
-    }
-
-    fn miss_policy(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
-        self.inner.miss_policy(key, request, body)
     }
 
     fn freshness(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
@@ -213,23 +157,7 @@ impl Provider for Watched {
         self.inner.export(key, request).await
     }
 
-    async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
-        self.inner.describe(key).await
-    }
-
-    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
-        self.inner.upgrade_storage().await
-    }
-
-    fn follow_ownership(&self, watch: WatchOwnership<'_>) {
-        self.inner.follow_ownership(watch);
-    }
-
     fn is_cacheable(&self, request: &Parts) -> bool {
         self.inner.is_cacheable(request)
-    }
-
-    fn is_idempotent(&self, request: &Parts) -> bool {
-        self.inner.is_idempotent(request)
     }
 }

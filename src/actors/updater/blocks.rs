@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::Parts;
 use crate::{
-    core::{registry::HolderState, router::StaleReason},
+    core::{membership::Capability, registry::HolderState, router::StaleReason},
     key::Key,
     provider::{AskedAt, Provider, UpdateContext, UpdateError},
     runtime::{blocks::FileChange, origins::tiers::Tiers},
@@ -24,7 +24,7 @@ pub(super) fn update(
         let Some(source) = provider.block_source(&key) else { return update(context).await };
         // Only the node that asks the origin reports a replacement.
         let old = if is_refresh { source.block_map(&key).await } else { None };
-        let may_split = lookup.view.load().is_upgraded();
+        let may_split = lookup.view.load().all_support(Capability::BLOCKS);
         update(context.with_splitting(may_split)).await?;
         let is_pinned = lookup.policy.pinned(&key).is_some();
         let new = if is_pinned || old.is_some() { source.block_map(&key).await } else { None };

@@ -10,7 +10,7 @@ use crate::{
     key::Key,
     operations::disk_watch::measure,
     provider::{Progress, UpdateError, UpdateReason},
-    runtime::disk::{DISK_FULL, DiskState},
+    runtime::disk::DiskState,
 };
 
 /// How often an update is retried after an eviction. Its size may be unknown, and others may take the space.
@@ -31,8 +31,11 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
     if let Some(reason) = parts.disk.degraded() {
         return UpdateError::Failed(format!("this node is degraded: {reason}"));
     }
-    let why = if parts.disk.accepts() { "this node accepts no new keys" } else { DISK_FULL };
-    UpdateError::NoRoom(why.into())
+    if parts.disk.accepts() {
+        UpdateError::NoRoom("this node accepts no new keys".into())
+    } else {
+        UpdateError::NodeFull
+    }
 }
 
 /// Runs `attempt`. If it lacks space, evicts other keys and retries.

@@ -16,6 +16,7 @@ use crate::{
     net::wire::calls::FetchKind,
     provider::{UpdateError, UpdateReason},
     request::failover::Failover,
+    route_error::FailureKind,
     runtime::origins::denial,
 };
 
@@ -99,12 +100,14 @@ fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitt
     let mut backoff = parts.routing.origins.backoff();
     // Peers do not speak for the origin.
     let from_origin = work.may_ask_origin();
+    let kind = error.kind();
     let (reply, ttl, delay) = match error {
         UpdateError::NotFound if from_origin => {
             let ttl = if matches!(work, Work::Ensure { .. }) { ttl } else { Duration::ZERO };
             (Ensured::NotFound, ttl, REFUSED_BACKOFF)
         }
-        UpdateError::Forbidden(reason) => (Ensured::Forbidden(reason), ttl, REFUSED_BACKOFF),
+        UpdateError::Forbidden(reason) => (Ensured::Forbidden(reason, kind), ttl, REFUSED_BACKOFF),
+        UpdateError::NoStore => (Ensured::Forbidden(error.to_string(), kind), ttl, REFUSED_BACKOFF),
         // The job has recorded the rate limit itself.
         UpdateError::Later { reason, after } if from_origin => {
             (later(parts, &reason, clamp_retry_after(after)), Duration::ZERO, Duration::ZERO)
@@ -114,8 +117,14 @@ fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitt
                 UpdateError::Denied(reason) if from_origin => denial(&reason),
                 other => other.to_string(),
             };
-            let delay = backoff.record_failure(now, key, work.source(), failed(parts, &reason, Duration::ZERO), jitter);
-            return (failed(parts, &reason, delay), delay);
+            let delay = backoff.record_failure(
+                now,
+                key,
+                work.source(),
+                failed_by(kind, parts, &reason, Duration::ZERO),
+                jitter,
+            );
+            return (failed_by(kind, parts, &reason, delay), delay);
         }
     };
     backoff.record_refusal(now, key, reply.clone(), ttl);
@@ -136,11 +145,17 @@ pub(super) fn publish_problems(parts: &Parts) {
 }
 
 pub(super) fn failed(parts: &Parts, reason: &str, retry_after: Duration) -> Ensured {
-    Ensured::Failed { node: parts.context.name.clone(), reason: reason.to_owned(), retry_after_ms: millis(retry_after) }
+    failed_by(FailureKind::Other, parts, reason, retry_after)
+}
+
+fn failed_by(kind: FailureKind, parts: &Parts, reason: &str, retry_after: Duration) -> Ensured {
+    let node = parts.context.name.clone();
+    Ensured::Failed { node, reason: reason.to_owned(), retry_after_ms: millis(retry_after), kind }
 }
 
 pub(super) fn later(parts: &Parts, reason: &str, retry_after: Duration) -> Ensured {
-    Ensured::Later { node: parts.context.name.clone(), reason: reason.to_owned(), retry_after_ms: millis(retry_after) }
+    let node = parts.context.name.clone();
+    Ensured::Later { node, reason: reason.to_owned(), retry_after_ms: millis(retry_after), kind: FailureKind::Other }
 }
 
 fn millis(duration: Duration) -> u32 {

@@ -10,6 +10,7 @@
 //! and `serves` detect members with clock skew, different settings or a different kind of data. `load` and
 //! `origin_problem` are reports for operators.
 
+mod capabilities;
 pub(crate) mod clocks;
 mod gone;
 mod load;
@@ -24,16 +25,8 @@ mod serves;
 mod settings;
 mod view;
 
-pub use self::{
-    clocks::ClockDifference,
-    load::Load,
-    origin_problem::{OriginProblem, OriginProblemKind},
-    removals::RemoveError,
-    seeds::SeedStatus,
-    settings::SettingDifference,
-    view::{Member, MemberState, View},
-};
 pub(crate) use self::{
+    capabilities::Capability,
     clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
     mass_failure::MassFailure,
@@ -44,4 +37,13 @@ pub(crate) use self::{
     seeds::{Joining, Unanswered},
     serves::Serves,
     settings::SharedSettings,
+};
+pub use self::{
+    clocks::ClockDifference,
+    load::Load,
+    origin_problem::{OriginProblem, OriginProblemKind},
+    removals::RemoveError,
+    seeds::SeedStatus,
+    settings::SettingDifference,
+    view::{Member, MemberState, View},
 };

@@ -9,6 +9,7 @@ use humantime::format_duration;
 use serde::Serialize;
 use siphasher::sip::SipHasher13;
 
+use super::capabilities::{Capabilities, Capability};
 use crate::{
     config::{NodeConfig, RefreshPolicy},
     key::NodeName,
@@ -18,7 +19,9 @@ use crate::{
 const VALUE_BYTES_MAX: usize = 100;
 /// The setting that does not decide about owners.
 const REFRESH: &str = "refresh";
-/// Announced by releases that understand files in blocks. Earlier ones ignore it as an unknown setting.
+/// The capabilities travel with the settings, but may differ between members.
+const CAPABILITIES: &str = "capabilities";
+/// What release 0.3.0 announces and reads in their place.
 const BLOCKS: &str = "blocks";
 
 /// A cluster-wide setting that has a different value on another member.
@@ -54,13 +57,14 @@ impl SharedSettings {
             ("prefix_replicas", table(&config.prefix_replicas, usize::to_string)),
             (REFRESH, table(refreshes, refresh)),
             (BLOCKS, "1".to_owned()),
+            (CAPABILITIES, Capabilities::of(Capability::OWN).0),
         ];
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
-    /// Returns whether the member understands the current storage formats.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.0.contains_key(BLOCKS)
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        let announced = self.0.get(CAPABILITIES).cloned().map(Capabilities);
+        announced.unwrap_or_else(|| Capabilities::of(if self.0.contains_key(BLOCKS) { Capability::V0_3 } else { &[] }))
     }
 
     /// Returns the form that gossip carries: lines `NAME=VALUE`.
@@ -77,7 +81,7 @@ impl SharedSettings {
     /// ignored.
     pub(crate) fn differences(&self, node: &NodeName, theirs: &Self) -> Vec<SettingDifference> {
         let difference = |(setting, here): (&String, &String)| {
-            let there = theirs.0.get(setting).filter(|there| *there != here)?;
+            let there = theirs.0.get(setting).filter(|there| *there != here && setting != CAPABILITIES)?;
             let (setting, here, there) = (setting.clone(), here.clone(), there.clone());
             Some(SettingDifference { node: node.clone(), setting, here, there })
         };
@@ -133,6 +137,17 @@ mod tests {
         assert_eq!(found, [("prefix_replicas", "none", r#""a=\n\"b": 1"#), ("replicas", "2", "3")]);
         assert_eq!(ours.differences(&node, &ours), []);
         assert_eq!(ours.differences(&node, &SharedSettings::default()), [], "an earlier version");
+    }
+
+    #[test]
+    fn capabilities_of_all_releases_are_read_and_may_differ() {
+        let ours = SharedSettings::of(&NodeConfig::default(), &BTreeMap::new());
+        assert!(ours.capabilities().has(Capability::RECORDS) && ours.to_text().contains("blocks=1"));
+        for (text, has) in [("replicas=2", false), ("blocks=1", true), ("blocks=1\ncapabilities=new,blocks", false)] {
+            let theirs = SharedSettings::parse(text);
+            assert_eq!(theirs.capabilities().has(Capability::RECORDS), has);
+            assert_eq!(ours.differences(&NodeName::new("n2").unwrap(), &theirs), []);
+        }
     }
 
     #[test]

@@ -10,7 +10,11 @@ use std::{
 
 use serde::Serialize;
 
-use super::{mass_failure::MassFailure, serves::Serves};
+use super::{
+    capabilities::{Capabilities, Capability},
+    mass_failure::MassFailure,
+    serves::Serves,
+};
 use crate::{
     core::placement::Ring,
     key::{Key, NodeName, Zone},
@@ -52,9 +56,9 @@ pub struct Member {
     /// Whether it serves another kind of data than the reporting node: neither keeps keys of the
     /// other.
     pub serves_other: bool,
-    /// Whether it stores keys and understands the current storage formats.
+    /// What its release can do. An observer announces nothing.
     #[serde(skip)]
-    pub(crate) is_upgraded: bool,
+    pub(crate) capabilities: Capabilities,
     /// Its software version, if it announces one.
     pub version: Option<String>,
 }
@@ -220,11 +224,18 @@ impl View {
         self.members().filter(|member| member.state.is_alive())
     }
 
-    /// Returns whether all storage members that are alive or expected back understand the current storage formats.
-    pub(crate) fn is_upgraded(&self) -> bool {
+    /// Returns whether `node` is a member with `capability`.
+    pub(crate) fn supports(&self, node: &NodeName, capability: Capability<'_>) -> bool {
+        self.member(node).is_some_and(|member| member.capabilities.has(capability))
+    }
+
+    /// Returns whether all storage members that are alive or expected back have `capability`.
+    pub(crate) fn all_support(&self, capability: Capability<'_>) -> bool {
         let is_present = |member: &Member| member.state.is_alive() || self.ring.nodes().contains(&member.name);
         !self.members.is_empty()
-            && self.members().all(|member| member.is_upgraded || member.observer || !is_present(member))
+            && self
+                .members()
+                .all(|member| member.capabilities.has(capability) || member.observer || !is_present(member))
     }
 
     /// Returns whether that node is alive.
@@ -349,7 +360,7 @@ mod tests {
             observer: false,
             serves: Default::default(),
             serves_other: false,
-            is_upgraded: true,
+            capabilities: Capabilities::of(Capability::OWN),
             degraded: None,
             version: None,
         };

@@ -134,7 +134,7 @@ mod tests {
             observer: false,
             serves: Default::default(),
             serves_other: false,
-            is_upgraded: true,
+            capabilities: Default::default(),
             degraded: None,
             version: None,
         };

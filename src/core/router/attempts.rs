@@ -240,7 +240,7 @@ impl Attempts {
     fn record(&mut self, node: NodeName, error: AttemptError) {
         match self.failed.iter_mut().find(|attempt| attempt.node == node) {
             Some(attempt) => attempt.error = error,
-            None => self.failed.push(Attempt { node, error }),
+            None => self.failed.push(Attempt::new(node, error)),
         }
     }
 
@@ -280,7 +280,7 @@ impl Attempts {
         if timed_out {
             for node in std::mem::take(&mut self.tried) {
                 if !self.failed.iter().any(|attempt| attempt.node == node) {
-                    self.failed.push(Attempt { node, error: AttemptError::Timeout });
+                    self.failed.push(Attempt::new(node, AttemptError::Timeout));
                 }
             }
         }

@@ -244,7 +244,7 @@ impl OriginBackoff {
     /// Returns whether a HEAD request for `key` may go to the origin.
     pub(crate) fn may_head(&self, now: Duration, origin: &str, key: &Key) -> bool {
         let cached = self.cached_reply(now, key, Source::Origin, UpdateReason::Request);
-        !matches!(cached, Some(Ensured::NotFound | Ensured::Forbidden(_)))
+        !matches!(cached, Some(Ensured::NotFound | Ensured::Forbidden(..)))
             && self.suspended_until(now, key, Query::Head).is_none()
             && self.rate_limit(now, origin, key).is_none()
     }

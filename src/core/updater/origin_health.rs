@@ -44,11 +44,10 @@ impl NodeFault {
     /// Classifies an error. Returns `None` for a verdict of the origin or the operator.
     pub(crate) fn of(error: &UpdateError) -> Option<Self> {
         match error {
-            UpdateError::Unavailable(_) => Some(Self::Route),
-            UpdateError::NoRoom(_) | UpdateError::Failed(_) => Some(Self::Local),
-            UpdateError::NotFound | UpdateError::Forbidden(_) | UpdateError::Denied(_) | UpdateError::Later { .. } => {
-                None
-            }
+            UpdateError::Unavailable(_) | UpdateError::Loop(_) => Some(Self::Route),
+            UpdateError::NoRoom(_) | UpdateError::NodeFull | UpdateError::Failed(_) => Some(Self::Local),
+            UpdateError::NotFound | UpdateError::NoStore | UpdateError::Later { .. } => None,
+            UpdateError::Forbidden(_) | UpdateError::Denied(_) => None,
         }
     }
 }

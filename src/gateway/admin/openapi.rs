@@ -12,8 +12,9 @@ use super::{
     queries::{KeysParams, LocateParams, MirrorsParams, StatusParams},
 };
 use crate::{
-    api::{self, repository},
+    api,
     key::{Key, NodeName},
+    provider::repository,
 };
 
 const JSON: &str = "application/json";

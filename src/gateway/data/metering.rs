@@ -13,8 +13,10 @@ use http_body::{Frame, SizeHint};
 
 use crate::{
     gateway::problem::Problem,
-    provider::{self, BodyError},
-    request::{Found, ServedBy},
+    provider::{
+        self, BodyError,
+        served_by::{Found, ServedBy},
+    },
     runtime::usage::{Meter, Outcome},
 };
 

@@ -40,7 +40,7 @@ use super::client_limits::Caller;
 use crate::{
     client::Client,
     key::NodeName,
-    request::{Found, ServedBy},
+    provider::served_by::{Found, ServedBy},
     util::body::GuardedBody,
 };
 

@@ -14,7 +14,7 @@ use super::{
     Ensured,
     refusal::Rejection,
     reports::KeyReport,
-    revision::{REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
+    revision::{REVISION_CAUSES, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
 };
 use crate::{
     core::{
@@ -26,7 +26,7 @@ use crate::{
         usage,
     },
     key::{Key, NodeName},
-    provider::AtLeast,
+    provider::{AtLeast, tier::Chain},
 };
 
 /// A call to one node.
@@ -265,6 +265,13 @@ pub(crate) struct ZoneReads {
     pub(crate) reads: Vec<(Key, u8)>,
 }
 
+/// Asks whether a node is one of those that wait for a lower tier's request. If not, it passes the chain on to its origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LoopCheck {
+    pub(crate) key: Key,
+    pub(crate) chain: Chain,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -294,6 +301,7 @@ pub(crate) enum Call {
     DrainUntil(DrainUntil),
     Usage(Usage),
     ZoneReads(ZoneReads),
+    LoopCheck(LoopCheck),
 }
 
 impl Call {
@@ -316,6 +324,7 @@ impl Call {
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
+            Self::LoopCheck(_) => REVISION_CAUSES,
             _ => 0,
         }
     }
@@ -348,6 +357,7 @@ pub(crate) enum Reply {
     DrainedUntil((Drained, u64)),
     Usage(usage::Report),
     Noted(()),
+    IsLoop(bool),
 }
 
 impl Reply {
@@ -416,6 +426,7 @@ requests! {
     Call::FreeSpace(FreeSpace) => Reply::FreeSpace(u64),
     Call::Usage(Usage) => Reply::Usage(usage::Report),
     Call::ZoneReads(ZoneReads) => Reply::Noted(()),
+    Call::LoopCheck(LoopCheck) => Reply::IsLoop(bool),
 }
 
 impl From<Intend> for Call {

@@ -12,6 +12,7 @@ use crate::{
         registry::{Change, ClaimState, Incarnation, Presumption, Version},
     },
     key::{Key, NodeName},
+    route_error::FailureKind,
     util::codec,
 };
 
@@ -127,9 +128,10 @@ fn the_wire_form_of_every_message_is_pinned() {
     let outdated = HelloRefusal::Outdated { name: name.clone(), incarnation: 300 };
     pinned(&HelloReply::Refused(outdated), "0104026e31fb2c01");
     pinned(&Reply::Ensured(Ensured::Ready(vec![name.clone()])), "000001026e31");
-    let failed = Ensured::Failed { node: name.clone(), reason: "r".into(), retry_after_ms: 2 };
+    let failed =
+        Ensured::Failed { node: name.clone(), reason: "r".into(), retry_after_ms: 2, kind: FailureKind::Other };
     pinned(&Reply::Ensured(failed), "0003026e31017202");
-    let later = Ensured::Later { node: name, reason: "r".into(), retry_after_ms: 2 };
+    let later = Ensured::Later { node: name, reason: "r".into(), retry_after_ms: 2, kind: FailureKind::Other };
     pinned(&Reply::Ensured(later), "0005026e31017202");
     pinned(&Reply::Vouched(vec![true, false]), "02020100");
     pinned(&Reply::Refused(Rejection::Malformed("m".into())), "0304016d");
@@ -137,6 +139,16 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Delta(Some(Box::new(delta))), golden);
     pinned(&ResponseHead::Answer { status: 200, headers: vec![] }, "00c800");
     pinned(&ResponseHead::Refused(Rejection::NotHeld), "0100");
+}
+
+#[test]
+fn the_wire_form_of_causes_and_loop_checks_is_pinned() {
+    use crate::provider::tier::{Chain, NodeId};
+    use FailureKind::*;
+    pinned(&[Other, NoStore, Loop, NoRoom, NodeFull], "0001020304");
+    let check = LoopCheck { key: Key::new("a/b").unwrap(), chain: Chain::default().with(NodeId(7)) };
+    pinned(&StreamHeader::Call(check.into()), "011a03612f620107");
+    pinned(&Reply::IsLoop(true), "1601");
 }
 
 #[test]

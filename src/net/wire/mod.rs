@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! bi   StreamHeader::Hello   -> HelloReply                    first stream of a connection, once
-//! bi   StreamHeader::Call    -> Reply
+//! bi   StreamHeader::Call    -> Reply, FailureKind
 //! bi   StreamHeader::Feed    -> Delta, Delta, ...             until either side goes
 //! bi   StreamHeader::Exchange body... -> ResponseHead body...
 //! bi   StreamHeader::Watch   -> MemberNews, MemberNews, ...   until either side goes
@@ -16,6 +16,7 @@
 //! ```
 
 pub(crate) mod calls;
+pub(crate) mod compat;
 mod exchange;
 #[cfg(test)]
 mod golden;

@@ -11,11 +11,11 @@ const PRODUCT: &str = "datad-gossip";
 const ENTRIES_MAX: usize = 16;
 
 /// Identifies one run of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct NodeId(pub(crate) u64);
 
 /// The nodes that are waiting for a request, starting at the lowest tier.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Chain(Vec<NodeId>);
 
 impl Chain {
@@ -32,9 +32,7 @@ impl Chain {
 
     /// Appends a node.
     pub(crate) fn with(mut self, id: NodeId) -> Self {
-        if self.0.len() == ENTRIES_MAX {
-            self.0.remove(0);
-        }
+        self.0.drain(..self.0.len().saturating_sub(ENTRIES_MAX - 1));
         self.0.push(id);
         self
     }

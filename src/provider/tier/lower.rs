@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use headers::{CacheControl, HeaderMapExt};
-use http::{HeaderMap, HeaderName, request::Parts};
+use http::{HeaderMap, request::Parts};
 
 use super::chain::{CDN_LOOP, Chain};
-
-/// The milliseconds since the origin confirmed a response. With the whole seconds of `Age`, each tier would add up to one.
-pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("x-datad-age-ms");
+use crate::provider::header_names::AGE_MS;
 
 /// A request extension: the client is a node of a lower tier.
 #[derive(Debug, Clone, Default)]

@@ -14,6 +14,6 @@ mod origin_call;
 
 pub(crate) use self::{
     chain::{Chain, NodeId},
-    lower::{AGE_MS, LowerTier, report_age},
+    lower::{LowerTier, report_age},
     origin_call::{OriginCall, UpstreamAge},
 };

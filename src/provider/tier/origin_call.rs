@@ -8,11 +8,11 @@ use std::{cell::RefCell, time::Duration};
 use headers::{CacheControl, HeaderMapExt};
 use http::{HeaderMap, HeaderValue, header};
 
-use super::{
-    chain::{CDN_LOOP, Chain},
-    lower::AGE_MS,
+use super::chain::{CDN_LOOP, Chain};
+use crate::provider::{
+    freshness::FRESH,
+    header_names::{AGE_MS, VALIDATION},
 };
-use crate::provider::freshness::{FRESH, VALIDATION};
 
 tokio::task_local! {
     static CURRENT: RefCell<OriginCall>;

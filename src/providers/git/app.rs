@@ -126,7 +126,7 @@ fn explain(error: OriginError) -> UpdateError {
         }
         OriginError::Denied(_) => UpdateError::Denied(reason),
         OriginError::RateLimited { after, .. } => UpdateError::Later { reason, after },
-        OriginError::Unavailable(_) => UpdateError::Unavailable(reason),
+        OriginError::Unavailable(_) | OriginError::Loop(_) => UpdateError::Unavailable(reason),
     }
 }
 

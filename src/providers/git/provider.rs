@@ -106,6 +106,7 @@ impl Provider for Git {
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.origin.allowed(&self.read_as(key))?;
+        context.note_validates();
         let resource = self.resource(key);
         let changed = match context.peers() {
             [] => resource.fetch(&context).await?,

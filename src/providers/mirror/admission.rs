@@ -5,8 +5,7 @@ use std::time::Duration;
 use super::escape::has_escapes;
 use crate::{
     key::Key,
-    provider::{Cluster, MountError, UpdateError},
-    request::FetchQuota,
+    provider::{Cluster, FetchQuota, MountError, UpdateError},
     route_error::{Attempt, AttemptError, RouteError},
 };
 
@@ -33,11 +32,13 @@ pub(super) fn admit(
 
 /// Reports an error of the entry node like one of a holder.
 pub(super) fn local_error(cluster: &dyn Cluster, key: Key, error: UpdateError) -> MountError {
+    let kind = error.kind();
     let (error, retry_after) = match error {
         UpdateError::NotFound => return RouteError::NotFound { key }.into(),
         UpdateError::Forbidden(reason) => return RouteError::Forbidden { key, reason }.into(),
         UpdateError::Later { reason, after } => (AttemptError::Later { reason, after }, after),
         error => (AttemptError::FetchFailed(error.to_string()), RETRY_AFTER),
     };
-    RouteError::Failed { key, attempts: vec![Attempt { node: cluster.node().clone(), error }], retry_after }.into()
+    RouteError::Failed { key, attempts: vec![Attempt { node: cluster.node().clone(), error, kind }], retry_after }
+        .into()
 }

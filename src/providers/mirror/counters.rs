@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::exchange::Reply;
-use crate::{
-    provider::{MountCounts, MountError},
-    request::{Found, ServedBy},
+use crate::provider::{
+    MountCounts, MountError,
+    served_by::{Found, ServedBy},
 };
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ use super::{
     accept,
     config::{MirrorConfig, MirrorError, MirrorKind},
     escape::{self, EMPTY},
-    exchange::{NO_STORE, Policy},
+    exchange::Policy,
     expiry,
     fetch::{Fetch, Fetched},
     preset::Preset,
@@ -176,6 +176,6 @@ impl Upstream for Storable {
             && expiry::is_no_store(response.headers())
             && engine.lifetime(key) == Lifetime::Origin
             && engine.site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
-        if is_refused { Err(UpdateError::Forbidden(NO_STORE.to_owned())) } else { Ok((url, response)) }
+        if is_refused { Err(UpdateError::NoStore) } else { Ok((url, response)) }
     }
 }

@@ -14,7 +14,6 @@ use super::{
     admission::{admit, local_error},
     document::Stored,
     expiry,
-    fetch::DOCUMENT,
     format::TEXT_BYTES_MAX,
     resource::with_header,
     rules::{Lifetime, matching},
@@ -24,17 +23,15 @@ use crate::{
     key::Key,
     provider::{
         AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, ValidatedAge, body, empty,
-        tier::{AGE_MS, LowerTier, report_age},
+        header_names::{AGE_MS, DOCUMENT},
+        served_by::{Found, ServedBy},
+        tier::{LowerTier, report_age},
         version_in,
     },
     providers::{files::Upstream, origin_error::OriginError},
-    request::{Found, ServedBy},
-    route_error::{AttemptError, RouteError},
+    route_error::{FailureKind, RouteError},
     util::body::GuardedBody,
 };
-
-/// The reason with which the fetch of a `no-store` response fails. The entry node recognizes it, so it is part of the protocol.
-pub(super) const NO_STORE: &str = "the origin forbids storing it (Cache-Control: no-store)";
 
 const CONDITIONS: [HeaderName; 6] = [
     header::IF_MATCH,
@@ -96,7 +93,9 @@ impl Exchange<'_> {
     pub(super) async fn serve(&self, key: &Key) -> Reply {
         let selection = Selection { method: self.request.method.clone(), headers: self.client_headers(&CONDITIONS) };
         match self.fresh(key, self.policy.lifetime(key), &selection).await {
-            Err(MountError::Route(error)) if is_no_store(&error) => Box::pin(self.pass_through(key, selection)).await,
+            Err(MountError::Route(error)) if error.kind() == FailureKind::NoStore => {
+                Box::pin(self.pass_through(key, selection)).await
+            }
             reply => reply,
         }
     }
@@ -278,7 +277,9 @@ impl Exchange<'_> {
                 Ok(response)
             }
             // The origin has changed, but its new content is broken or cannot be downloaded.
-            Err(error @ RouteError::Failed { .. }) if !is_no_store(&error) && self.cluster.is_held(key) => {
+            Err(error @ RouteError::Failed { .. })
+                if error.kind() != FailureKind::NoStore && self.cluster.is_held(key) =>
+            {
                 tracing::debug!(%key, %error, "serving the previous copy");
                 let mut response = self.route(key, None, selection).await?;
                 response.headers_mut().insert(VALIDATION, HeaderValue::from_static("unavailable"));
@@ -347,14 +348,4 @@ pub(super) fn copy_freshness(source: &HeaderMap, derived: &mut HeaderMap) {
 
 fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
     headers.iter().filter(|(name, _)| names.contains(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
-}
-
-fn is_no_store(error: &RouteError) -> bool {
-    match error {
-        RouteError::Forbidden { reason, .. } => reason == NO_STORE,
-        RouteError::Failed { attempts, .. } => attempts
-            .iter()
-            .any(|attempt| matches!(&attempt.error, AttemptError::FetchFailed(reason) if reason == NO_STORE)),
-        _ => false,
-    }
 }

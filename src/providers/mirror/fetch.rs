@@ -22,15 +22,16 @@ use super::{
     site::{Site, request_for},
 };
 use crate::{
-    provider::{UpdateError, body, tier::AGE_MS},
+    provider::{
+        UpdateError, body,
+        header_names::{AGE_MS, DOCUMENT},
+    },
     providers::{
         files::{Filter, KeptHeaders, Redirects},
         origin_error::{OriginError, transport_error},
     },
 };
 
-/// Marks the stored form of a document.
-pub(super) const DOCUMENT: HeaderName = HeaderName::from_static("x-datad-document");
 /// Precedes the origin's `ETag` in the validator of a document, so that clients get a tag of the rewritten content instead.
 const ORIGIN_TAG: &str = "origin:";
 

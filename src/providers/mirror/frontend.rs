@@ -70,12 +70,12 @@ impl MirrorFrontend {
     }
 
     fn error(&self, status: StatusCode, message: &str) -> Response<Body> {
-        self.engine.preset.error(status, message).unwrap_or_else(|| plain(status, format!("{message}\n")))
+        self.engine.preset.error(UNMIRRORED, status, message).unwrap_or_else(|| plain(status, format!("{message}\n")))
     }
 
     /// Converts an error to the ecosystem's format, if it has one.
-    fn translate(&self, error: RouteError) -> Reply {
-        let Some(mut response) = self.engine.preset.error(error.status(), &error.to_string()) else {
+    fn translate(&self, path: &str, error: RouteError) -> Reply {
+        let Some(mut response) = self.engine.preset.error(path, error.status(), &error.to_string()) else {
             return Err(error.into());
         };
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -121,7 +121,7 @@ impl Frontend for MirrorFrontend {
         let reply = self.read(key, &request, &body).await;
         self.counters.count_reply(&reply);
         match reply {
-            Err(MountError::Route(error)) => self.translate(error),
+            Err(MountError::Route(error)) => self.translate(path, error),
             reply => reply,
         }
     }

@@ -74,7 +74,7 @@ pub(super) trait Preset: Send + Sync {
     }
 
     /// Builds an error in the format that the ecosystem's clients display. With `None`, they get problem details.
-    fn error(&self, _status: StatusCode, _message: &str) -> Option<Response<Body>> {
+    fn error(&self, _path: &str, _status: StatusCode, _message: &str) -> Option<Response<Body>> {
         None
     }
 

@@ -12,20 +12,19 @@ use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     engine::{Engine, Storable, UNMIRRORED},
     escape::has_escapes,
-    exchange::{NO_STORE, Policy},
+    exchange::Policy,
     expiry::HEURISTIC_MIN,
-    fetch::DOCUMENT,
     format::Format,
     frontend::MirrorFrontend,
     registries::Registries,
     rules::Lifetime,
-    site::MAX_AGE,
 };
 use crate::{
     key::{Key, KeyError},
     provider::{
-        BlockSource, Body, Capacity, DataVersion, Description, Freshness, MissPolicy, Mount, Provider, ProviderError,
-        ScrubThrottle, ServeError, StalePolicy, UpdateContext, UpdateError, Validation,
+        Body, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy, UpdateContext,
+        UpdateError, Validation,
+        header_names::{DOCUMENT, MAX_AGE},
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, parts::plain},
 };
@@ -102,6 +101,15 @@ fn for_object<B>(mut request: Request<B>) -> Request<B> {
 
 #[async_trait]
 impl Provider for Mirror {
+    fn inner(&self) -> Option<&dyn Provider> {
+        Some(&self.files)
+    }
+
+    /// Leaves refusals to the frontend, because the URL of a request is not the path of its file.
+    fn refuse(&self, _key: &Key, _request: &Parts) -> Option<Response<Body>> {
+        None
+    }
+
     /// Accepts a key as well as a URL path, because operators name both.
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
         let site = &self.engine.site;
@@ -140,10 +148,6 @@ impl Provider for Mirror {
         Some(&self.mount)
     }
 
-    fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {
-        self.files.block_source(key)
-    }
-
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
         self.engine.check(&self.file_of(key)).map_err(|error| error.to_string())
     }
@@ -172,17 +176,15 @@ impl Provider for Mirror {
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         match self.files.validate(key).await {
-            Err(UpdateError::Denied(reason)) if reason == NO_STORE => Ok(Validation::Changed(None)),
+            Err(UpdateError::NoStore) => Ok(Validation::Changed(None)),
             result => result,
         }
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.engine.check(&self.file_of(key))?;
-        match self.files.update(key, context).await {
-            Err(UpdateError::Denied(reason)) if reason == NO_STORE => Err(UpdateError::Forbidden(reason)),
-            result => result,
-        }
+        context.note_validates();
+        self.files.update(key, context).await
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -220,39 +222,7 @@ impl Provider for Mirror {
         self.files.keys()
     }
 
-    async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
-        self.files.version(key).await
-    }
-
-    async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
-        self.files.verify(key, throttle).await
-    }
-
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
         self.files.remove(key).await
-    }
-
-    async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
-        self.files.is_at_origin(key).await
-    }
-
-    async fn describe(&self, key: &Key) -> Result<Description, ProviderError> {
-        self.files.describe(key).await
-    }
-
-    async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
-        self.files.capacity().await
-    }
-
-    async fn probe_storage(&self) -> std::io::Result<()> {
-        self.files.probe_storage().await
-    }
-
-    async fn upgrade_storage(&self) -> Result<(), ProviderError> {
-        self.files.upgrade_storage().await
-    }
-
-    async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.files.export(key, request).await
     }
 }

@@ -21,12 +21,10 @@ use super::{
 };
 use crate::{
     key::{Key, KeyError},
-    provider::{Body, Cluster, DataVersion, empty},
+    provider::{Body, Cluster, DataVersion, empty, header_names::MAX_AGE},
     providers::files::RedirectingClient,
 };
 
-/// The request header by which the entry node states a maximum age: milliseconds, or `any`.
-pub(super) const MAX_AGE: http::HeaderName = http::HeaderName::from_static("x-datad-max-age");
 /// Forgetting a validation costs one call to a holder.
 const VALIDATIONS_MAX: usize = 65_536;
 /// Bounds the CPU time and the memory that rewriting takes.

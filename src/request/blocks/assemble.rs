@@ -11,13 +11,11 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{self, BLOCK_MAP, BlockMap, Body},
-    request::{
-        early_response::send,
-        fetch_on_miss::RETRY,
-        route::Router,
+    provider::{
+        self, BLOCK_MAP, BlockMap, Body,
         served_by::{Found, NotStored, ServedBy},
     },
+    request::{early_response::send, fetch_on_miss::RETRY, route::Router},
     route_error::RouteError,
     runtime::Shared,
 };

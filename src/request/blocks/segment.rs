@@ -74,7 +74,7 @@ async fn from_cluster(shared: &Arc<Shared>, Segment { block, range }: &Segment) 
         return Ok(response.into_body());
     }
     let error = AttemptError::Refused(format!("got {} instead of the requested range", response.status()));
-    let attempts = vec![Attempt { node: shared.context.name.clone(), error }];
+    let attempts = vec![Attempt::new(shared.context.name.clone(), error)];
     Err(RouteError::Failed { key: block.clone(), attempts, retry_after: Duration::from_secs(1) })
 }
 

@@ -11,7 +11,7 @@ use crate::{
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{Body, DataVersion, FRESH, StalePolicy, VALIDATION, ValidatedAge, tier::report_age},
-    request::{fetch_missing::refreshed, loop_check, revalidate::revalidate},
+    request::{loop_check, revalidate::revalidate},
     route_error::{Attempt, AttemptError, RouteError},
     runtime::Shared,
 };
@@ -51,7 +51,7 @@ impl Router {
             Ok(Some((node, Validated::Stale(reason)))) => self.allow_stale(&node, reason)?,
             Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),
             Ok(Some((node, Validated::UpdateFailed(failure)))) => {
-                return Err(self.error(Vec::from_iter(refreshed(failure).map(|error| Attempt { node, error }))));
+                return Err(self.error(Vec::from_iter(failure.into_attempt(node))));
             }
             Ok(None) => {
                 if self.may_delegate {
@@ -104,10 +104,7 @@ impl Router {
             return Ok(ValidationState::Stale(reason));
         }
         let reason = format!("refusing to serve a copy that may be stale: {reason}");
-        Err(self.error(vec![Attempt {
-            node: node.clone(),
-            error: AttemptError::Later { reason, after: STALE_RETRY_AFTER },
-        }]))
+        Err(self.error(vec![Attempt::new(node.clone(), AttemptError::Later { reason, after: STALE_RETRY_AFTER })]))
     }
 }
 

@@ -11,15 +11,14 @@ use crate::{
     core::updater::FETCH_MAX,
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{AT_LEAST, AtLeast, MissPolicy},
+    provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy},
     request::{
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
         loop_check,
-        policy::FetchQuota,
     },
-    route_error::{Attempt, AttemptError, RouteError},
+    route_error::{Attempt, AttemptError, FailureKind, RouteError},
     util::fair_semaphore::Permit,
 };
 
@@ -72,25 +71,22 @@ impl Router {
             match ensured {
                 Ok(Ensured::Ready(nodes)) => return Ok(self.attempts.ensured(nodes)),
                 Ok(Ensured::NotFound) => return Err(RouteError::NotFound { key }),
-                Ok(Ensured::Forbidden(reason)) => return Err(RouteError::Forbidden { key, reason }),
-                Ok(Ensured::Failed { node, reason, retry_after_ms }) => {
-                    debug!(%key, %node, %reason, "fetch failed");
-                    self.attempts.failed(node, AttemptError::FetchFailed(reason));
-                    let retry_after = Duration::from_millis(retry_after_ms.into());
-                    return Err(RouteError::Failed {
-                        key,
-                        attempts: self.reset_attempts().into_failures(false),
-                        retry_after,
-                    });
+                Ok(Ensured::Forbidden(reason, FailureKind::Other)) => {
+                    return Err(RouteError::Forbidden { key, reason });
                 }
-                Ok(Ensured::Later { node, reason, retry_after_ms }) => {
+                Ok(refusal @ Ensured::Forbidden(..)) => {
+                    return Err(self.error(Vec::from_iter(refusal.into_attempt(self.shared.context.name.clone()))));
+                }
+                Ok(
+                    ref failure @ (Ensured::Failed { ref node, retry_after_ms, .. }
+                    | Ensured::Later { ref node, retry_after_ms, .. }),
+                ) => {
+                    debug!(%key, ?failure, "fetch failed");
+                    let mut attempts = self.reset_attempts().into_failures(false);
+                    attempts.retain(|attempt| attempt.node != *node);
+                    attempts.extend(failure.clone().into_attempt(node.clone()));
                     let retry_after = Duration::from_millis(retry_after_ms.into());
-                    self.attempts.failed(node, AttemptError::Later { reason, after: retry_after });
-                    return Err(RouteError::Failed {
-                        key,
-                        attempts: self.reset_attempts().into_failures(false),
-                        retry_after,
-                    });
+                    return Err(RouteError::Failed { key, attempts, retry_after });
                 }
                 Ok(Ensured::Pending) => return Err(self.still_fetching()),
                 // Nodes disagree about the leader while a membership change spreads.
@@ -131,6 +127,6 @@ impl Router {
         self.selection.take_fallback();
         let error =
             AttemptError::Later { reason: "this client has exceeded its rate limit for uncached data".into(), after };
-        Err(self.error(vec![Attempt { node: self.shared.context.name.clone(), error }]))
+        Err(self.error(vec![Attempt::new(self.shared.context.name.clone(), error)]))
     }
 }

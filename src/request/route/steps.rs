@@ -16,7 +16,11 @@ use crate::{
         router::{Nature, Requirement, Step, Verdict},
     },
     key::{Key, NodeName},
-    provider::{Body, SECOND_OPINION, version_in},
+    provider::{
+        Body, SECOND_OPINION,
+        served_by::{Found, ServedBy},
+        version_in,
+    },
     request::{
         attempt::attempt_here,
         fetch_missing::Renewed,
@@ -24,7 +28,6 @@ use crate::{
         holders::{ranked, to_ask},
         policy::Target,
         resume::{Refetch, Resumable},
-        served_by::{Found, ServedBy},
         stall_probe::StallProbe,
         zone_reads,
     },

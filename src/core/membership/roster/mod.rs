@@ -257,7 +257,7 @@ impl Roster {
             observer: seen.facts.role == Role::Observer,
             serves: seen.facts.serves.unwrap_or_default(),
             serves_other: differs,
-            is_upgraded: seen.facts.settings.is_upgraded(),
+            capabilities: seen.facts.settings.capabilities(),
             version: seen.facts.version,
         };
         // A later start that is gone as well has died since.

@@ -13,8 +13,10 @@ use super::{
     response::{date, file_path, json, text},
 };
 use crate::{
-    api::repository::{Blame, BlameLine, Signature},
-    provider::Body,
+    provider::{
+        Body,
+        repository::{Blame, BlameLine, Signature},
+    },
     providers::git::protocol::object::{number, split_once},
     util::plural::counted,
 };

@@ -13,8 +13,10 @@ use super::{
     response::{TEXT, file_path, json, text, typed},
 };
 use crate::{
-    api::repository::{Diff, FileDiff, MergeBase},
-    provider::Body,
+    provider::{
+        Body,
+        repository::{Diff, FileDiff, MergeBase},
+    },
     providers::git::protocol::object::{ObjectId, number, split_once},
 };
 

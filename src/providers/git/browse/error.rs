@@ -5,8 +5,7 @@ use std::{io, process::ExitStatus};
 use http::{HeaderValue, Response, StatusCode, header};
 
 use crate::{
-    api::Problem,
-    provider::{AtLeast, Body, SECOND_OPINION, ServeError, full},
+    provider::{AtLeast, Body, SECOND_OPINION, ServeError, full, problem::Problem},
     providers::git::protocol::object::ObjectId,
 };
 

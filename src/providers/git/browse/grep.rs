@@ -23,8 +23,10 @@ use super::{
     response::{PAGE_BYTES_MAX, file_path, json_line, text, typed},
 };
 use crate::{
-    api::repository::{FilePath, GrepLine, GrepRecord, Truncation},
-    provider::{Body, body},
+    provider::{
+        Body, body,
+        repository::{FilePath, GrepLine, GrepRecord, Truncation},
+    },
     providers::git::{
         process::tools::Output,
         protocol::object::{ObjectId, number, split_once},

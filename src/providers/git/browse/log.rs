@@ -11,7 +11,7 @@ use super::{
     response::{PAGE_BYTES_MAX, date, json, text},
 };
 use crate::{
-    api::repository::{Commit, Commits, Signature},
+    provider::repository::{Commit, Commits, Signature},
     providers::git::protocol::object::{ObjectId, headers, message, split_once},
 };
 

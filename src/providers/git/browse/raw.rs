@@ -16,8 +16,7 @@ use super::{
     response::{BINARY, TEXT, conditional, typed},
 };
 use crate::{
-    api::repository::INTERNAL_REDIRECT,
-    provider::{Body, Unchecked, empty},
+    provider::{Body, Unchecked, empty, header_names::INTERNAL_REDIRECT},
     providers::{
         git::{
             lfs::pointer::{OBJECTS, Pointer},

@@ -11,8 +11,8 @@ use super::{
     response::{encoded_if_lossy, json, link, text},
 };
 use crate::{
-    api::repository::{Ref, Refs},
     key::Key,
+    provider::repository::{Ref, Refs},
     providers::git::protocol::{
         object::{ObjectId, split_once},
         ref_filter::HIDDEN_REFS,

@@ -9,9 +9,8 @@ use time::OffsetDateTime;
 
 use super::query::{encode, pairs};
 use crate::{
-    api::repository::FilePath,
     key::Key,
-    provider::{Body, full},
+    provider::{Body, full, repository::FilePath},
     providers::{
         git::protocol::object::number,
         parts::{Validators, head_of},

@@ -19,9 +19,11 @@ use super::{
     tree,
 };
 use crate::{
-    api::repository::{BASE_COMMIT, COMMIT},
     key::Key,
-    provider::{AtLeast, Body, ServeError, VERSION, empty},
+    provider::{
+        AtLeast, Body, ServeError, VERSION, empty,
+        header_names::{BASE_COMMIT, COMMIT},
+    },
     providers::{
         git::{mirror::store::Mirrors, protocol::object::ObjectId},
         key_store::KEY_FILE,

@@ -13,7 +13,7 @@ use super::{
     response::{PAGE_BYTES_MAX, file_path, json, text},
 };
 use crate::{
-    api::repository::{Tree, TreeEntry},
+    provider::repository::{Tree, TreeEntry},
     providers::git::protocol::object::{Entries, Entry, Kind},
 };
 

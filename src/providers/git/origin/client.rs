@@ -159,7 +159,7 @@ pub(crate) async fn pin(url: &Url) -> Result<Vec<SocketAddr>, UpdateError> {
 /// Moves the details of an error to the log, so that clients cannot use the node to probe hosts.
 pub(crate) fn redact(key: &Key, error: UpdateError) -> UpdateError {
     match error {
-        UpdateError::Unavailable(reason) | UpdateError::Failed(reason) => {
+        UpdateError::Unavailable(reason) | UpdateError::Failed(reason) | UpdateError::Loop(reason) => {
             tracing::info!(%key, reason, "fetching from the origin failed");
             UpdateError::Unavailable(
                 "the request to the origin failed; see the log of the node that sent it".to_owned(),

@@ -57,7 +57,7 @@ impl Preset for Cargo {
         Some(CONFIG)
     }
 
-    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+    fn error(&self, _path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
         Some(json_response(status, &json!({ "errors": [{ "detail": message }] })))
     }
 

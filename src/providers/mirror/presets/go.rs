@@ -54,7 +54,7 @@ impl Preset for Go {
         }
     }
 
-    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+    fn error(&self, _path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
         Some(plain(status, format!("{message}\n")))
     }
 

@@ -99,7 +99,7 @@ impl Preset for Hf {
         Location::of(path).section == PATHS_INFO
     }
 
-    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+    fn error(&self, _path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
         Some(json_response(status, &json!({ "error": message })))
     }
 
@@ -241,7 +241,7 @@ async fn explain(exchange: &Exchange<'_>) -> Option<Response<Body>> {
     let code = origin.headers().get(ERROR_CODE).filter(|_| origin.status().is_client_error())?.to_str().ok()?;
     // A 401 would be about the node's token, not the client's.
     let status = if code.ends_with("NotFound") { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
-    let mut response = Hf.error(status, &format!("the origin reports {code}"))?;
+    let mut response = Hf.error(exchange.path, status, &format!("the origin reports {code}"))?;
     for name in [ERROR_CODE, COMMIT] {
         if let Some(value) = origin.headers().get(name) {
             response.headers_mut().insert(name, value.clone());

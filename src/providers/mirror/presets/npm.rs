@@ -84,7 +84,7 @@ impl Preset for Npm {
         url_path.contains("/-/npm/v1/security/").then_some("audit requests")
     }
 
-    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+    fn error(&self, _path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
         Some(json_response(status, &json!({ "error": message })))
     }
 

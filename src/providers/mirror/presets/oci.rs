@@ -90,10 +90,10 @@ impl Preset for Oci {
         Some(PING)
     }
 
-    fn error(&self, status: StatusCode, message: &str) -> Option<Response<Body>> {
+    fn error(&self, path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
         let code = match status.as_u16() {
-            404 if message.contains("/@blobs/") => "BLOB_UNKNOWN",
-            404 if message.contains("/@") => "MANIFEST_UNKNOWN",
+            404 if split(path).1 == "blobs" => "BLOB_UNKNOWN",
+            404 if !split(path).1.is_empty() => "MANIFEST_UNKNOWN",
             404 => "NAME_UNKNOWN",
             403 => "DENIED",
             405 => "UNSUPPORTED",

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Text;
 use crate::key::{Key, NodeName};
 
 /// The body of an error response, with the media type `application/problem+json`.
@@ -14,7 +13,7 @@ pub struct Problem {
     #[serde(rename = "type", default)]
     pub kind: String,
     /// A short summary for people. Its wording may change.
-    pub title: Text,
+    pub title: std::borrow::Cow<'static, str>,
     /// The HTTP status code.
     #[serde(default)]
     pub status: u16,

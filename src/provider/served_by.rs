@@ -28,7 +28,7 @@ pub(crate) enum Found {
 
 impl Found {
     /// Chooses the status. Staleness takes precedence over a fetch.
-    pub(super) fn of(is_old: bool, is_fetched: bool) -> Self {
+    pub(crate) fn of(is_old: bool, is_fetched: bool) -> Self {
         match (is_old, is_fetched) {
             (true, _) => Self::Old,
             (false, true) => Self::Fetched,

@@ -1,14 +1,6 @@
-//! The headers and JSON documents of the routes below `REPOSITORY/-/`.
+//! The JSON documents of the routes below `REPOSITORY/-/`.
 
-use http::HeaderName;
 use serde::Serialize;
-
-/// The commit that a response was made from.
-pub(crate) const COMMIT: HeaderName = HeaderName::from_static("x-datad-commit");
-/// The other commit of a comparison.
-pub(crate) const BASE_COMMIT: HeaderName = HeaderName::from_static("x-datad-base-commit");
-/// Marks a 307 response that the gateway follows itself.
-pub(crate) const INTERNAL_REDIRECT: HeaderName = HeaderName::from_static("x-datad-internal-redirect");
 
 /// A path from the root of the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

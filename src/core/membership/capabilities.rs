@@ -1,0 +1,32 @@
+//! What a member can do (pure). A feature that involves other members stays off until they announce it.
+
+/// A feature that earlier releases lack, by its name in gossip. To add one, also list it in [`Capability::OWN`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Capability<'a>(pub(crate) &'a str);
+
+impl Capability<'static> {
+    /// Understands files in blocks.
+    pub(crate) const BLOCKS: Self = Self("blocks");
+    /// Reads small keys that are stored as one file each.
+    pub(crate) const RECORDS: Self = Self("records");
+    pub(crate) const LOOP_CHECKS: Self = Self("loop-checks");
+
+    /// Those of release 0.3.0, which announces them as one bit.
+    pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
+    /// Those of this build.
+    pub(super) const OWN: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
+}
+
+/// A set of capabilities, separated by commas. Unknown ones are kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Capabilities(pub(super) String);
+
+impl Capabilities {
+    pub(super) fn of(all: &[Capability<'_>]) -> Self {
+        Self(all.iter().map(|capability| capability.0).collect::<Vec<_>>().join(","))
+    }
+
+    pub(crate) fn has(&self, capability: Capability<'_>) -> bool {
+        self.0.split(',').any(|name| name == capability.0)
+    }
+}

@@ -1,0 +1,41 @@
+//! All HTTP headers that this product defines. The gateway removes them from a client's request, except for [`AT_LEAST`].
+
+use http::HeaderName;
+
+/// The response header with the [version](super::DataVersion) of the data; the response is at least that new. Providers with
+/// versions set it.
+pub const VERSION: HeaderName = HeaderName::from_static("x-datad-version");
+/// The request header that requires [at least](super::AtLeast) a version or a part.
+pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
+/// A response header that tells the node to try another replica, because this copy lacks something. The value is an
+/// [`AtLeast`](super::AtLeast), or `?1` if the missing item has no name. If no holder has a named item, one of them fetches it from the
+/// origin and the request is retried. As a last resort, the client gets this response without the header.
+pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
+/// The response header that reports the validation of a request with a [maximum age](super::Freshness::MaxAge). Its value is `fresh`, or
+/// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
+pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
+/// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
+/// same at every node. Requests of the application itself and of copying peers have none.
+pub const CLIENT: HeaderName = HeaderName::from_static("x-datad-client");
+/// The node that served a response.
+pub(crate) const NODE: HeaderName = HeaderName::from_static("x-datad-node");
+/// The commit that a response was made from.
+pub(crate) const COMMIT: HeaderName = HeaderName::from_static("x-datad-commit");
+/// The other commit of a comparison.
+pub(crate) const BASE_COMMIT: HeaderName = HeaderName::from_static("x-datad-base-commit");
+/// Marks a 307 response that the gateway follows itself.
+pub(crate) const INTERNAL_REDIRECT: HeaderName = HeaderName::from_static("x-datad-internal-redirect");
+/// The milliseconds since the origin confirmed a response. With the whole seconds of `Age`, each tier would add up to one.
+pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("x-datad-age-ms");
+/// The response header with a [`BlockMap`](super::BlockMap). Such a response has no body: the node assembles it from the blocks.
+pub(crate) const BLOCK_MAP: HeaderName = HeaderName::from_static("datad-blocks");
+/// Marks a [`MissPolicy::Part`](super::MissPolicy::Part) request that wants a response only once the download is complete and verified.
+pub(crate) const VERIFIED: HeaderName = HeaderName::from_static("x-datad-verified");
+/// Marks the stored form of a document.
+pub(crate) const DOCUMENT: HeaderName = HeaderName::from_static("x-datad-document");
+/// The request header by which the entry node states a maximum age: milliseconds, or `any`.
+pub(crate) const MAX_AGE: HeaderName = HeaderName::from_static("x-datad-max-age");
+/// The number of clients that a request stands for, so that the holder can detect hot keys.
+pub(crate) const USES: HeaderName = HeaderName::from_static("x-datad-uses");
+/// Marks an older peer's request as a loop check, and has the chain.
+pub(crate) const LOOP_CHECK: HeaderName = HeaderName::from_static("x-datad-loop-check");

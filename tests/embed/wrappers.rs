@@ -1,0 +1,116 @@
+//! A wrapper needs only the required methods and `inner`.
+
+use std::{process::Command, sync::Arc};
+
+use datad_gossip::{
+    key::{Key, KeyError},
+    provider::{
+        Body, BoxStream, Freshness, MissPolicy, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
+        async_trait, empty,
+    },
+    providers::{
+        FilesConfig, Git, GitConfig,
+        mirror::{Mirror, MirrorConfig, MirrorKind},
+    },
+    testing::provider_suite,
+};
+use http::{Request, Response, request::Parts};
+
+use crate::provider_suite::git;
+
+macro_rules! wrapper {
+    ($name:ident { $($more:item)* }) => {
+        struct $name(Arc<dyn Provider>);
+
+        #[async_trait]
+        impl Provider for $name {
+            async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
+                self.0.has(key).await
+            }
+            fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
+                self.0.keys()
+            }
+            async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+                self.0.update(key, context).await
+            }
+            async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
+                self.0.remove(key).await
+            }
+            async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+                self.0.serve(key, request).await
+            }
+            $($more)*
+        }
+    };
+}
+
+wrapper!(Hiding {});
+wrapper!(Minimal {
+    fn inner(&self) -> Option<&dyn Provider> {
+        Some(&*self.0)
+    }
+});
+wrapper!(Overriding {
+    fn inner(&self) -> Option<&dyn Provider> {
+        Some(&*self.0)
+    }
+    fn key_of(&self, _: &str) -> Result<Key, KeyError> {
+        Key::new("own/key")
+    }
+    fn parent_of(&self, _: &Key) -> Option<Key> {
+        Key::new("own").ok()
+    }
+    fn meanwhile(&self, _: &Key, _: &Parts, _: &[u8]) -> MissPolicy {
+        MissPolicy::Begin
+    }
+});
+
+#[tokio::test]
+async fn a_wrapper_inherits_all_that_it_does_not_override_and_that_passes_its_serve() {
+    let (folder, origin) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let files = FilesConfig::new(format!("http://{}", origin.local_addr().unwrap()), folder.path());
+    let mirror = Arc::new(Mirror::open(MirrorConfig::new(MirrorKind::Files, files)).unwrap());
+    let (request, ()) = Request::get("/files/a?b=1").body(()).unwrap().into_parts();
+    let (key, minimal) = (mirror.key_of_request(&request.uri).unwrap(), Minimal(mirror.clone()));
+    assert_eq!(minimal.key_of_request(&request.uri).unwrap(), key);
+    assert_eq!((minimal.acl_key(&key), minimal.sources()), (mirror.acl_key(&key), mirror.sources()));
+    assert!(minimal.mount_of(&key).is_some() && minimal.block_source(&key).is_some());
+    assert!(mirror.is_cacheable(&request) && !minimal.is_cacheable(&request));
+    assert!(minimal.head_from_origin(&key, &request).await.unwrap().is_none());
+
+    let nested = Minimal(Arc::new(Overriding(mirror)));
+    assert_eq!(nested.key_of_request(&request.uri).unwrap().as_str(), "own/key");
+    assert_eq!(nested.acl_key(&key).as_str(), "own");
+    assert_eq!(nested.miss_policy(&key, &request, &[]), MissPolicy::Begin);
+}
+
+fn listing(key: &Key) -> Request<Body> {
+    Request::get(format!("/{key}/info/refs?service=git-upload-pack")).body(empty()).unwrap()
+}
+
+/// Returns whether the wrapper validates listings, and whether it passes the suite.
+async fn wrap_git<P: Provider>(wrap: fn(Arc<dyn Provider>) -> P) -> (bool, bool) {
+    let (origin, key) = (tempfile::tempdir().unwrap(), Key::new("one").unwrap());
+    git(origin.path(), &["init", "-q", "one"]);
+    git(&origin.path().join("one"), &["commit", "-q", "--allow-empty", "-m", "one"]);
+    let template = format!("file://{}/{{key}}", origin.path().display());
+    let open = move |folder| wrap(Arc::new(Git::open(GitConfig::new(template.clone(), folder)).unwrap()));
+    let freshness = open(origin.path().join("data")).freshness(&key, &listing(&key).into_parts().0, &[]);
+    let suite = provider_suite(move |folder| std::future::ready(open(folder))).keys(["one"]).request(listing);
+    (freshness != Freshness::Any, suite.volatile().check().await.is_ok())
+}
+
+#[tokio::test]
+async fn a_minimal_wrapper_of_git_validates() {
+    assert_eq!(wrap_git(Minimal).await, (true, true));
+}
+
+#[tokio::test]
+async fn the_suite_warns_of_a_wrapper_without_inner() {
+    const CHILD: &str = "WRAPPER_TEST_CHILD";
+    if std::env::var_os(CHILD).is_some() {
+        return assert!(!wrap_git(Hiding).await.0);
+    }
+    let child = Command::new(std::env::current_exe().unwrap()).arg("the_suite_warns").env(CHILD, "1").output().unwrap();
+    assert!(child.status.success() && String::from_utf8_lossy(&child.stderr).contains("Provider::inner"), "{child:?}");
+}
