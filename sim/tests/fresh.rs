@@ -40,7 +40,7 @@ fn hashes_of_a_fresh_process(entry: &str) -> Vec<String> {
 #[test]
 fn the_first_run_of_a_process_equals_any_later_one() {
     if !entropy::is_supported() {
-        return;
+        return eprintln!("skipped: the simulator cannot control randomness on this platform");
     }
     let entries = [("own", own as fn() -> u64), ("script", script)];
     if let Ok(wanted) = std::env::var(PRINT) {

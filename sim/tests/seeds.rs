@@ -39,7 +39,7 @@ fn clusters_on_etcd_are_clean_and_use_it() {
 #[test]
 fn a_seed_repeats_itself_event_for_event() {
     if !entropy::is_supported() {
-        return;
+        return eprintln!("skipped: the simulator cannot control randomness on this platform");
     }
     let mut options = Options::new(11, draw(11, &shape(15)));
     options.keep = Keep::All;

@@ -254,8 +254,7 @@ async fn until_followed(cluster: &Cluster, observers: usize) {
 async fn an_observer_continues_when_the_members_that_it_follows_die() {
     #[cfg(feature = "etcd")]
     if crate::common::BY_ETCD {
-        // Observers follow no members there.
-        return;
+        return eprintln!("skipped: with etcd, observers follow no members");
     }
     let mut cluster = Cluster::start(4).await;
     cluster.upstream.put("k", "v");
@@ -286,7 +285,7 @@ async fn an_observer_continues_when_the_members_that_it_follows_die() {
 async fn an_observer_that_has_lost_all_members_reports_it_and_finds_one_that_returns() {
     #[cfg(feature = "etcd")]
     if crate::common::BY_ETCD {
-        return;
+        return eprintln!("skipped: with etcd, observers follow no members");
     }
     let mut cluster = Cluster::start(1).await;
     let address = cluster.members["n1"].node.address();
@@ -320,7 +319,7 @@ async fn the_name_of_an_observer_is_taken_while_it_runs() {
 async fn observers_cost_no_gossip() {
     #[cfg(feature = "etcd")]
     if crate::common::BY_ETCD {
-        return;
+        return eprintln!("skipped: with etcd, observers follow no members");
     }
     let cluster = Cluster::start(3).await;
     let joined = (0..12).map(|number| cluster.builder(&format!("observer-{number}")).join());
@@ -428,8 +427,7 @@ async fn a_refusal_of_the_origin_is_remembered_for_a_while_and_an_explicit_updat
 async fn observers_and_restarts_leave_nothing_behind_in_gossip() {
     #[cfg(feature = "etcd")]
     if crate::common::BY_ETCD {
-        // There is no gossip there.
-        return;
+        return eprintln!("skipped: with etcd, there is no gossip");
     }
     let mut cluster = Cluster::start(2).await;
     for batch in 0..3 {

@@ -11,7 +11,7 @@ from .client import Site
 from .cluster import Cluster
 from .lab import KIB, Failure, Lab, eventually, side_by_side
 from .origin import Outage
-from .report import Report
+from .report import Report, Row
 from .workflow import RECIPES, Outcome, Workflow
 
 # By default, metadata expires after 60 s and an absence after 30 s.
@@ -37,10 +37,13 @@ class Trial:
             workflow.change_origin(f"publish {version}" if version else "remove")
             outcome = self.direct[workflow] = workflow.install(Site(workflow.origin.url))
             if not (outcome.version == version and outcome.files if version else outcome.error):
-                found = f"{outcome.summary} and {len(outcome.files)} files"
-                raise Failure(f"{workflow.name} gets {found} at its origin\n{outcome.error}")
+                problem = f"{outcome.summary} and {len(outcome.files)} files\n{outcome.error}"
+                self.report.add(Row(workflow.name, "direct", problem=problem))
+                # There is nothing to compare with, but the other workflows go on.
+                self.workflows.remove(workflow)
+                del self.direct[workflow]
 
-        side_by_side(change, self.workflows, CORES)
+        side_by_side(change, list(self.workflows), CORES)
 
     def begin(self) -> None:
         self.change_origins("1.0.0")

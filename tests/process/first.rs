@@ -45,7 +45,7 @@ fn inner_id(id: u32) -> Option<String> {
 #[tokio::test]
 async fn clients_that_break_off_leave_no_zombies_if_the_node_is_the_first_process() {
     if !Command::new(WRAPPER[0]).args(&WRAPPER[1..]).arg("true").status().is_ok_and(|status| status.success()) {
-        return;
+        return eprintln!("skipped: this needs the right to create a PID namespace");
     }
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("file", &vec![7; 50 << 20])]).await;

@@ -14,7 +14,11 @@ remove() {
   rm "$ROOT/main/version"
 }
 
-hub_client() { HF_ENDPOINT=$URL HF_TOKEN=$TOKEN HF_HUB_DISABLE_TELEMETRY=1 python3 -; }
+hub_client() {
+  # The mock advertises Xet without serving it. A mirror has to hide it.
+  [ "$URL" != "$ORIGIN" ] || export HF_HUB_DISABLE_XET=1
+  HF_ENDPOINT=$URL HF_TOKEN=$TOKEN HF_HUB_DISABLE_TELEMETRY=1 python3 -
+}
 
 # Reads one file of a branch without listing it, as transformers does.
 with_hf_hub_download() {
@@ -30,9 +34,10 @@ with_huggingface_hub() {
 import os, pathlib
 import huggingface_hub as hub
 
+xet_hash = "0" * 64 if "HF_HUB_DISABLE_XET" in os.environ else None
 files = list(hub.list_repo_tree("team/demo"))
-assert [(file.path, file.xet_hash) for file in files] == [("model.bin", None), ("version", None)], files
-assert hub.get_paths_info("team/demo", ["model.bin", "absent", "version"])[0].xet_hash is None
+assert [(file.path, file.xet_hash) for file in files] == [("model.bin", xet_hash), ("version", xet_hash)], files
+assert hub.get_paths_info("team/demo", ["model.bin", "absent", "version"])[0].xet_hash == xet_hash
 assert hub.HfFileSystem().info("team/demo/version", refresh=True)["size"] == 6
 snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
 version = pathlib.Path(hub.hf_hub_download("team/demo", "version", cache_dir="single")).read_text().strip()
