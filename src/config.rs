@@ -72,8 +72,13 @@ pub struct NodeConfig {
     /// it until it has been unused for as long. Default 24 h; 0 disables zone copies.
     #[serde(with = "humantime_serde")]
     pub zone_copy_ttl: Duration,
-    /// Concurrent updates: 1 to 1,024, default 4. More help with a slow origin, but not with a slow disk.
+    /// Concurrent updates of an application's own provider: 1 to 1,024, default 4. More help with a slow origin, but not with a
+    /// slow disk. Downloads, git and other programs have their own lanes, which are sized for the machine.
     pub updaters: usize,
+    /// Whether providers may choose their [`Lane`](crate::provider::Lane). Default true. Without lanes, `updaters` limits all
+    /// updates together, as an explicit `--updaters` does. It is not serialized.
+    #[serde(skip)]
+    pub lanes: bool,
     /// How many of the concurrent updates may restore or move replicas: 1 to 1,024, default 3. With two or more
     /// updaters, one is always reserved for requests.
     pub repairs: usize,
@@ -139,7 +144,7 @@ pub struct NodeConfig {
     /// The read rate limit for scrubbing, in bytes per second. Default 50,000,000; 0 is unlimited.
     pub scrub_bytes_per_second: u64,
     /// Origin limits (`--origin-limits`) of this node, by key prefix. The longest matching prefix wins; end a host name
-    /// with a slash. Default: none, so only `updaters` limits requests.
+    /// with a slash. Default: none, so only the lanes limit requests.
     #[doc(alias = "origin_limits")]
     pub upstreams: BTreeMap<String, OriginLimit>,
     /// How often a node checks the placement of all keys. Default 5 min. Changes are handled immediately, so this only
@@ -198,6 +203,7 @@ impl Default for NodeConfig {
             zone: None,
             zone_copy_ttl: Duration::from_secs(24 * 3600),
             updaters: 4,
+            lanes: true,
             repairs: 3,
             repair_bytes_per_second: 0,
             update_queue: 10_000,

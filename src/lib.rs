@@ -159,6 +159,7 @@ pub use self::core::{
     registry::HoldingState,
     router::AvoidedPeer,
 };
+pub use crate::core::updater::LaneStatus;
 pub use client::{
     Client, Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, MessageError, Nodes,
     RemovedMember, Replied, RunningUpdate, Shortage, Status, WatchEvent,

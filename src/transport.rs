@@ -17,7 +17,7 @@ use tower::Service;
 use crate::{
     key::{Key, KeyError},
     provider::{self, Body, BoxError, Mount, MountError},
-    request::route,
+    request::{hit::from_memory, route},
     route_error::RouteError,
     runtime::{Names, Shared},
 };
@@ -93,7 +93,7 @@ where
                     .parse()
                     .map_err(|error: http::uri::InvalidUri| RouteError::Request(error.to_string()))?;
             }
-            route(&shared, &key, request).await
+            route(&shared, &key, unrouted(request).await).await
         })
     }
 }
@@ -173,9 +173,14 @@ impl PathTransport {
 
     /// Passes a request to the mirror of `key`, or else to its holders.
     pub(crate) async fn send(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError> {
-        match self.mount_of(key) {
-            Some(Mount(mirror)) => mirror.respond(key, request).await,
-            None => Ok(Box::pin(route(&self.shared, key, request)).await?),
+        let Some(Mount(mirror)) = self.mount_of(key) else {
+            return Ok(Box::pin(route(&self.shared, key, request)).await?);
+        };
+        let (parts, body) = request.into_parts();
+        match mirror.verbatim_lifetime(key).and_then(|lifetime| from_memory(&self.shared, key, &parts, Some(lifetime)))
+        {
+            Some(response) => Ok(response),
+            None => mirror.respond(key, Request::from_parts(parts, body)).await,
         }
     }
 
@@ -215,11 +220,27 @@ where
         let this = self.clone();
         Box::pin(async move {
             let key = this.key_of_request(request.uri())?;
-            this.send(&key, request.map(provider::body)).await.map_err(|error| match error {
+            this.send(&key, unrouted(request.map(provider::body)).await).await.map_err(|error| match error {
                 MountError::Key(error) => error.into(),
                 MountError::Route(error) => error.into(),
                 MountError::Quota(_) => unreachable!("only the gateway sets quotas"),
             })
         })
     }
+}
+
+/// Resets what an enclosing axum router has recorded in `request`, so that a router in a local provider sees what one in a
+/// remote provider does. axum keeps path parameters in a private extension, so the only way to clear them is to overwrite it
+/// with that of a request without any.
+pub(crate) async fn unrouted<B>(request: Request<B>) -> Request<B> {
+    #[cfg(feature = "gateway")]
+    if !request.extensions().is_empty() {
+        let (mut request, mut blank) = (request, Request::new(axum::body::Body::empty()));
+        *blank.uri_mut() = request.uri().clone();
+        let echo = axum::routing::any(|extensions: http::Extensions| std::future::ready(extensions));
+        let Ok(routed) = axum::Router::<()>::new().fallback_service(echo).call(blank).await;
+        request.extensions_mut().extend(routed.into_parts().0.extensions);
+        return request;
+    }
+    request
 }

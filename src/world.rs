@@ -3,6 +3,8 @@
 //! The deterministic simulator replaces this interface, so no other part of a node may open a socket, read the wall
 //! clock or use the system's random generator. Monotonic time comes from tokio, where a paused runtime controls it.
 
+pub(crate) mod resources;
+
 use std::{
     fmt, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
+pub use self::resources::Resources;
 pub use crate::durable::{
     About, About as Metadata, FileSystem, Listed, Listed as DirEntry, OpenAs, OpenFile, Space, Work,
 };
@@ -85,6 +88,11 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
     /// the same value, or they disagree about owners.
     fn virtual_nodes(&self) -> Option<u32> {
         None
+    }
+
+    /// Returns what the node may use of the machine. It sizes the [lanes](crate::provider::Lane) of updates.
+    fn resources(&self) -> Resources {
+        Resources::default()
     }
 
     /// Returns the internal limits, which must pass [`Limits::check`].
@@ -173,6 +181,10 @@ impl World for Machine {
 
     fn seed(&self) -> u64 {
         rand::random()
+    }
+
+    fn resources(&self) -> Resources {
+        Resources::detect()
     }
 }
 

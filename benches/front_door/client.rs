@@ -39,11 +39,18 @@ pub(crate) struct Load {
 
 /// Runs wrk. `requests` is Lua code that defines what it sends.
 pub(crate) fn load(folder: &Path, address: SocketAddr, requests: &str, connections: u32, seconds: u32) -> Load {
-    load_at(folder, &[address; 2], requests, connections, seconds)
+    load_at(folder, "http", &[address; 2], requests, connections, seconds)
 }
 
 /// Like [`load`], with one thread for each of `addresses`.
-pub(crate) fn load_at(folder: &Path, addresses: &[SocketAddr], requests: &str, connections: u32, seconds: u32) -> Load {
+pub(crate) fn load_at(
+    folder: &Path,
+    scheme: &str,
+    addresses: &[SocketAddr],
+    requests: &str,
+    connections: u32,
+    seconds: u32,
+) -> Load {
     let ports = Vec::from_iter(addresses.iter().map(|address| address.port().to_string())).join(",");
     let script = folder.join("report.lua");
     fs::write(&script, format!("local ports = {{{ports}}}\n{SETUP}\n{requests}\n{REPORT}")).unwrap();
@@ -54,7 +61,7 @@ pub(crate) fn load_at(folder: &Path, addresses: &[SocketAddr], requests: &str, c
         &format!("--connections={connections}"),
         &format!("--duration={seconds}s"),
     ]);
-    let output = wrk.arg("--script").arg(script).arg(format!("http://{}/", addresses[0])).output().unwrap();
+    let output = wrk.arg("--script").arg(script).arg(format!("{scheme}://{}/", addresses[0])).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let counted = text.lines().find_map(|line| line.strip_prefix("counted"));
     let counted: Vec<f64> =

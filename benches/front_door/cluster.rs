@@ -71,5 +71,5 @@ impl Cluster {
 /// Parses a line `ready NAME http://ADDRESS pid PID`.
 fn ready(line: &str) -> Option<(String, SocketAddr)> {
     let mut words = line.strip_prefix("ready ")?.split(' ');
-    Some((words.next()?.to_owned(), words.next()?.strip_prefix("http://")?.parse().ok()?))
+    Some((words.next()?.to_owned(), words.next()?.split_once("://")?.1.parse().ok()?))
 }

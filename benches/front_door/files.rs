@@ -1,14 +1,14 @@
 //! Cold and warm file downloads over keep-alive connections.
 
-use std::{cell::RefCell, fs, net::SocketAddr};
+use std::{cell::RefCell, fs, net::SocketAddr, os::unix::fs::PermissionsExt};
 
 use crate::{
     Options,
     client::{fetch_all, get, load_at},
     cluster::ONE_NODE,
     origin::{Origin, small_file},
-    process::Process,
-    rivals::haproxy,
+    process::{Process, command},
+    rivals::{CERTIFICATE, haproxy},
     turns::{Row, Side, compare, line, median_of},
 };
 
@@ -78,6 +78,20 @@ pub(crate) fn at_holder(options: &Options) {
         let load = Load::small(&origin, files, false);
         load.compare([what, "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[plain; 2]), options);
     }
+    let origin = Origin::start();
+    let (nginx, [_, secure, ..]) = origin.proxy_cache_with("ssl_protocols TLSv1.3;");
+    let pem = origin.folder().join(CERTIFICATE).display().to_string();
+    fs::set_permissions(&pem, PermissionsExt::from_mode(0o600)).unwrap();
+    let cluster = origin.cluster(options, &[ONE_NODE, ("DATAD_HTTP_TLS_CERT", &pem), ("DATAD_HTTP_TLS_KEY", &pem)]);
+    let node = cluster.addresses()[0];
+    for address in [node, secure] {
+        let all = format!("https://localhost:{}/small/[{:09}-{:09}]", address.port(), 0, WARM_FILES - 1);
+        assert!(
+            command("curl").args(["-sf", "--noproxy", "*", "--cacert", &pem, &all]).output().unwrap().status.success()
+        );
+    }
+    let load = Load { scheme: "https", ..Load::small(&origin, WARM_FILES, false) };
+    load.compare(["  over TLS", "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[secure; 2]), options);
 }
 
 /// Requests small files at all three nodes, each of which holds a third.
@@ -109,8 +123,10 @@ pub(crate) fn large(options: &Options) {
     let ((haproxy, proxy), (holder, other)) = (haproxy(origin.folder(), &secure), cluster.keep("large"));
     assert_eq!(get(plain, "large").1, LARGE_BYTES);
     rustix::fs::sync();
-    let (load, nodes) =
-        (Load { origin: &origin, script: "wrk.path = '/large'".into(), is_large: true }, [&cluster.process]);
+    let (load, nodes) = (
+        Load { origin: &origin, scheme: "http", script: "wrk.path = '/large'".into(), is_large: true },
+        [&cluster.process],
+    );
     load.compare(["200 MiB from a holder", "nginx"], (&nodes, &[holder; 2]), (&[&nginx], &[plain; 2]), options);
     let names = ["200 MiB from another node", "HAProxy, nginx"];
     load.compare(names, (&nodes, &[other; 2]), (&[&nginx, &haproxy], &[proxy; 2]), options);
@@ -127,6 +143,7 @@ type Target<'a> = (&'a [&'a Process], &'a [SocketAddr]);
 /// A workload for wrk.
 struct Load<'a> {
     origin: &'a Origin,
+    scheme: &'a str,
     script: String,
     /// Large files have few readers, and are counted in bytes.
     is_large: bool,
@@ -134,14 +151,20 @@ struct Load<'a> {
 
 impl<'a> Load<'a> {
     fn small(origin: &'a Origin, files: usize, is_unique: bool) -> Self {
-        Self { origin, script: format!("local files, unique = {files}, {is_unique}{ZIPF}"), is_large: false }
+        Self {
+            origin,
+            scheme: "http",
+            script: format!("local files, unique = {files}, {is_unique}{ZIPF}"),
+            is_large: false,
+        }
     }
 
     fn compare(&self, [what, beside]: [&str; 2], ours: Target<'_>, theirs: Target<'_>, options: &Options) {
         let show = if self.is_large { |rate| format!("{rate:.0} MiB/s") } else { |rate| format!("{rate:.0} /s") };
         let (connections, p99) = (if self.is_large { 4 } else { 36 }, [(); 2].map(|()| RefCell::new(Vec::new())));
         let turn = |addresses: &[SocketAddr], side: usize| {
-            let load = load_at(self.origin.folder(), addresses, &self.script, connections, options.seconds);
+            let load =
+                load_at(self.origin.folder(), self.scheme, addresses, &self.script, connections, options.seconds);
             p99[side].borrow_mut().push(load.p99_ms);
             if self.is_large { load.bytes / f64::from(1 << 20) } else { load.requests }
         };

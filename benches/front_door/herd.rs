@@ -36,7 +36,7 @@ pub(crate) fn measure(options: &Options) {
             "proxy_cache_path stored keys_zone=files:1m;\n\
              server {{ {} location / {{\n\
              proxy_pass http://{for_nginx}; proxy_cache files; proxy_cache_valid 1h; proxy_cache_lock on;\n}} }}\n",
-            tls(folder, addresses)
+            tls(folder, addresses) + " ssl_verify_client on;"
         )
     });
     let (haproxy, proxy) = haproxy(folder, &caches);

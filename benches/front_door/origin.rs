@@ -57,12 +57,17 @@ impl Origin {
 
     /// Starts an nginx that caches this origin. Its first port is plain, and the others use TLS.
     pub(crate) fn proxy_cache(&self) -> (Process, [SocketAddr; 4]) {
+        self.proxy_cache_with("ssl_verify_client on;")
+    }
+
+    /// Like [`Origin::proxy_cache`], with these directives in place of the demand for client certificates.
+    pub(crate) fn proxy_cache_with(&self, directives: &str) -> (Process, [SocketAddr; 4]) {
         nginx::<4>(self.folder(), "cache", |[plain, secure @ ..]| {
             let (origin, tls) = (self.address, tls(self.folder(), secure));
             format!(
                 "proxy_cache_path files levels=2 keys_zone=files:16m inactive=1d use_temp_path=off;\n\
                  upstream origin {{ server {origin}; keepalive 32; }}\n\
-                 server {{ listen {plain}; {tls}\n\
+                 server {{ listen {plain}; {tls} {directives}\n\
                  location / {{ proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';\n\
                  proxy_cache files; proxy_cache_lock on; }} }}\n"
             )

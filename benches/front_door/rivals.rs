@@ -32,7 +32,7 @@ http {
 ";
 
 /// A certificate and its key.
-const CERTIFICATE: &str = "tls.pem";
+pub(crate) const CERTIFICATE: &str = "tls.pem";
 
 /// Starts a new nginx in `folder/name`. `servers` writes the rest of its `http` block, for free
 /// addresses.
@@ -52,16 +52,14 @@ pub(crate) fn nginx<const COUNT: usize>(
     (process, addresses)
 }
 
-/// Writes a self-signed certificate for both ends, and returns nginx's directives for mutual TLS on `addresses`.
+/// Writes a self-signed certificate for both ends, and returns nginx's directives for TLS on `addresses`.
 pub(crate) fn tls(folder: &Path, addresses: &[SocketAddr]) -> String {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let pem = folder.join(CERTIFICATE);
     fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
     let (pem, listen) = (pem.display(), addresses.iter().map(|address| format!("listen {address} ssl;\n")));
     listen.collect::<String>()
-        + &format!(
-            "ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_client_certificate {pem}; ssl_verify_client on;"
-        )
+        + &format!("ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_client_certificate {pem};")
 }
 
 /// Starts an HAProxy that sends all requests for a URL to the same one of `servers`, which have the

@@ -46,7 +46,9 @@ pub use self::{
     mirrors::Mirror,
     plan::{Plan, PlannedNode},
     recording::{Answered, Recorded},
-    status::{Avoided, Clock, Disk, Draining, Finding, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status},
+    status::{
+        Avoided, Clock, Disk, Draining, Finding, Lane, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status,
+    },
     usage::{OriginState, SourceUsage, Usage, UsageCounts, UsageMinute},
 };
 pub use crate::provider::problem::{Attempt, Problem};

@@ -8,6 +8,7 @@ use crate::{
         health::{self, Severity},
         membership::{self, ClockDifference, SeedStatus, SettingDifference},
         router::AvoidedPeer,
+        updater::LaneStatus,
     },
     key::{Key, NodeName},
     operations::drain,
@@ -41,6 +42,9 @@ pub struct Status {
     /// The updates in progress on this node, oldest first.
     #[serde(default)]
     pub updates: Vec<RunningUpdate>,
+    /// The load of each lane on this node.
+    #[serde(default)]
+    pub lanes: Vec<Lane>,
     /// The progress of this node's drain, if it is draining.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub draining: Option<Draining>,
@@ -138,6 +142,7 @@ impl From<crate::client::Status> for Status {
             hot: status.hot,
             fetching: status.fetching,
             updates: documents(status.updates),
+            lanes: documents(status.lanes),
             draining: status.draining.map(Draining::from),
             repairs_waiting: status.repairs_waiting,
             repairs_running: status.repairs_running,
@@ -213,6 +218,31 @@ impl From<health::Finding> for Finding {
             Severity::Note => "note",
         };
         Self { severity: severity.into(), kind: kind.into(), node, message, advice: advice.into() }
+    }
+}
+
+/// The slots for one kind of update on the node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Lane {
+    /// `small`, `large`, `process`, `process-update`, `copy` or `updaters`.
+    pub lane: String,
+    /// How many updates it can run at once.
+    pub slots: usize,
+    /// Updates that hold a slot.
+    pub running: usize,
+    /// Updates that wait for a slot or for their origin's limits.
+    pub queued: usize,
+    /// Updates that have started.
+    pub started: u64,
+    /// The total time that those had spent queued, in milliseconds.
+    pub queued_ms: u64,
+}
+
+impl From<LaneStatus> for Lane {
+    fn from(LaneStatus { lane, slots, running, queued, started, queued_ms }: LaneStatus) -> Self {
+        Self { lane: lane.to_string(), slots, running, queued, started, queued_ms }
     }
 }
 

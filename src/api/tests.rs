@@ -39,6 +39,7 @@ fn status() -> crate::client::Status {
         lacking: vec![crate::client::Shortage { key: key("a"), replicas: 2, ready: 1, seconds: 5, reason: None }],
         hot: 2,
         fetching: 4,
+        lanes: Vec::new(),
         updates: vec![crate::client::RunningUpdate { key: key("b"), seconds: 8, bytes: 17, expected: Some(18) }],
         draining: None,
         repairs_waiting: 6,

@@ -7,6 +7,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Reserved for the node itself: runtime, sockets, locks, the catalog's log.
 const RESERVED: u64 = 36;
+/// The lanes of updates grow with the limit, so they get a third of what exceeds this range's start, up to its end.
+const FOR_LANES: std::ops::Range<u64> = 256..16_384;
 /// Per git request: both ends of its pipes, the process handle, and two pack cache files.
 const PER_EXCHANGE: u64 = 11;
 /// Per client: the connection and the file being served.
@@ -36,7 +38,7 @@ pub(super) fn shares() -> Budget {
 }
 
 fn budget_for(files: u64) -> Budget {
-    let rest = files.saturating_sub(RESERVED);
+    let rest = files.saturating_sub(RESERVED + files.min(FOR_LANES.end).saturating_sub(FOR_LANES.start) / 3);
     let exchanges = (rest / 4 / PER_EXCHANGE).clamp(1, EXCHANGES_MAX);
     let connections = (rest.saturating_sub(exchanges * PER_EXCHANGE) / PER_CONNECTION).clamp(4, CONNECTIONS_MAX);
     let number = |count: u64| usize::try_from(count).expect("bounded above");

@@ -4,7 +4,9 @@ mod usage;
 
 use std::time::Duration;
 
-use datad_gossip::api::{Avoided, Clock, Disk, Draining, RunningUpdate, Seed, Setting, Shortage, Status, counted};
+use datad_gossip::api::{
+    Avoided, Clock, Disk, Draining, Lane, RunningUpdate, Seed, Setting, Shortage, Status, counted,
+};
 
 use super::{
     ask::{Ask, print, typed},
@@ -68,6 +70,11 @@ fn update_text(update: &RunningUpdate) -> String {
     format!("{}: {}", update.key, amount(update.bytes, update.expected, update.seconds))
 }
 
+fn lane_text(Lane { lane, slots, running, queued, started, queued_ms, .. }: &Lane) -> String {
+    let (mean, updates) = (queued_ms / started.max(&1), counted(*started, "update", "updates"));
+    format!("{lane}: {running} of {slots} slots in use, {queued} queued; {updates} waited {mean} ms on average")
+}
+
 /// Formats the progress of a drain.
 pub(super) fn draining_text(draining: &Draining) -> String {
     let Draining { seconds, keys, remaining, unchecked, bytes, .. } = draining;
@@ -115,6 +122,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
             ("repairs", format!("{} running, {} waiting", status.repairs_running, status.repairs_waiting)),
             ("converged", yes_no(status.converged)),
         ];
+        pairs.extend(status.lanes.iter().filter(|lane| lane.started > 0).map(|lane| ("lane", lane_text(lane))));
         pairs.extend(status.updates.iter().take(UPDATES_SHOWN).map(|update| ("fetches", update_text(update))));
         pairs.extend(status.draining.as_ref().map(|draining| ("draining", draining_text(draining))));
         pairs.extend(status.lacking.iter().map(|shortage| ("lacks replicas", shortage_text(shortage))));

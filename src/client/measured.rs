@@ -85,7 +85,7 @@ impl Client {
             members: self.members(),
             events: shared.events.counts(),
             lag: summary.lag,
-            updates: ports.updater.backlog().await.unwrap_or_default(),
+            updates: ports.updater.queues().await.unwrap_or_default().backlog,
             fetches: counts.fetches(),
             attempts: [Nature::First, Nature::Hedge, Nature::Failover, Nature::Retry]
                 .map(|nature| (nature, counts.attempts(nature))),

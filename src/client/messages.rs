@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use super::Client;
 use crate::{
     key::{Key, NodeName},
-    provider::{Body, Message, ToHandler, full, path_of, replies, served_by::ServedBy},
+    provider::{Body, Message, ServedBy, ToHandler, full, path_of, replies},
     request::{Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };

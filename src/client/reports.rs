@@ -59,6 +59,8 @@ pub struct Status {
     pub fetching: usize,
     /// The updates that run on this node, the oldest first.
     pub updates: Vec<RunningUpdate>,
+    /// The load of each lane on this node.
+    pub lanes: Vec<crate::core::updater::LaneStatus>,
     /// The progress of the drain, if this node is draining.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub draining: Option<Draining>,

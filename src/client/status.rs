@@ -16,7 +16,7 @@ use crate::{
         registry::HolderState,
     },
     key::{Key, NodeName},
-    operations::{drain, health},
+    operations::{drain, health, queues},
     runtime::{Received, ports::registry::Summary},
 };
 
@@ -37,7 +37,10 @@ impl Client {
     /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
     /// seconds if some do not respond. Problems with origins are in [`Status::origin_problems`].
     pub async fn check(&self) -> Vec<Finding> {
-        health::check(&self.shared).await
+        let (mut findings, queued) = tokio::join!(biased; health::check(&self.shared), queues::check(&self.shared));
+        findings.extend(queued);
+        findings.sort_by_key(|finding| finding.severity);
+        findings
     }
 
     /// Builds the status from a registry summary.
@@ -68,6 +71,7 @@ impl Client {
             hot: self.shared.lookup.view.load().extra_replicas().len(),
             fetching: summary.fetching,
             updates,
+            lanes: self.shared.ports.updater.queues().await.unwrap_or_default().lanes,
             draining: drain::progress(&self.shared),
             repairs_waiting: balance.waiting,
             repairs_running: balance.running,

@@ -26,7 +26,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const BURST: Duration = Duration::from_millis(250);
 
 /// The key for per-client limits.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Caller {
     /// Exempt from per-client limits.
     Operator,
@@ -44,8 +44,12 @@ impl Caller {
         match self {
             Self::Subject(name) => hash.write(name.as_bytes()),
             // The zero byte separates addresses from subject names.
-            Self::Address(IpAddr::V4(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
-            Self::Address(IpAddr::V6(address)) => hash.write(&[&[0], &address.octets()[..]].concat()),
+            Self::Address(IpAddr::V4(address)) => {
+                [&[0], &address.octets()[..]].iter().for_each(|part| hash.write(part))
+            }
+            Self::Address(IpAddr::V6(address)) => {
+                [&[0], &address.octets()[..]].iter().for_each(|part| hash.write(part))
+            }
             Self::Operator | Self::Others => {}
         }
         HeaderValue::from(hash.finish())

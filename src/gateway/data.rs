@@ -24,20 +24,19 @@ use super::{
     client_limits::Caller,
     headers, internal_redirect,
     problem::Problem,
-    server::slow_senders::IdleTimeoutBody,
+    server::{slow_readers::Guards, slow_senders::IdleTimeoutBody},
     state::State,
 };
 use crate::{
     core::membership::MemberState,
     key::{Key, KeyError},
     provider::{
-        self, AT_LEAST, CLIENT, FetchQuota, Mount, MountError, RequiresLogin,
-        served_by::ServedBy,
+        self, AT_LEAST, CLIENT, FetchQuota, Mount, MountError, RequiresLogin, ServedBy,
         tier::{LowerTier, OriginCall},
     },
     route_error::ORIGIN_LOOP,
     util::{
-        body::{BufferedBody, GuardedBody, ThrottledBody},
+        body::{BufferedBody, ThrottledBody},
         fair_semaphore::Full,
         plural::counted,
     },
@@ -49,8 +48,13 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const PEEK_BYTES_MAX: usize = 256 << 10;
 const PEEK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves a data request. It holds a permit until its response body ends.
-pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Response {
+/// Serves a data request. Its permit is added to `guards`.
+pub(crate) async fn serve(
+    state: &Arc<State>,
+    principal: &Principal,
+    request: Request<Body>,
+    guards: &mut Guards,
+) -> Response {
     let max = state.client_limits.requests_of(&principal.caller);
     let permit = match state.requests.try_acquire_within(&principal.caller, max) {
         Ok(permit) => permit,
@@ -72,10 +76,7 @@ pub(crate) async fn serve(state: &Arc<State>, principal: &Principal, request: Re
         None => internal_redirect::follow(request, |request| route(state, principal, request)).await,
         Some(tier) => Box::pin(route_for_tier(state, principal, tier, request)).await,
     };
-    match routed {
-        Ok(response) => response.map(|body| Body::new(GuardedBody::new(body, permit))),
-        Err(problem) => problem.into_response(),
-    }
+    routed.inspect(|_| guards.permit = Some(permit)).unwrap_or_else(Problem::into_response)
 }
 
 /// Routes the request of a lower tier, unless it has already passed through this node.
@@ -103,7 +104,10 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     {
         return Ok(response);
     }
-    let mut request = request.map(|body| provider::body(IdleTimeoutBody::new(body, state.client_idle_timeout)));
+    let mut request = request.map(|body| match http_body::Body::is_end_stream(&body) {
+        true => provider::empty(),
+        false => provider::body(IdleTimeoutBody::new(body, state.client_idle_timeout)),
+    });
     to_origin_form(&mut request)?;
     let key = match state.transport.key_of_request(request.uri()) {
         Ok(key) => key,
@@ -178,6 +182,7 @@ async fn forward(
         let wait = refusal.and_then(|refusal| refusal.0.get().copied());
         Problem::from(wait.map_or(error, MountError::Quota))
     });
+    let response = response.map(for_client);
     let response = metered(state.client.shared().traffic.usage.meter(&key), response);
     if let Some(entry) = entry {
         match &response {
@@ -185,22 +190,26 @@ async fn forward(
             Err(error) => entry.finish(error.status(), None),
         }
     }
-    let mut response = response.inspect_err(|error| {
+    let response = response.inspect_err(|error| {
         if error.status() == StatusCode::SERVICE_UNAVAILABLE {
             state.count_throttled(&principal.caller, "holders");
         }
     })?;
-    headers::strip_response(response.headers_mut());
-    headers::add_sandbox_headers(response.headers_mut());
-    if let Some(served_by) = response.extensions().get::<ServedBy>().cloned() {
-        let not_stored = response.extensions().get().copied();
-        headers::describe(response.headers_mut(), &served_by, not_stored);
-    }
     Ok(if state.client_limits.limits_bytes(&principal.caller) {
         throttle(state, principal, response)
     } else {
         response
     })
+}
+
+fn for_client(response: Response<provider::Body>) -> Response<provider::Body> {
+    let (mut head, body) = response.into_parts();
+    headers::strip_response(&mut head.headers);
+    headers::add_sandbox_headers(&mut head.headers);
+    if let Some(served_by) = head.extensions.get_mut::<ServedBy>() {
+        headers::describe(&mut head.headers, served_by);
+    }
+    Response::from_parts(head, body)
 }
 
 /// Checks the right to read `key`, by the rules or at its origin.
@@ -283,7 +292,7 @@ async fn joined(state: &State) -> Result<(), Problem> {
     let has_joined = state.client.view_when(|view| {
         view.member(view.me()).is_some_and(|me| me.state.is_alive() && me.state != MemberState::Joining)
     });
-    match tokio::time::timeout(JOIN_TIMEOUT, has_joined).await {
+    match Box::pin(tokio::time::timeout(JOIN_TIMEOUT, has_joined)).await {
         Ok(_) => state.joined.store(true, Ordering::Relaxed),
         Err(_) => return Err(Problem::not_ready("the node is still joining the cluster")),
     }
@@ -292,6 +301,9 @@ async fn joined(state: &State) -> Result<(), Problem> {
 
 /// Moves the authority to the `Host` header, so that providers see the same request for every HTTP version.
 fn to_origin_form<B>(request: &mut Request<B>) -> Result<(), Problem> {
+    if request.uri().authority().is_none() && request.uri().path().starts_with('/') {
+        return Ok(());
+    }
     let uri = std::mem::take(request.uri_mut());
     let target = uri.path_and_query().filter(|target| target.path().starts_with('/')).cloned();
     let target: PathAndQuery = target.ok_or_else(|| Problem::bad_request("the request target is not a path"))?;

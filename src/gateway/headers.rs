@@ -6,11 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::{
     hop,
     key::NodeName,
-    provider::{
-        AT_LEAST, FRESH, VALIDATION,
-        header_names::NODE,
-        served_by::{Found, NotStored, ServedBy},
-    },
+    provider::{AT_LEAST, CacheOutcome, FRESH, ServedBy, VALIDATION, header_names::NODE},
 };
 
 /// The prefix of internal headers. Nodes trust them, so clients must not be able to set them.
@@ -52,15 +48,18 @@ pub(crate) fn mark_private(headers: &mut HeaderMap) {
     headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
-/// Adds the name of the serving node, and `Cache-Status`.
-pub(crate) fn describe(headers: &mut HeaderMap, served_by: &ServedBy, not_stored: Option<NotStored>) {
+/// Adds the name of the serving node, and `Cache-Status`. A response that derives from a stale one becomes stale itself.
+pub(crate) fn describe(headers: &mut HeaderMap, served_by: &mut ServedBy) {
     headers.insert(NODE, name_value(&served_by.node));
-    let status = match (served_by.found, stale_status(headers)) {
-        (_, Some(stale)) => stale,
-        (Found::Fetched, None) if not_stored.is_some() => HeaderValue::from_static("datad-gossip; fwd=miss"),
-        (Found::Fetched, None) => HeaderValue::from_static("datad-gossip; fwd=miss; stored"),
-        (_, None) => HeaderValue::from_static("datad-gossip; hit"),
-    };
+    let stale = stale_status(headers).inspect(|_| served_by.outcome = CacheOutcome::Stale);
+    let status = stale.unwrap_or(match served_by.outcome {
+        CacheOutcome::Hit | CacheOutcome::Shared | CacheOutcome::Stale => {
+            const { HeaderValue::from_static("datad-gossip; hit") }
+        }
+        CacheOutcome::Miss => HeaderValue::from_static("datad-gossip; fwd=miss; stored"),
+        CacheOutcome::NotStored => HeaderValue::from_static("datad-gossip; fwd=miss"),
+        CacheOutcome::Bypass => HeaderValue::from_static("datad-gossip; fwd=bypass"),
+    });
     // Appended, because caches are listed from the origin to the client.
     headers.append(CACHE_STATUS, status);
 }
@@ -114,20 +113,20 @@ mod tests {
 
     #[test]
     fn the_response_names_the_node_that_answered_after_the_caches_before_it() {
-        let served_by = |found| ServedBy { node: NodeName::new("n1").unwrap(), found };
+        let served_by = |outcome| ServedBy { node: NodeName::new("n1").unwrap(), outcome };
         let mut map = headers(&[("cache-status", "Origin; hit"), ("x-datad-node", "forged")]);
-        describe(&mut map, &served_by(Found::Fetched), None);
+        describe(&mut map, &mut served_by(CacheOutcome::Miss));
         assert_eq!(map.get_all("x-datad-node").iter().collect::<Vec<_>>(), ["n1"]);
         let found: Vec<_> = map.get_all("cache-status").iter().collect();
         assert_eq!(found, ["Origin; hit", "datad-gossip; fwd=miss; stored"]);
         let mut map = HeaderMap::new();
-        describe(&mut map, &served_by(Found::Held), None);
+        describe(&mut map, &mut served_by(CacheOutcome::Hit));
         assert_eq!(map["cache-status"], "datad-gossip; hit");
         for (validation, status) in
             [("fresh", "datad-gossip; hit"), ("timeout", "datad-gossip; hit; ttl=-1; detail=stale-timeout")]
         {
             let mut map = headers(&[("x-datad-validation", validation)]);
-            describe(&mut map, &served_by(Found::Held), None);
+            describe(&mut map, &mut served_by(CacheOutcome::Hit));
             assert_eq!(map["cache-status"], status);
         }
     }

@@ -1,5 +1,7 @@
 //! Broadcasts this node's data requests to the subscribers of `/-/requests`.
 
+use std::sync::Arc;
+
 use futures::{Stream, stream::unfold};
 use http::{HeaderMap, StatusCode, header};
 use tokio::{
@@ -14,7 +16,11 @@ const LAG_MAX: usize = 1024;
 
 /// The sending side of the feed.
 #[derive(Debug)]
-pub(crate) struct RequestFeed(broadcast::Sender<Answered>);
+pub(crate) struct RequestFeed {
+    sender: broadcast::Sender<Answered>,
+    /// Each subscriber has a clone. The channel's own count takes a lock.
+    subscribers: Arc<()>,
+}
 
 /// A request that is waiting for its response.
 pub(crate) struct PendingEntry<'a> {
@@ -25,12 +31,12 @@ pub(crate) struct PendingEntry<'a> {
 
 impl RequestFeed {
     pub(crate) fn new() -> Self {
-        Self(broadcast::channel(LAG_MAX).0)
+        Self { sender: broadcast::channel(LAG_MAX).0, subscribers: Arc::default() }
     }
 
     /// Starts an entry, or returns `None` if there are no subscribers.
     pub(crate) fn begin(&self, key: &Key) -> Option<PendingEntry<'_>> {
-        (self.0.receiver_count() > 0).then(|| PendingEntry {
+        (Arc::strong_count(&self.subscribers) > 1).then(|| PendingEntry {
             request_feed: self,
             key: key.clone(),
             began: Instant::now(),
@@ -39,10 +45,12 @@ impl RequestFeed {
 
     /// Streams future entries. `None` marks a gap where the subscriber lagged.
     pub(crate) fn subscribe(&self) -> impl Stream<Item = Option<Answered>> + Send + use<> {
-        unfold(self.0.subscribe(), async |mut request_feed| match request_feed.recv().await {
-            Ok(answered) => Some((Some(answered), request_feed)),
-            Err(RecvError::Lagged(_)) => Some((None, request_feed)),
-            Err(RecvError::Closed) => None,
+        unfold((self.sender.subscribe(), self.subscribers.clone()), async |mut request_feed| {
+            match request_feed.0.recv().await {
+                Ok(answered) => Some((Some(answered), request_feed)),
+                Err(RecvError::Lagged(_)) => Some((None, request_feed)),
+                Err(RecvError::Closed) => None,
+            }
         })
     }
 }
@@ -53,6 +61,6 @@ impl PendingEntry<'_> {
         let bytes = headers.and_then(|headers| headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok());
         let took_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         // The last subscriber may have left.
-        let _ = self.request_feed.0.send(Answered::new(self.key, status.as_u16(), took_ms, bytes));
+        let _ = self.request_feed.sender.send(Answered::new(self.key, status.as_u16(), took_ms, bytes));
     }
 }

@@ -12,7 +12,10 @@ use super::{
     admin::{audit::AuditEntry, routes::routes},
     auth::{access::Peer, principal::Principal},
     data, headers,
-    server::idle_connections::ActiveRequest,
+    server::{
+        idle_connections::ActiveRequest,
+        slow_readers::{Guards, MonitoredBody},
+    },
     state::{Closing, State},
 };
 use crate::util::trace;
@@ -32,7 +35,12 @@ impl Service {
     }
 
     /// Handles a request. It stays active until its response body ends.
-    pub(crate) async fn handle(&self, peer: &Peer, request: Request<Body>, active: ActiveRequest) -> Response<Body> {
+    pub(crate) async fn handle(
+        &self,
+        peer: &Peer,
+        request: Request<Body>,
+        active: ActiveRequest,
+    ) -> Response<MonitoredBody> {
         let is_admin = is_admin(request.uri().path());
         #[cfg(feature = "metrics")]
         let measured = match is_admin {
@@ -53,7 +61,8 @@ impl Service {
             Span::none()
         };
         trace::continue_from(&span, request.headers());
-        let response = self.dispatch(peer, principal, is_admin, is_change, request).instrument(span).await;
+        let mut guards = Guards::default();
+        let response = self.dispatch(peer, principal, is_admin, is_change, request, &mut guards).instrument(span).await;
         if let Some(change) = change {
             change.finish(response.status());
         }
@@ -61,8 +70,8 @@ impl Service {
             log_entry.finish(peer, &identity, &response);
         }
         #[cfg(feature = "metrics")]
-        let response = measured.finish(self.state.client.view().me(), response);
-        response.map(|body| Body::new(self.state.slow_readers.watch(body, active)))
+        guards.in_flight.replace(measured.finish(&self.state.client.shared().context.name, &response));
+        response.map(|body| self.state.slow_readers.watch(body, guards, active))
     }
 
     async fn dispatch(
@@ -72,6 +81,7 @@ impl Service {
         is_admin: bool,
         is_change: bool,
         mut request: Request<Body>,
+        guards: &mut Guards,
     ) -> Response<Body> {
         if is_change || matches!(peer, Peer::Tcp { is_local: true, .. }) {
             let (parts, body) = request.into_parts();
@@ -84,7 +94,7 @@ impl Service {
             if matches!(peer, Peer::Tcp { is_encrypted: true, .. }) {
                 headers::mark_https(request.headers_mut());
             }
-            return data::serve(&self.state, &principal, request).await;
+            return data::serve(&self.state, &principal, request, guards).await;
         }
         request.extensions_mut().insert(principal);
         request.extensions_mut().insert(peer.clone());

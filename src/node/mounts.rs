@@ -82,25 +82,10 @@ impl Cluster for Handle {
         route(&shared, key, request).await
     }
 
-    async fn acquire(&self, key: &Key) -> Result<Box<dyn Send + Sync>, UpdateError> {
-        let shared = self.unless_rate_limited(key)?;
-        let Some(ticket) = shared.routing.origins.limits().ticket(key) else { return Ok(Box::new(())) };
-        match tokio::time::timeout(shared.context.config.request_patience, shared.ports.updater.acquire(ticket)).await {
-            Ok(Ok(permit)) => Ok(Box::new(permit)),
-            _ => Err(later(RETRY_AFTER)),
-        }
-    }
-
     async fn pace(&self, key: &Key) -> Result<(), UpdateError> {
         let shared = self.unless_rate_limited(key)?;
         let delay = shared.routing.origins.reserve(key, shared.context.config.request_patience);
         tokio::time::sleep(delay.ok_or_else(|| later(RETRY_AFTER))?).await;
         Ok(())
-    }
-
-    fn record(&self, key: &Key, error: Option<&UpdateError>) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.routing.origins.record(key, error);
-        }
     }
 }

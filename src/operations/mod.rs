@@ -33,6 +33,7 @@ pub(crate) mod pages;
 pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
+pub(crate) mod queues;
 pub(crate) mod recency;
 pub(crate) mod scan;
 pub(crate) mod scrub;

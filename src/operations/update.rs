@@ -24,7 +24,7 @@ use crate::{
         fetch_on_miss::{Found, RETRY, Wanted, find_or_fetch},
     },
     route_error::{Attempt, AttemptError, RouteError, retry_after},
-    runtime::{Shared, shared::parts},
+    runtime::{Shared, ports::updater::Interest, shared::parts},
 };
 
 /// The result of updating one replica.
@@ -201,7 +201,12 @@ pub(super) async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
     // A stalled fetch has its own timeout.
     let deadline = started + FETCH_MAX;
     let failed = |attempts, retry_after| RouteError::Failed { key: key.clone(), attempts, retry_after };
-    let wanted = Wanted { deadline, origin: OriginAccess::Bypass, ..Wanted::for_request(key, 0) };
+    let wanted = Wanted {
+        deadline,
+        origin: OriginAccess::Bypass,
+        interest: Interest::BACKGROUND,
+        ..Wanted::for_request(key, 0)
+    };
     match create_at_leader(shared, &wanted).await {
         Ok(Ensured::Ready(nodes)) => Ok(nodes.into_iter().map(|node| UpdatedReplica { node, error: None }).collect()),
         Ok(Ensured::NotFound) => Err(RouteError::NotFound { key: key.clone() }),

@@ -1,7 +1,10 @@
 //! The errors of a provider, and how the node reacts to them.
 
 use super::body::BoxError;
-use crate::route_error::{FailureKind, ORIGIN_LOOP};
+use crate::{
+    key::{Key, NodeName},
+    route_error::{Attempt, AttemptError, FailureKind, ORIGIN_LOOP, RouteError},
+};
 
 /// The provider failed. A retry may help.
 #[derive(Debug, thiserror::Error)]
@@ -129,6 +132,18 @@ pub enum UpdateError {
 }
 
 impl UpdateError {
+    /// Reports an error of the entry node like one of a holder.
+    pub(crate) fn at(self, node: NodeName, key: Key) -> RouteError {
+        let kind = self.kind();
+        let (error, retry_after) = match self {
+            Self::NotFound => return RouteError::NotFound { key },
+            Self::Forbidden(reason) => return RouteError::Forbidden { key, reason },
+            Self::Later { reason, after } => (AttemptError::Later { reason, after }, after),
+            error => (AttemptError::FetchFailed(error.to_string()), std::time::Duration::from_secs(5)),
+        };
+        RouteError::Failed { key, attempts: vec![Attempt { node, error, kind }], retry_after }
+    }
+
     pub(crate) fn kind(&self) -> FailureKind {
         match self {
             Self::NoStore => FailureKind::NoStore,

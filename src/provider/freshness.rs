@@ -7,10 +7,6 @@ use super::version::DataVersion;
 /// The value of [`VALIDATION`](crate::provider::VALIDATION) after a successful validation.
 pub(crate) const FRESH: &str = "fresh";
 
-/// A response extension: the time since the origin had confirmed the data, when the request was validated.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ValidatedAge(pub(crate) Duration);
-
 /// How fresh the data for a request must be; see [`Provider::freshness`](super::Provider::freshness).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -42,4 +38,6 @@ pub enum Validation {
     /// The origin has other data. If the provider can tell which, it names it with [`DataVersion::of_unknown_age`]: then an
     /// update that is already running and fetches exactly that data satisfies the request.
     Changed(Option<DataVersion>),
+    /// Only an update can tell. If that fails, the request's [`StalePolicy`] applies.
+    Unknown,
 }

@@ -29,8 +29,8 @@ pub(crate) const INTERNAL_REDIRECT: HeaderName = HeaderName::from_static("x-data
 pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("x-datad-age-ms");
 /// The response header with a [`BlockMap`](super::BlockMap). Such a response has no body: the node assembles it from the blocks.
 pub(crate) const BLOCK_MAP: HeaderName = HeaderName::from_static("datad-blocks");
-/// Marks a [`MissPolicy::Part`](super::MissPolicy::Part) request that wants a response only once the download is complete and verified.
-pub(crate) const VERIFIED: HeaderName = HeaderName::from_static("x-datad-verified");
+/// The standard header by which a client marks a prefetch. The gateway keeps it.
+pub(crate) const SEC_PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
 /// Marks the stored form of a document.
 pub(crate) const DOCUMENT: HeaderName = HeaderName::from_static("x-datad-document");
 /// The request header by which the entry node states a maximum age: milliseconds, or `any`.

@@ -13,17 +13,19 @@ mod at_least;
 mod blocks;
 mod body;
 mod errors;
+pub(crate) mod expiry;
 mod freshness;
 pub(crate) mod header_names;
+mod lane;
 mod messages;
 mod metric;
 mod miss_policy;
 mod mount;
+mod outcome;
 mod ownership;
 pub(crate) mod problem;
 pub(crate) mod repository;
 mod scrub_throttle;
-pub(crate) mod served_by;
 pub(crate) mod tier;
 mod update;
 mod version;
@@ -39,8 +41,6 @@ pub use futures::stream::BoxStream;
 pub use http;
 
 pub(crate) use self::at_least::version_in;
-#[cfg(any(feature = "files", feature = "metrics"))]
-pub(crate) use self::mount::MountCounts;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::RequiresLogin;
 pub use self::{
@@ -50,10 +50,12 @@ pub use self::{
     errors::{Damaged, ProviderError, ServeError, Unchecked, UpdateError},
     freshness::{Freshness, StalePolicy, Validation},
     header_names::{AT_LEAST, CLIENT, SECOND_OPINION, VALIDATION, VERSION},
+    lane::Lane,
     messages::{Handlers, Message},
     metric::Metric,
     miss_policy::{MissPolicy, PendingResponse},
     mount::Mount,
+    outcome::CachedResponse,
     ownership::{Ownership, WatchOwnership},
     scrub_throttle::ScrubThrottle,
     update::{PeerFetch, UpdateContext, UpdateReason},
@@ -64,10 +66,11 @@ pub(crate) use self::{blocks::FileVersion, mount::Frontend};
 pub(crate) use self::{
     blocks::{Block, Segment},
     errors::is_shortage,
-    freshness::{FRESH, ValidatedAge},
-    header_names::{BLOCK_MAP, VERIFIED},
+    freshness::FRESH,
+    header_names::BLOCK_MAP,
     messages::{ToHandler, path_of, refusal, replies},
     mount::{Cluster, FetchQuota, MountError},
+    outcome::{CacheOutcome, PassThrough, ServedBy},
     update::Progress,
     version::AskedAt,
 };
@@ -94,12 +97,12 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///   [`kind`](Self::kind)
 /// - **Access**: [`may_fetch`](Self::may_fetch), [`may_fetch_some`](Self::may_fetch_some), [`acl_key`](Self::acl_key),
 ///   [`authorize`](Self::authorize)
-/// - **Routing**: [`redirect_write`](Self::redirect_write), [`refuse`](Self::refuse),
+/// - **Routing**: [`redirect_write`](Self::redirect_write), [`refuse`](Self::refuse), [`cached`](Self::cached),
 ///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable), [`mounts`](Self::mounts),
 ///   [`mount_of`](Self::mount_of), [`has_affinity`](Self::has_affinity)
 /// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
 ///   [`has_part`](Self::has_part)
-/// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy),
+/// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy), [`lane`](Self::lane),
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
 ///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership),
@@ -246,6 +249,12 @@ pub trait Provider: Send + Sync + 'static {
 
     // Routing
 
+    /// Returns the response of a built-in provider if it is in memory. The node then skips [`Provider::serve`], so the default
+    /// is `None` even for a wrapper. A wrapper whose `serve` changes nothing opts in by forwarding this call.
+    fn cached(&self, _key: &Key, _request: &http::request::Parts) -> Option<CachedResponse> {
+        None
+    }
+
     /// Responds to a request that only the origin can handle, such as a git push, with a redirect or a refusal. Returns
     /// `None`, the default, for other requests.
     ///
@@ -340,6 +349,12 @@ pub trait Provider: Send + Sync + 'static {
 
     // Cache misses
 
+    /// Names what limits the first fetch of `key`. With the default, [`Lane::Updaters`], at most
+    /// [`updaters`](crate::config::NodeConfig::updaters) updates run at once.
+    fn lane(&self, key: &Key) -> Lane {
+        self.inner().map_or(Lane::Updaters, |inner| inner.lane(key))
+    }
+
     /// Responds to a HEAD request for a key that no node holds, from the origin's metadata and without a fetch. The
     /// response must agree with what [`Provider::serve`] would return, but may have fewer headers. With `None`, the
     /// default, the key is fetched first.
@@ -364,7 +379,7 @@ pub trait Provider: Send + Sync + 'static {
     /// response must equal what [`Provider::serve`] would return afterwards.
     ///
     /// The call may wait for more data, and is dropped when the update ends. After `None`, the default, the node tries
-    /// again shortly.
+    /// again shortly. The first call follows [`UpdateContext::note_readable`], or else half a second of waiting.
     ///
     /// # Errors
     /// As [`Provider::serve`]. The request then waits for the whole key.

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use http::{Request, Response};
 
-use super::{body::Body, errors::UpdateError};
+use super::{body::Body, errors::UpdateError, expiry::Lifetime};
 use crate::{
     key::{Key, KeyError, NodeName},
     route_error::RouteError,
@@ -38,7 +38,11 @@ pub(crate) trait Frontend: Send + Sync {
     /// Returns whether clients request `key` before any package, so that every authenticated client may read it.
     fn is_handshake(&self, key: &Key) -> bool;
 
-    fn counts(&self) -> MountCounts;
+    /// Returns the lifetime of `key` if a GET is answered with its stored response, unchanged. The node may then serve it from
+    /// memory without calling [`respond`](Self::respond).
+    fn verbatim_lifetime(&self, _key: &Key) -> Option<Lifetime> {
+        None
+    }
 
     /// Responds to an authorized request.
     async fn respond(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError>;
@@ -52,14 +56,6 @@ pub(crate) struct RequiresLogin;
 /// A request extension that charges the client before the origin is asked for a missing part. The error is the time to wait.
 #[derive(Clone)]
 pub(crate) struct FetchQuota(pub(crate) Arc<dyn Fn() -> Result<(), Duration> + Send + Sync>);
-
-/// The requests that this node has received for a mirror.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct MountCounts {
-    pub(crate) requests: u64,
-    pub(crate) misses: u64,
-    pub(crate) errors: u64,
-}
 
 /// Why a mirror has no response.
 #[derive(Debug, thiserror::Error)]
@@ -93,12 +89,6 @@ pub(crate) trait Cluster: Send + Sync {
     /// Routes a request to a holder of `key`, which is fetched if there is none.
     async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError>;
 
-    /// Waits until all limits allow a download outside of an update. It counts as running until the result is dropped.
-    async fn acquire(&self, key: &Key) -> Result<Box<dyn Send + Sync>, UpdateError>;
-
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
-
-    /// Records the result of such a request. `None` is a success.
-    fn record(&self, key: &Key, error: Option<&UpdateError>);
 }

@@ -11,6 +11,7 @@ use std::{
 use async_trait::async_trait;
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use tokio::sync::watch;
 
 use super::{
     at_least::version_in,
@@ -73,6 +74,10 @@ struct Counted {
     expected: AtomicU64,
     /// Reports of work that transferred no bytes.
     signs: AtomicU64,
+    /// Whether clients can read from the update. It is sent again whenever more becomes readable.
+    readable: watch::Sender<bool>,
+    /// Whether the update runs code that cannot report progress.
+    is_silent: OnceLock<()>,
     /// Whether the update has reached a built-in provider that relies on validation.
     validates: OnceLock<()>,
 }
@@ -91,6 +96,18 @@ impl Progress {
     /// Returns the expected total, if it is known.
     pub(crate) fn expected(&self) -> Option<u64> {
         Some(self.0.expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub(crate) fn readable(&self) -> watch::Receiver<bool> {
+        self.0.readable.subscribe()
+    }
+
+    pub(crate) fn is_readable(&self) -> bool {
+        *self.0.readable.borrow()
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.0.is_silent.get().is_some()
     }
 
     /// Returns a counter that grows while the update makes progress.
@@ -254,6 +271,16 @@ impl UpdateContext {
     /// Reports progress that transfers no bytes, such as verifying a download. Call this every few seconds.
     pub fn note_work(&self) {
         self.progress.0.signs.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Notifies the waiting requests that [`Provider::serve_part`](super::Provider::serve_part) can respond to them now.
+    pub fn note_readable(&self) {
+        self.progress.0.readable.send_replace(true);
+    }
+
+    /// Declares that the update cannot report progress, so that it is not restarted for being slow.
+    pub(crate) fn note_silent(&self) {
+        let _ = self.progress.0.is_silent.set(());
     }
 
     /// Optionally adds to the expected size of the update, for progress displays.

@@ -11,9 +11,9 @@ use percent_encoding::percent_decode_str;
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, BlockSource, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, Mount,
-        Ownership, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
-        Validation, WatchOwnership,
+        Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, Metric,
+        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError,
+        UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 
@@ -205,6 +205,14 @@ impl Provider for ByPrefix {
             provider.keys().try_filter(is_own).boxed()
         });
         stream::iter(lists.collect::<Vec<_>>()).flatten().boxed()
+    }
+
+    fn cached(&self, key: &Key, request: &http::request::Parts) -> Option<CachedResponse> {
+        self.of(key).cached(key, request)
+    }
+
+    fn lane(&self, key: &Key) -> Lane {
+        self.of(key).lane(key)
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {

@@ -233,6 +233,7 @@ impl Provider for Memory {
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         let bytes = if context.peers().is_empty() {
+            context.note_silent();
             self.fetch_from_origin(key.clone()).await?
         } else {
             self.copy_from_peers(key, &context).await?

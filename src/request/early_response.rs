@@ -1,49 +1,44 @@
 //! Responds to a request while its key is still being fetched, if the provider's [`MissPolicy`] allows it.
 //!
 //! ```text
-//!   the request waits --a moment--> Part:  the node that fetches is asked, again and again, until it can answer
-//!                                   Begin: the response begins here; its rest is what the request waits for
+//!   Part:  the fetching node reports that its update is readable --> the request is served from there
+//!   Begin: the response begins here; its rest is what the request waits for
 //! ```
 //!
-//! The initial delay lets a quick fetch respond normally, and a quick error keep its status. Routing continues
-//! throughout, and the first response wins.
+//! Routing continues throughout, and the first response wins.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http::{Request, Response, header};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 use tracing::debug;
 
 use super::{
     fetch_on_miss::fetching,
     local::serve_part,
-    prebuffer::prebuffer,
-    resume::Resumable,
-    route::{Router, Waiting, refetch},
+    restart::restartable,
+    route::{Router, Waiting},
 };
 use crate::{
     key::{Key, NodeName},
     net::wire::{Purpose, calls::Progress},
-    provider::{
-        self, Body, MissPolicy, PendingResponse,
-        served_by::{Found, ServedBy},
-    },
+    provider::{self, Body, CacheOutcome, MissPolicy, PendingResponse, ServedBy},
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
 };
 
-/// The delay before an early response is attempted.
+/// The delay before an early response without a notification, which older nodes and most providers do not send. It lets a
+/// quick fetch respond normally, and a quick error keep its status.
 const EARLY_DELAY: Duration = Duration::from_millis(500);
-/// The delay before asking for a complete download. A fetch that ends sooner costs no further request.
-const VERIFIED_DELAY: Duration = Duration::from_millis(10);
-/// The exponential backoff between requests to a fetching node that is unreachable or has no data yet.
-const BACKOFF_MIN: Duration = Duration::from_millis(500);
+/// The same for a range, which the fetching node may request by itself if the origin is slow.
+const RANGE_DELAY: Duration = Duration::from_millis(100);
+/// The delay doubles up to this limit while the fetching node is unreachable or refuses.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// A range needs only a part of the fetch, so its first attempts come sooner and at this interval.
-const RANGE_INTERVAL: Duration = Duration::from_millis(25);
-const RANGE_ATTEMPTS: usize = 40;
 /// The timeout of a query for an update's progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,25 +58,22 @@ async fn respond(
     mut routing: BoxFuture<'static, Routed>,
     waits: oneshot::Receiver<Waiting>,
 ) -> Routed {
-    let Waiting { policy, request } = tokio::select! {
+    let Waiting { policy, request, readable } = tokio::select! {
         biased;
         routed = &mut routing => return routed,
         Ok(waiting) = waits => waiting,
     };
-    tokio::select! {
-        biased;
-        routed = &mut routing => return routed,
-        () = tokio::time::sleep(if is_range(&request) { RANGE_INTERVAL } else { EARLY_DELAY }) => {}
-        response = verified(shared, key, &request), if policy == (MissPolicy::Part { on: false }) => return Ok(response),
-    }
     match policy {
         MissPolicy::Wait | MissPolicy::WaitOn => routing.await,
         MissPolicy::Part { .. } => tokio::select! {
             biased;
             routed = &mut routing => routed,
-            response = part(shared, key, &request) => Ok(response),
+            response = Box::pin(part(shared, key, &request, readable)) => Ok(response),
         },
-        MissPolicy::Begin => begin(shared, key, &request, routing).await,
+        MissPolicy::Begin => match timeout(EARLY_DELAY, &mut routing).await {
+            Ok(routed) => routed,
+            Err(_) => begin(shared, key, &request, routing).await,
+        },
     }
 }
 
@@ -101,62 +93,37 @@ async fn begin(
     match provider.begin_response(key, request, pending) {
         Ok(mut response) => {
             debug!(%key, "responding before the fetch has finished");
-            response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), found: Found::Fetched });
+            response
+                .extensions_mut()
+                .insert(ServedBy { node: shared.context.name.clone(), outcome: CacheOutcome::Miss });
             Ok(response)
         }
         Err(mut pending) => pending.response().await,
     }
 }
 
-/// Polls the fetching node until it responds.
-async fn part(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Response<Body> {
-    let quick_attempts = if is_range(request) { RANGE_ATTEMPTS } else { 0 };
-    let mut pauses = std::iter::repeat_n(RANGE_INTERVAL, quick_attempts).chain(pauses());
-    loop {
-        if let Some(response) = try_part(shared, key, request, request).await {
-            return response;
-        }
-        tokio::time::sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
-    }
-}
-
-fn is_range(request: &Request<Bytes>) -> bool {
-    request.headers().contains_key(header::RANGE)
-}
-
-fn pauses() -> impl Iterator<Item = Duration> {
-    std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)))
-}
-
-/// Waits for a download that is complete, and that only a slow disk still delays.
-async fn verified(shared: &Arc<Shared>, key: &Key, request: &Request<Bytes>) -> Response<Body> {
-    let mut pause = VERIFIED_DELAY;
-    loop {
-        tokio::time::sleep(pause).await;
-        let mut marked = request.clone();
-        marked.headers_mut().insert(provider::VERIFIED, http::HeaderValue::from_static("?1"));
-        if let Some(response) = Box::pin(try_part(shared, key, request, &marked)).await {
-            return response;
-        }
-        pause *= 2;
-    }
-}
-
-/// Sends `sent` to the fetching node on behalf of `request`.
-async fn try_part(
+/// Waits for a response from a running update.
+async fn part(
     shared: &Arc<Shared>,
     key: &Key,
     request: &Request<Bytes>,
-    sent: &Request<Bytes>,
-) -> Option<Response<Body>> {
-    let node = fetching(shared, key)?;
-    let response = part_of(shared, key, &node, sent).await?;
-    debug!(%key, %node, "served from a running update");
-    let refetch = refetch(shared.clone(), key.clone(), node.clone());
-    // A stall probe would be useless, because no other node has the key. A cut link ends the response at the idle timeout.
-    let mut response = Resumable::wrap(parts_of(request), response, refetch, None);
-    response.extensions_mut().insert(ServedBy { node, found: Found::Fetched });
-    Some(response)
+    mut readable: watch::Receiver<Option<NodeName>>,
+) -> Response<Body> {
+    let mut delay = if request.headers().contains_key(header::RANGE) { RANGE_DELAY } else { EARLY_DELAY };
+    loop {
+        let node = tokio::select! {
+            biased;
+            Ok(()) = readable.changed() => readable.borrow().clone(),
+            () = tokio::time::sleep(delay) => fetching(shared, key),
+        };
+        let Some(node) = node else { continue };
+        if let Some(mut response) = part_of(shared, key, &node, request).await {
+            debug!(%key, %node, "served from a running update");
+            response.extensions_mut().insert(ServedBy { node, outcome: CacheOutcome::Miss });
+            return restartable(shared, key, request, response);
+        }
+        delay = (2 * delay).min(BACKOFF_MAX);
+    }
 }
 
 async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {
@@ -165,17 +132,8 @@ async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Req
         return serve_part(shared, key, request).await.ok();
     }
     let peer = shared.peers.peer(node).await.ok()?;
-    match shared.peers.exchange(&peer, key, Purpose::Part, request).await {
-        Ok(response) => prebuffer(response, &shared.context.limits, std::future::ready(false)).await.ok(),
-        Err(error) => {
-            debug!(%key, %node, %error, "no partial data yet");
-            None
-        }
-    }
-}
-
-fn parts_of(request: &Request<Bytes>) -> http::request::Parts {
-    request.clone().into_parts().0
+    let response = shared.peers.exchange(&peer, key, Purpose::Part, request).await;
+    response.inspect_err(|error| debug!(%key, %node, %error, "no partial data yet")).ok()
 }
 
 /// Returns the bytes that the update of `key` on `node` has received, if one is running.
@@ -193,15 +151,4 @@ pub(crate) async fn progress_at_peer(peers: &Peers, key: &Key, node: &NodeName) 
         peer.call(Progress { key: key.clone() }, PROGRESS_TIMEOUT).await.ok()?
     };
     timeout(PROGRESS_TIMEOUT, asked).await.ok().flatten()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_has_no_answer_yet_is_asked_less_and_less_often() {
-        let seconds: Vec<f64> = pauses().take(6).map(|pause| pause.as_secs_f64()).collect();
-        assert_eq!(seconds, [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]);
-    }
 }

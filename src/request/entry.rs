@@ -1,23 +1,25 @@
 //! Where a client's request enters: it is refused, served from the local copy, coalesced with others, or routed.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Response, response};
+use http::{Request, Response, request::Parts, response};
 use tracing::Instrument;
 
 use super::{
+    age,
     blocks::{assemble, needs_assembly},
     early_response::send,
+    hit::from_memory,
+    policy::ServeStale,
     route::Router,
     zone_reads,
 };
 use crate::{
-    core::registry::HolderState,
+    core::{registry::HolderState, router::needs_validation},
     key::Key,
     provider::{
-        AT_LEAST, AtLeast, Body, VALIDATION,
-        served_by::{Found, ServedBy},
+        self, AT_LEAST, AtLeast, Body, CacheOutcome, ServedBy, VALIDATION, expiry::Lifetime, header_names::MAX_AGE,
         version_in,
     },
     route_error::RouteError,
@@ -33,24 +35,58 @@ type Routed = Result<Response<Body>, RouteError>;
 pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Routed {
     let (parts, body) = request.into_parts();
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
-    let here = || ServedBy { node: shared.context.name.clone(), found: Found::Held };
     if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {
-        refusal.extensions_mut().insert(here());
+        refusal.extensions_mut().insert(here(shared));
         return Ok(refusal);
     }
+    let lifetime = parts.extensions.get::<Lifetime>().copied();
+    if let Some(response) = from_memory(shared, key, &parts, lifetime) {
+        return Ok(response);
+    }
     let routed = async {
-        let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts, body)).await?;
-        let (request, response) = match router.try_local() {
-            Some(response) if !needs_assembly(&response) => return Ok(router.finish(here(), response)),
-            Some(response) => (router.parts.clone(), router.finish(here(), response)),
-            None => match cache_key(shared, key, &router) {
-                Some(cache_key) => (router.parts.clone(), Box::pin(coalesce(shared, key, &cache_key, router)).await?),
-                None => (router.parts.clone(), Box::pin(send(shared, key, router)).await?),
-            },
-        };
-        if needs_assembly(&response) { Box::pin(assemble(shared, key, request, response)).await } else { Ok(response) }
+        let mut response = send_once(shared, key, &parts, body, None).await?;
+        let Some(lifetime) = lifetime else { return with_blocks(shared, key, &parts, response).await };
+        let mut copy = age::of_response(shared, key, &mut response);
+        // A failed precondition lacks the headers that give its lifetime.
+        let limit = if response.status().is_client_error() { Some(Duration::ZERO) } else { age::client_limit(&parts) };
+        if let Some(max_age) = needs_validation(lifetime, limit, &copy) {
+            drop(response);
+            response = Box::pin(send_once(shared, key, &parts, provider::empty(), Some(max_age))).await?;
+            copy = age::of_response(shared, key, &mut response);
+        }
+        let mut response = with_blocks(shared, key, &parts, response).await?;
+        age::publish(lifetime, &copy, &parts, response.headers_mut());
+        Ok(response)
     };
     routed.instrument(trace::span!("route", %key)).await
+}
+
+/// Routes a request. `max_age` is set if an earlier response to it had expired.
+async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, max_age: Option<Duration>) -> Routed {
+    let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts.clone(), body)).await?;
+    if let Some(max_age) = max_age {
+        router.policy.max_age = Some((max_age, ServeStale::IfUpdateFails));
+        router.parts.headers.insert(MAX_AGE, u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX).into());
+    }
+    if let Some(response) = router.try_local() {
+        return Ok(router.finish(here(shared), response));
+    }
+    match cache_key(shared, key, &router) {
+        Some(cache_key) => Box::pin(coalesce(shared, key, &cache_key, router)).await,
+        None => Box::pin(send(shared, key, router)).await,
+    }
+}
+
+async fn with_blocks(shared: &Arc<Shared>, key: &Key, request: &Parts, response: Response<Body>) -> Routed {
+    if needs_assembly(&response) {
+        Box::pin(assemble(shared, key, request.clone(), response)).await
+    } else {
+        Ok(response)
+    }
+}
+
+fn here(shared: &Shared) -> ServedBy {
+    ServedBy { node: shared.context.name.clone(), outcome: CacheOutcome::Hit }
 }
 
 /// Returns the cache key of a cacheable request for a key that only other nodes hold.
@@ -77,7 +113,7 @@ async fn coalesce(shared: &Arc<Shared>, key: &Key, cache_key: &CacheKey, mut rou
     };
     let status = response.status();
     if !is_own && let Some(served_by) = response.extensions_mut().get_mut::<ServedBy>() {
-        served_by.found = Found::Shared;
+        served_by.outcome = CacheOutcome::Shared;
         zone_reads::note(shared, key, &served_by.node, &method, status);
     }
     Ok(response)
@@ -97,7 +133,7 @@ impl CacheValidator for KnownVersions<'_> {
     fn is_fresh(&self, response: &response::Parts) -> bool {
         // A holder with other settings may have applied a maximum age.
         !response.headers.contains_key(VALIDATION)
-            && response.extensions.get::<ServedBy>().is_some_and(|served_by| served_by.found != Found::Old)
+            && response.extensions.get::<ServedBy>().is_some_and(|served_by| served_by.outcome != CacheOutcome::Stale)
             && version_in(&response.headers)
                 .is_some_and(|version| !self.shared.routing.seen.is_older(self.key, version))
     }

@@ -28,12 +28,11 @@ use crate::{
         CallError,
         wire::{
             Ensured, Rejection,
-            calls::{self, FetchKind},
+            calls::{self, FetchKind, FetchState},
         },
     },
-    provider::UpdateReason,
     route_error::FailureKind,
-    runtime::Shared,
+    runtime::{Shared, ports::updater::Interest},
 };
 
 /// The hops of an `Ensure` call: to the leader, and from there to the node that *it* considers the leader.
@@ -60,13 +59,14 @@ pub(crate) struct Wanted<'a> {
     pub(crate) apart_from: &'a [NodeName],
     /// Whether the leader may use cached failures of the origin.
     pub(crate) origin: OriginAccess,
+    pub(crate) interest: Interest,
 }
 
 impl<'a> Wanted<'a> {
     /// Describes the fetch for a client's request, with a timeout in milliseconds.
     pub(crate) fn for_request(key: &'a Key, timeout_ms: u32) -> Self {
         let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
-        Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached }
+        Self { key, deadline, hops: HOPS, apart_from: &[], origin: OriginAccess::Cached, interest: Interest::default() }
     }
 
     fn failover(&self, shared: &'a Shared) -> Failover<'a> {
@@ -100,7 +100,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
     let fetched = |ensured| Ok(Found::Fetched(ensured));
     let Wanted { key, deadline, hops, .. } = *wanted;
     let apart_from = &mut wanted.apart_from.to_vec();
-    let started = Instant::now();
+    let (started, can_bypass) = (Instant::now(), wanted.interest.demand.can_bypass);
     // When a node was last known to work on it.
     let mut seen_to = started;
     loop {
@@ -110,7 +110,9 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         }
         let (asked_at, mut declined) = (Instant::now(), None);
         let answer = match whom_to_ask(shared, key) {
-            None => no_taker(shared).filter(|_| started.elapsed() >= ROOM_TIMEOUT),
+            None => {
+                no_taker(shared).filter(|_| can_bypass && all_are_full(shared) || started.elapsed() >= ROOM_TIMEOUT)
+            }
             Some(name) if name == shared.context.name => {
                 match ensure_here(shared, wanted, apart_from).await {
                     None => continue,
@@ -124,7 +126,9 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                         debug!(%key, %reason, "this node declined the fetch");
                         declined = Some(Ensured::Later { node: name, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind });
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());
-                        None
+                        declined
+                            .clone()
+                            .filter(|_| can_bypass && matches!(kind, FailureKind::NoRoom | FailureKind::NodeFull))
                     }
                     Some(ensured) => return fetched(ensured),
                 }
@@ -236,7 +240,7 @@ pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
 
 /// Fetches the key on this node, with failover. Returns `None` if another holder becomes ready first.
 async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
-    let local = || shared.ports.updater.ensure(wanted.key.clone(), wanted.origin, UpdateReason::Request);
+    let local = || shared.ports.updater.ensure_for(wanted.key.clone(), wanted.origin, wanted.interest.clone());
     let failover = wanted.failover(shared);
     let ensured = tokio::select! {
         ensured = tokio::time::timeout_at(wanted.deadline, Box::pin(failover.run(local))) => ensured,
@@ -293,16 +297,21 @@ async fn ask_through_another(
 }
 
 async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Result<Ensured, CallError> {
-    let timeout = wanted.deadline.saturating_duration_since(Instant::now());
-    let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-    let (key, hops, ring) = (wanted.key.clone(), wanted.hops - 1, shared.lookup.view.load().ring().fingerprint());
+    let (hops, ring) = (wanted.hops - 1, shared.lookup.view.load().ring().fingerprint());
+    let (interest, is_create) = (&wanted.interest, wanted.origin == OriginAccess::Bypass);
     let answer = async {
-        let peer = shared.peers.peer(name).await?;
-        // Leave time for the peer's "pending" reply, which it sends at the same deadline.
-        let timeout = timeout + RETRY;
-        match wanted.origin {
-            OriginAccess::Bypass => peer.call(calls::Create { key, timeout_ms, hops, ring }, timeout).await,
-            _ => peer.call(calls::Ensure { key, timeout_ms, hops, ring }, timeout).await,
+        let (peer, mut until_readable) = (shared.peers.peer(name).await?, interest.readable.is_some());
+        loop {
+            let timeout = wanted.deadline.saturating_duration_since(Instant::now());
+            let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+            let call = calls::Ensure { key: wanted.key.clone(), timeout_ms, hops, ring };
+            let call = calls::EnsureFor { call, is_create, demand: interest.demand.clone(), until_readable };
+            // Leave time for the peer's "pending" reply, which it sends at the same deadline.
+            match peer.call(call, timeout + RETRY).await? {
+                FetchState::Readable(node) if std::mem::take(&mut until_readable) => interest.notify_readable(&node),
+                FetchState::Readable(_) => return Err(CallError::Unexpected),
+                FetchState::Ended(ensured) => return Ok(ensured),
+            }
         }
     };
     tokio::select! {

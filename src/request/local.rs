@@ -1,11 +1,13 @@
 //! Calls the local provider, and turns its errors and panics into rejections.
 
 use std::{
+    ops::Range,
     panic::AssertUnwindSafe,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use futures::FutureExt;
@@ -32,6 +34,8 @@ use crate::{
 const USES_MAX: usize = 10_000;
 /// `Retry-After` for data that may be damaged.
 const SUSPECT_PAUSE_MS: u32 = 5_000;
+/// The backoff between calls of a provider that does not report when its update becomes readable.
+const PART_INTERVAL: Range<Duration> = Duration::from_millis(25)..Duration::from_secs(5);
 
 /// Serves a request from the local provider.
 pub(crate) async fn serve_local(
@@ -82,7 +86,14 @@ pub(crate) async fn serve_local(
         Ok(Err(failed)) => Err(Rejection::Failed(failed.to_string())),
         Err(_) => {
             error!(%key, "the provider panicked while serving a request");
-            Err(Rejection::Failed("the provider panicked".into()))
+            // The request is a likelier cause than the data, which is given up only if it fails verification.
+            shared.disk.integrity.suspect(shared.context.uptime(), key, Why::Failed);
+            if matches!(purpose, Purpose::Export) {
+                return Err(Rejection::Busy { retry_after_ms: SUSPECT_PAUSE_MS });
+            }
+            let mut response = provider::refusal(StatusCode::INTERNAL_SERVER_ERROR, "the provider panicked".to_owned());
+            response.headers_mut().insert(provider::SECOND_OPINION, http::HeaderValue::from_static("?1"));
+            Ok(response)
         }
     }
 }
@@ -166,18 +177,27 @@ pub(crate) async fn serve_part(
     };
     let (parts, body) = request.into_parts();
     let body = all_of(body).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
-    let asked = AssertUnwindSafe(provider.serve_part(key, Request::from_parts(parts, body))).catch_unwind();
+    let mut readable = shared.routing.running_updates.readable(key).ok_or(Rejection::NotHeld)?;
+    let (request, mut interval) = (Request::from_parts(parts, body), PART_INTERVAL.start);
+    let asked = AssertUnwindSafe(async {
+        loop {
+            if let Some(served) = provider.serve_part(key, request.clone()).await.transpose() {
+                return served;
+            }
+            let _ = tokio::time::timeout(interval, readable.changed()).await;
+            interval = (2 * interval).min(PART_INTERVAL.end);
+        }
+    });
     let asked = tokio::select! {
         biased;
-        asked = asked => asked,
         () = ended.cancelled() => return Err(Rejection::NotHeld),
+        asked = asked.catch_unwind() => asked,
     };
     match asked {
-        Ok(Ok(Some(response))) => {
+        Ok(Ok(response)) => {
             let waiter = (!ended.is_cancelled()).then(|| wait_for(shared, key));
             Ok(response.map(|body| provider::body(GuardedBody::new(body, waiter))))
         }
-        Ok(Ok(None)) => Err(Rejection::NotHeld),
         Ok(Err(error)) => Err(Rejection::Failed(error.to_string())),
         Err(_) => {
             error!(%key, "the provider panicked while serving partial data");
@@ -215,8 +235,6 @@ impl Reading {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use async_trait::async_trait;
     use bytes::Bytes;
     use futures::{StreamExt, stream, stream::BoxStream};

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   entry ---- the provider refuses it ------------------------------------------> response
+//!     |------- fresh and in memory: hit -----------------------------------------> response
 //!     | policy: idempotent? maximum age?
 //!     |------- a current local copy: local --------------------------------------> response
 //!     |------- an identical request to a remote holder: coalesced ---------------> response
@@ -20,13 +21,15 @@
 //!   prebuffer, then resume and stall_probe while the body streams ---------------> response
 //! ```
 //!
-//! If the response has a block map in place of its body, `blocks` routes a request for each block.
+//! If only the response can tell its lifetime, and `age` finds it expired, the request is routed again with a maximum age.
+//! A file that cannot be stored goes to `pass_through`. If the response has a block map in place of its body, `blocks` routes a request for each block.
 //!
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
 //! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair. A fetch or validation
 //! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either.
 //! `zone_reads` reports the reads that left the zone.
 
+mod age;
 mod attempt;
 pub(crate) mod blocks;
 pub(crate) mod correct_claim;
@@ -38,15 +41,18 @@ pub(crate) mod fetch_missing;
 pub(crate) mod fetch_on_miss;
 mod from_peer;
 mod head_from_origin;
+pub(crate) mod hit;
 mod holders;
 pub(crate) mod local;
 mod loop_check;
 mod message;
+mod pass_through;
 mod policy;
 mod prebuffer;
 mod refetch_lost_version;
 mod relay;
 mod replay;
+mod restart;
 mod resume;
 mod revalidate;
 mod route;

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, header, request::Parts};
+use http::request::Parts;
 
+use super::age::client_limit;
 use crate::{
-    core::router::Requirement,
+    core::{
+        router::{CopyAge, Requirement, needs_validation},
+        updater::Consumer,
+    },
     key::Key,
     net::wire::Purpose,
-    provider::{Freshness, Provider, StalePolicy, ToHandler, tier::LowerTier},
+    provider::{CLIENT, Freshness, Provider, StalePolicy, ToHandler, expiry::Lifetime, header_names::SEC_PURPOSE},
 };
 
 /// The routing rules of one request.
@@ -19,7 +23,23 @@ pub(super) struct RequestPolicy {
     pub(super) is_idempotent: bool,
     /// Whether it may go to another node after one that refused it.
     pub(super) may_fail_over: bool,
-    pub(super) max_age: Option<(Duration, StalePolicy)>,
+    pub(super) max_age: Option<(Duration, ServeStale)>,
+}
+
+/// When a copy that is too old is served all the same, marked as stale.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServeStale {
+    Never,
+    /// If the origin cannot be asked. git must not get an old tip once a newer one is known.
+    IfCheckFails,
+    /// Also if the origin has changed, and its new content is broken or cannot be downloaded.
+    IfUpdateFails,
+}
+
+impl From<StalePolicy> for ServeStale {
+    fn from(policy: StalePolicy) -> Self {
+        if policy == StalePolicy::Serve { Self::IfCheckFails } else { Self::Never }
+    }
 }
 
 /// What handles a request at the holder.
@@ -55,8 +75,10 @@ impl RequestPolicy {
     ) -> Self {
         let provider = provider.filter(|_| self.is_idempotent && self.target == Target::Provider);
         let max_age = match provider.map(|provider| provider.freshness(key, request, body)) {
-            Some(Freshness::MaxAge(_, if_stale)) if has_no_cache(&request.headers) => Some((Duration::ZERO, if_stale)),
-            Some(Freshness::MaxAge(max_age, if_stale)) => Some((LowerTier::limit(request, max_age), if_stale)),
+            Some(Freshness::MaxAge(max_age, if_stale)) => {
+                needs_validation(Lifetime::Fixed(max_age), client_limit(request), &CopyAge::default())
+                    .zip(Some(if_stale.into()))
+            }
             Some(Freshness::Any) | None => None,
         };
         Self { max_age, ..self }
@@ -76,8 +98,10 @@ impl Target {
     }
 }
 
-/// `max-age=0` and `Pragma: no-cache` do not count, because git, pip and apt send them with every request.
-fn has_no_cache(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|directive| directive.trim().eq_ignore_ascii_case("no-cache"))
+/// Returns whose share of a lane the fetch for `request` uses.
+pub(super) fn consumer_of(request: &Parts) -> Consumer {
+    if request.headers.get(SEC_PURPOSE).is_some_and(|purpose| purpose.as_bytes().starts_with(b"prefetch")) {
+        return Consumer::Background;
+    }
+    request.headers.get(CLIENT).and_then(|id| id.to_str().ok()?.parse().ok()).map_or(Consumer::Node, Consumer::Client)
 }

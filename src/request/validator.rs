@@ -13,15 +13,19 @@ use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
+use super::age;
 use crate::{
     core::{
         registry::HolderState,
-        router::{Passage, StaleReason, Validated},
+        router::{Passage, StaleReason, Validated, needs_validation},
         updater::OriginAccess,
     },
     key::Key,
     net::wire::{Ensured, Rejection},
-    provider::{DataVersion, Provider, UpdateError, UpdateReason, Validation},
+    provider::{
+        DataVersion, Provider, UpdateError, UpdateReason, Validation,
+        expiry::{CacheMeta, Lifetime},
+    },
     runtime::{
         Shared,
         validations::{Checked, Comparison, Ticket},
@@ -58,12 +62,13 @@ struct Validator {
 impl Validator {
     async fn validate(&self, max_age: Duration) -> Result<Validated, Rejection> {
         let (state, key) = (&self.shared.routing.validations, &self.key);
-        let (arrival, arrived_at) = (state.ticket(), self.now());
+        let arrival = state.ticket(self.now());
         self.require_copy().await?;
         if !max_age.is_zero() {
             let version = self.version().await?;
-            if let Some(age) = self.age(version).filter(|age| *age < max_age) {
-                return Ok(fresh(version, age));
+            let copy = age::of_version(&self.shared, key, version, CacheMeta::default());
+            if needs_validation(Lifetime::Fixed(max_age), None, &copy).is_none() {
+                return Ok(fresh(version, copy.own()));
             }
         }
         let outcome = match self.join_check(max_age).await {
@@ -76,12 +81,13 @@ impl Validator {
                     (_, Err(reason)) => Validated::Stale(reason),
                     (Ok(()), Ok(age)) => {
                         let version = self.version().await?;
-                        state.confirm(key, version, arrived_at, age);
+                        state.confirm(key, version, arrival.at, age);
                         return Ok(fresh(version, age));
                     }
                     (Err(failure), Ok(_)) => Validated::UpdateFailed(failure),
                 }
             }
+            Ok(Comparison { validation: Validation::Unknown, .. }) => self.reload(arrival, max_age).await?,
             Err(reason) => {
                 // An earlier check has found a change, so the present copy is known to be old.
                 if state.updates.is_running(key) {
@@ -124,10 +130,22 @@ impl Validator {
         }
     }
 
-    /// Returns the time since `version` was last validated or, failing that, fetched.
-    fn age(&self, version: DataVersion) -> Option<Duration> {
-        let validated = self.shared.routing.validations.age(&self.key, version, self.now());
-        validated.or_else(|| version.age(self.shared.context.world.unix_ms()))
+    /// Validates by an update. One that is already running will do if it began within `max_age`.
+    async fn reload(&self, arrival: Ticket, max_age: Duration) -> Result<Validated, Rejection> {
+        let (arrived_at, mut update) = (arrival.at, self.join_update().await);
+        if update.0 < arrival && update.0.at + max_age <= arrived_at {
+            update = self.join_update().await;
+        }
+        Ok(match update {
+            (Ticket { at, .. }, Ensured::Ready(_)) => {
+                let version = self.version().await?;
+                self.shared.routing.validations.confirm(&self.key, version, at, Duration::ZERO);
+                fresh(version, arrived_at.saturating_sub(at))
+            }
+            (_, Ensured::NotFound) => Validated::UpdateFailed(Ensured::NotFound),
+            (_, Ensured::Later { .. }) => Validated::Stale(StaleReason::RateLimited),
+            _ => Validated::Stale(StaleReason::Unavailable),
+        })
     }
 
     /// Joins the next check, and another one if that let an upstream tier respond with a copy that is too old for this request.
@@ -243,7 +261,7 @@ impl Validator {
         let Self { shared, key, .. } = self;
         let state = &shared.routing.validations;
         let update = async {
-            let started = state.ticket();
+            let started = state.ticket(self.now());
             (started, shared.ports.updater.refresh_changed(key.clone()).await.unwrap_or(Ensured::Pending))
         };
         state.updates.join_running(key, update).await

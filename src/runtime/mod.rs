@@ -32,6 +32,7 @@ pub(crate) mod integrity;
 pub(crate) mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
+pub(crate) mod nested;
 pub(crate) mod origins;
 pub(crate) mod peers;
 pub(crate) mod ports;

@@ -13,7 +13,7 @@ use tokio_util::{
 
 use crate::{key::Key, provider::Progress};
 
-/// The running updates, at most one for each updater.
+/// The running updates.
 #[derive(Debug, Default)]
 pub(crate) struct RunningUpdates(Mutex<BTreeMap<Key, Entry>>);
 
@@ -68,6 +68,11 @@ impl RunningUpdates {
     /// A token that is cancelled when the present update of `key` has ended, if one runs.
     pub(crate) fn ended(&self, key: &Key) -> Option<CancellationToken> {
         self.lock().get(key).map(|entry| entry.ended.clone())
+    }
+
+    /// Follows what the present update of `key` makes readable, if one runs.
+    pub(crate) fn readable(&self, key: &Key) -> Option<tokio::sync::watch::Receiver<bool>> {
+        self.lock().get(key).map(|entry| entry.progress.readable())
     }
 
     /// Registers the task of an update that starts at the uptime `now`.

@@ -14,7 +14,11 @@ use crate::{
     key::{Key, NodeName},
     net::{CallError, wire::Ensured},
     provider::{DataVersion, Validation},
-    util::{single_flight::SingleFlight, ttl_map::TtlMap},
+    util::{
+        sharded::{SHARDS, Sharded},
+        single_flight::SingleFlight,
+        ttl_map::TtlMap,
+    },
 };
 
 /// Concurrent calls to a peer about one key, each of which takes a stream. Further requests share the next call.
@@ -38,7 +42,11 @@ pub(crate) struct Comparison {
 
 /// Orders events on this node, also within one tick of its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket(u64);
+pub(crate) struct Ticket {
+    number: u64,
+    /// The uptime.
+    pub(crate) at: Duration,
+}
 
 #[derive(Debug)]
 pub(crate) struct Validations {
@@ -50,7 +58,7 @@ pub(crate) struct Validations {
     pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
     breaker: Mutex<CircuitBreaker>,
     /// The version that the origin last confirmed, the uptime at which it was asked, and the age at that time.
-    recent: Mutex<TtlMap<Key, (DataVersion, Duration, Duration)>>,
+    recent: Sharded<TtlMap<Key, (DataVersion, Duration, Duration)>>,
     tickets: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -66,7 +74,7 @@ impl Default for Validations {
             checks: SingleFlight::default(),
             updates: SingleFlight::default(),
             breaker: Mutex::default(),
-            recent: Mutex::new(TtlMap::new(RECENT_MAX)),
+            recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
             tickets: AtomicU64::new(0),
             counts: Mutex::new(results.map(|result| (label(result), 0)).collect()),
         }
@@ -74,8 +82,8 @@ impl Default for Validations {
 }
 
 impl Validations {
-    pub(crate) fn ticket(&self) -> Ticket {
-        Ticket(self.tickets.fetch_add(1, Ordering::SeqCst))
+    pub(crate) fn ticket(&self, at: Duration) -> Ticket {
+        Ticket { number: self.tickets.fetch_add(1, Ordering::SeqCst), at }
     }
 
     pub(crate) fn breaker(&self) -> MutexGuard<'_, CircuitBreaker> {
@@ -84,12 +92,12 @@ impl Validations {
 
     /// Records that `version` was the origin's at most `age` before the uptime `at`.
     pub(crate) fn confirm(&self, key: &Key, version: DataVersion, at: Duration, age: Duration) {
-        locked(&self.recent).insert(key.clone(), (version, at, age), at, RECENT_TTL);
+        self.recent.of(key).insert(key.clone(), (version, at, age), at, RECENT_TTL);
     }
 
     /// Returns the time since the origin confirmed `version`.
     pub(crate) fn age(&self, key: &Key, version: DataVersion, now: Duration) -> Option<Duration> {
-        let (confirmed, at, age) = *locked(&self.recent).get(key, now)?;
+        let (confirmed, at, age) = *self.recent.of(key).get(key, now)?;
         (confirmed == version || confirmed.is_same_data(version)).then(|| now.saturating_sub(at) + age)
     }
 
@@ -107,7 +115,7 @@ impl Validations {
 fn label(result: Result<Validation, StaleReason>) -> &'static str {
     match result {
         Ok(Validation::Unchanged(_)) => "unchanged",
-        Ok(Validation::Changed(_)) => "changed",
+        Ok(Validation::Changed(_) | Validation::Unknown) => "changed",
         Err(reason) => reason.label(),
     }
 }

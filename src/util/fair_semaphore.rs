@@ -10,8 +10,14 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard},
+    hash::Hash,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
+
+use super::sharded::Sharded;
 
 /// One in this many permits is reserved for small callers.
 const KEPT_SHARE: usize = 4;
@@ -19,7 +25,7 @@ const KEPT_SHARE: usize = 4;
 const SMALL_SHARE: usize = 16;
 
 /// A semaphore whose callers are identified by `K`.
-pub(crate) struct FairSemaphore<K>(Arc<Mutex<Held<K>>>);
+pub(crate) struct FairSemaphore<K>(Arc<Held<K>>);
 
 /// Why a caller gets no permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,15 +37,15 @@ pub(crate) enum Full {
 }
 
 struct Held<K> {
-    permits: usize,
-    taken: usize,
-    by: BTreeMap<K, usize>,
+    permits: AtomicUsize,
+    taken: AtomicUsize,
+    by: Sharded<BTreeMap<K, usize>>,
 }
 
-impl<K: Ord + Clone> FairSemaphore<K> {
+impl<K: Ord + Hash + Clone> FairSemaphore<K> {
     /// Creates a semaphore with this many permits.
     pub(crate) fn new(permits: usize) -> Self {
-        Self(Arc::new(Mutex::new(Held { permits, taken: 0, by: BTreeMap::new() })))
+        Self(Arc::new(Held { permits: permits.into(), taken: 0.into(), by: Sharded::default() }))
     }
 
     /// Acquires a permit for `caller`, if it may have one.
@@ -49,33 +55,30 @@ impl<K: Ord + Clone> FairSemaphore<K> {
 
     /// As [`try_acquire`](Self::try_acquire), with a limit for this caller.
     pub(crate) fn try_acquire_within(&self, caller: &K, most: usize) -> Result<Permit<K>, Full> {
-        let mut held = lock(&self.0);
-        let own = held.by.get(caller).copied().unwrap_or(0);
+        let (mut by, permits) = (self.0.by.of(caller), self.0.permits.load(Relaxed));
+        let own = by.get(caller).copied().unwrap_or(0);
         if own >= most {
             return Err(Full::ForCaller);
         }
-        if !may_have(held.permits, held.taken, own) {
-            return Err(Full::ForAll);
-        }
-        held.taken += 1;
-        *held.by.entry(caller.clone()).or_default() += 1;
+        let take = |taken| may_have(permits, taken, own).then_some(taken + 1);
+        self.0.taken.fetch_update(Relaxed, Relaxed, take).map_err(|_| Full::ForAll)?;
+        by.insert(caller.clone(), own + 1);
         Ok(Permit { permits: self.0.clone(), caller: caller.clone() })
     }
 
     /// Changes the number of permits. Acquired ones stay valid.
     pub(crate) fn resize(&self, permits: usize) {
-        lock(&self.0).permits = permits;
+        self.0.permits.store(permits, Relaxed);
     }
 
     /// Returns the number of acquired permits.
     pub(crate) fn taken(&self) -> usize {
-        lock(&self.0).taken
+        self.0.taken.load(Relaxed)
     }
 
     /// Returns whether no caller would get a permit.
     pub(crate) fn is_exhausted(&self) -> bool {
-        let held = lock(&self.0);
-        held.taken >= held.permits
+        self.taken() >= self.0.permits.load(Relaxed)
     }
 }
 
@@ -85,33 +88,28 @@ fn may_have(permits: usize, taken: usize, own: usize) -> bool {
     free > permits / KEPT_SHARE || (free > 0 && own < (permits / SMALL_SHARE).max(1))
 }
 
-fn lock<K>(held: &Mutex<Held<K>>) -> MutexGuard<'_, Held<K>> {
-    held.lock().expect("nothing panics while it holds this lock")
-}
-
 impl<K> fmt::Debug for FairSemaphore<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let held = lock(&self.0);
+        let held = &self.0;
         f.debug_struct("Places").field("places", &held.permits).field("taken", &held.taken).finish_non_exhaustive()
     }
 }
 
 /// An acquired permit. Dropping it releases it.
-pub(crate) struct Permit<K: Ord> {
-    permits: Arc<Mutex<Held<K>>>,
+pub(crate) struct Permit<K: Ord + Hash> {
+    permits: Arc<Held<K>>,
     caller: K,
 }
 
-impl<K: Ord> Drop for Permit<K> {
+impl<K: Ord + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
-        let mut held = lock(&self.permits);
-        held.taken -= 1;
-        let held = &mut *held;
+        let mut by = self.permits.by.of(&self.caller);
+        self.permits.taken.fetch_sub(1, Relaxed);
         // Callers without permits take no memory.
-        if let Some(own) = held.by.get_mut(&self.caller) {
+        if let Some(own) = by.get_mut(&self.caller) {
             *own -= 1;
             if *own == 0 {
-                held.by.remove(&self.caller);
+                by.remove(&self.caller);
             }
         }
     }
@@ -171,7 +169,7 @@ mod tests {
             }
             drop(held);
             prop_assert_eq!(shared.taken(), 0);
-            prop_assert!(lock(&shared.0).by.is_empty());
+            prop_assert!(shared.0.by.each().all(|by| by.is_empty()));
         }
     }
 }

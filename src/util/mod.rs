@@ -22,6 +22,7 @@ pub(crate) mod fair_semaphore;
 pub(crate) mod plural;
 pub(crate) mod published;
 pub(crate) mod rate_limiter;
+pub(crate) mod sharded;
 pub(crate) mod single_flight;
 pub(crate) mod trace;
 pub(crate) mod ttl_map;

@@ -25,6 +25,7 @@ use crate::{
         explain::local_report,
         health,
         pull::feed,
+        queues,
         update::{create_at_leader, refresh},
         usage,
         watch::watch,
@@ -38,7 +39,7 @@ use crate::{
         local::serve_part,
         pass_on, serve_peer, validate_here, zone_reads,
     },
-    runtime::Shared,
+    runtime::{Shared, ports::updater::Interest},
     util::body::GuardedBody,
 };
 
@@ -82,6 +83,8 @@ impl PeerService for PeerServer {
                 let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, timeout_ms) };
                 calls::Create::respond(ensured(shared, from, &wanted, ring).await)
             }
+            Call::EnsureFor(call) => calls::EnsureFor::respond(ensure_for(shared, from, call).await),
+            Call::Bottlenecks(_) => Reply::Bottlenecks(queues::bottlenecks(shared).await),
             Call::Explain(calls::Explain { key }) => {
                 let report = local_report(shared, &key).await.map_err(|_| Rejection::Stopping);
                 calls::Explain::respond(report.map(|report| Box::new(report.into())))
@@ -173,6 +176,19 @@ impl PeerService for PeerServer {
         };
         let answer = adapt_to_peer(&self.0, from, &head.key, &head.purpose, request, serve).await;
         Ok(answer?.map(|body| provider::body(GuardedBody::new(body, place))))
+    }
+}
+
+async fn ensure_for(shared: &Arc<Shared>, peer: &Peer, call: calls::EnsureFor) -> Result<calls::FetchState, Rejection> {
+    let calls::EnsureFor { call, is_create, demand, until_readable } = call;
+    let (notify, mut readable) = tokio::sync::watch::channel(None);
+    let origin = if is_create { OriginAccess::Bypass } else { OriginAccess::Cached };
+    let interest = Interest { demand, readable: until_readable.then_some(notify) };
+    let wanted = Wanted { hops: call.hops, origin, interest, ..Wanted::for_request(&call.key, call.timeout_ms) };
+    tokio::select! {
+        biased;
+        ended = ensured(shared, peer, &wanted, call.ring) => ended.map(calls::FetchState::Ended),
+        Some(node) = async { readable.wait_for(Option::is_some).await.ok()?.clone() } => Ok(calls::FetchState::Readable(node)),
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use datad_gossip::{
     key::Key,
     provider::{
-        Body, Capacity, Freshness, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext,
-        UpdateError, Validation,
+        Body, Capacity, Freshness, Lane, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError,
+        UpdateContext, UpdateError, Validation,
     },
 };
 use futures::stream::BoxStream;
@@ -50,6 +50,11 @@ impl Watched {
 impl Provider for Watched {
     fn inner(&self) -> Option<&dyn Provider> {
         Some(&*self.inner)
+    }
+
+    /// Scripts draw `updaters`, and the properties count on that one pool.
+    fn lane(&self, _key: &Key) -> Lane {
+        Lane::Updaters
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {

@@ -3,36 +3,34 @@
 //! Supervised by the node and restarted alone. A restart aborts the jobs, withdraws their `Fetching` claims and closes
 //! the reply channels, so callers retry. *In*: `Ensure`, `Refresh` and `Remove` requests; `Finished` from jobs. *Out*:
 //! claims to the registry, replies to callers, finished updates to the refresher. Invariants: those of [`Flights`],
-//! [`OriginLimits`] and [`FairScheduler`]; at most `updaters` jobs run, apart from evictions;
-//! a stalled job without waiters is cancelled.
+//! [`OriginLimits`] and [`Lanes`]; a stalled job without waiters is cancelled.
 
-use std::{collections::BTreeMap, panic::AssertUnwindSafe, time::Duration};
+mod slots;
 
-use futures::FutureExt;
+use std::{collections::BTreeMap, time::Duration};
+
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng};
 use tokio::sync::oneshot;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tracing::{Instrument, Span, debug, info};
+use tracing::debug;
 
+use self::slots::Running;
 use super::{
     Parts, failures,
-    job::{self, Outcome, Task, Updated},
+    job::{Outcome, Updated},
 };
 use crate::{
     core::{
         catalog::{KeyPattern, is_pattern},
-        updater::{Admission, FairScheduler, Flights, OriginAccess, OriginLimits, Work},
+        updater::{Admission, Flights, Lanes, OriginAccess, OriginLimits, Requeue, Work},
     },
     key::Key,
     net::wire::Ensured,
-    operations::peer_client::NotHeld,
-    provider::{Progress, UpdateError, UpdateReason},
+    provider::UpdateReason,
     runtime::{
         mailbox::{Envelope, receives},
-        ports::updater::{Request, Waiter},
+        ports::updater::{Queues, Request, Waiter},
     },
-    util::trace,
 };
 
 /// The retry delay after a request is rejected.
@@ -45,6 +43,8 @@ pub(crate) enum Message {
     Asked(Envelope<Request>),
     /// The job for this key has ended.
     Finished { key: Key, work: Work, reason: UpdateReason, outcome: Outcome },
+    /// Clients can read from the running update of this key.
+    Readable(Key),
     /// Check for stalled and abandoned jobs.
     CheckStalls,
     /// Queue the jobs that their origin's rate now allows.
@@ -53,24 +53,12 @@ pub(crate) enum Message {
 
 receives!(Message: Asked(Request));
 
-/// A running job.
-struct Running {
-    progress: Progress,
-    /// The progress at the last check.
-    seen: u64,
-    cancel: CancellationToken,
-    /// Whether the job is requeued after its cancellation.
-    preempted: bool,
-    /// Whether the key was pinned after the job started. A failure may then be outdated.
-    pinned: bool,
-}
-
 pub(crate) struct Updater;
 
 pub(crate) struct State {
     parts: Parts,
     flights: Flights<Waiter>,
-    scheduler: FairScheduler,
+    lanes: Lanes,
     running: BTreeMap<Key, Running>,
     /// The downloads that bypass the cache and wait for their origin's limits.
     tickets: BTreeMap<Key, oneshot::Sender<()>>,
@@ -92,10 +80,10 @@ impl Actor for Updater {
         let rng = parts.context.rng();
         let limits = OriginLimits::new(&parts.context.present.borrow().upstreams);
         *parts.routing.origins.limits() = limits;
-        let scheduler = FairScheduler::new(parts.context.config.updaters, parts.context.config.stalled_fetch_patience);
+        let lanes = Lanes::new(&parts.context.config, parts.context.world.resources());
         myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
         let (running, tickets) = (BTreeMap::new(), BTreeMap::new());
-        Ok(State { parts, flights, scheduler, running, tickets, dispatch_at: None, myself, rng })
+        Ok(State { parts, flights, lanes, running, tickets, dispatch_at: None, myself, rng })
     }
 
     async fn handle(
@@ -107,6 +95,7 @@ impl Actor for Updater {
         match message {
             Message::Asked(asked) => state.asked(asked.open()),
             Message::Finished { key, work, reason, outcome } => state.finish(&key, &work, reason, outcome),
+            Message::Readable(key) => state.readable(&key),
             Message::CheckStalls => {
                 state.check_stalls();
                 failures::publish_problems(&state.parts);
@@ -144,12 +133,20 @@ impl State {
                 }
                 self.dispatch();
             }
-            Request::Backlog(reply) => _ = reply.send(self.flights.backlog(self.parts.context.uptime())),
+            Request::Lend { key } => self.lend(&key),
+            Request::Reclaim { key, reply } => self.reclaim(&key, reply),
+            Request::Queues(reply) => {
+                let backlog = self.flights.backlog(self.parts.context.uptime());
+                _ = reply.send(Queues { backlog, lanes: self.lanes.statuses(), bottlenecks: self.lanes.bottlenecks() });
+            }
         }
     }
 
     fn admit(&mut self, key: Key, work: Work, reason: UpdateReason, reply: Option<Waiter>) {
         let removes = work == Work::Remove;
+        if let Some((running, waiter)) = self.running.get(&key).zip(reply.as_ref()) {
+            running.add_waiter(waiter, &self.parts.context.name);
+        }
         let admitted = match failures::cached_reply(&self.parts, &key, &work, reason) {
             Some(cached) => self.flights.admit_in_backoff(&key, &work, cached, reason, reply),
             None => self.flights.admit(self.parts.context.uptime(), &key, work, reason, reply),
@@ -213,77 +210,15 @@ impl State {
         self.dispatch();
     }
 
-    /// Queues `key` for an updater, unless its job is running. A ticket needs no updater, and is granted at once.
-    fn enqueue(&mut self, key: &Key) {
-        if let Some(reply) = self.tickets.remove(key) {
-            let _ = reply.send(());
-        }
-        let Some((work, reason)) = self.flights.waiting(key) else { return };
-        let provider = self.parts.context.provider.as_ref().filter(|_| work.may_ask_origin());
-        let origin = provider.map(|provider| provider.origin_of(key));
-        self.scheduler.queue(key, origin, reason);
-    }
-
-    /// Starts queued jobs while updaters are free and origin limits allow.
-    fn start_jobs(&mut self) {
-        let now = self.parts.context.uptime();
-        while self.scheduler.vacancies() > 0 {
-            let Some(key) = self.scheduler.next(now).cloned() else { return };
-            let asks = self.flights.waiting(&key).map(|(work, reason)| (work.may_ask_origin(), reason));
-            let may = asks
-                .is_some_and(|(asks, reason)| !asks || self.parts.routing.origins.limits().enter(now, &key, reason));
-            // The update joins the trace of its first caller.
-            let cause = self.flights.waiters(&key).first().map_or_else(Span::none, |waiter| waiter.cause.clone());
-            let taken = if may { self.flights.start_next(&key) } else { None };
-            let Some((work, reason)) = taken else {
-                self.scheduler.leave(now, &key);
-                self.schedule_dispatch();
-                continue;
-            };
-            self.scheduler.start(now, &key);
-            self.start(key, work, reason, cause);
-        }
-    }
-
-    fn start(&mut self, key: Key, work: Work, reason: UpdateReason, cause: Span) {
-        let now = self.parts.context.uptime();
-        let (progress, cancel) = (Progress::default(), CancellationToken::new());
-        let job = Task {
-            key: key.clone(),
-            work,
-            reason,
-            cause,
-            progress: progress.clone(),
-            cancel: cancel.clone(),
-            not_held: NotHeld::default(),
-        };
-        self.parts.routing.running_updates.begin(&key, progress.clone(), now, self.spawn(job));
-        let running = Running { progress, seen: 0, cancel, preempted: false, pinned: false };
-        self.running.insert(key, running);
-    }
-
-    /// Starts the queued removal of `key` without an updater, because all updaters may be waiting for its space.
+    /// Starts the queued removal of `key` without a slot, because all running jobs may be waiting for its space.
     fn evict(&mut self, key: Key) {
         self.admit(key.clone(), Work::Remove, UpdateReason::Rebalance, None);
         if matches!(self.flights.waiting(&key), Some((Work::Remove, _)))
             && let Some((work, reason)) = self.flights.start_next(&key)
         {
-            self.scheduler.leave(self.parts.context.uptime(), &key);
-            self.start(key, work, reason, Span::none());
+            self.lanes.leave(self.parts.context.uptime(), &key);
+            self.start(key, work, reason);
         }
-    }
-
-    fn spawn(&self, job: Task) -> AbortOnDropHandle<()> {
-        let (parts, updater) = (self.parts.clone(), self.myself.clone());
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let span = trace::span!(parent: &job.cause, "update", key = %job.key, reason = ?job.reason);
-            let run = AssertUnwindSafe(job::run(&parts, &job).instrument(span)).catch_unwind();
-            // At shutdown, jobs are cancelled in start order, before the actors stop.
-            let Some(ended) = parts.context.stop.run_until_cancelled(run).await else { return };
-            let outcome = ended.unwrap_or_else(|_| Outcome::Failed(UpdateError::Failed("the update panicked".into())));
-            let Task { key, work, reason, .. } = job;
-            let _ = updater.send_message(Message::Finished { key, work, reason, outcome });
-        }))
     }
 
     /// Queues the jobs that their origin's limits now allow.
@@ -295,54 +230,18 @@ impl State {
         self.schedule_dispatch();
     }
 
-    /// Cancels stalled jobs without waiters, and preempts stalled jobs that block other origins.
-    fn check_stalls(&mut self) {
-        let now = self.parts.context.uptime();
-        for (key, running) in &mut self.running {
-            let mark = running.progress.mark();
-            if std::mem::replace(&mut running.seen, mark) != mark {
-                self.scheduler.moved(now, key);
-            }
-        }
-        for (key, runs) in self.flights.abandoned(|waiter| !waiter.reply.is_closed()) {
-            if !runs {
-                debug!(%key, "dropping a queued fetch that no request waits for");
-                self.flights.finish_flight(&key);
-                self.parts.routing.origins.limits().leave(&key);
-                self.scheduler.leave(now, &key);
-            } else if self.scheduler.stalled_for(now, &key) >= self.stall_timeout(&key) {
-                self.cancel(&key, false);
-            }
-        }
-        if !self.running.values().any(|running| running.preempted)
-            && let Some(key) = self.scheduler.to_preempt(now).cloned()
-        {
-            self.cancel(&key, true);
-        }
+    /// Queues the flight of a job that has ended without a result.
+    fn requeue(&mut self, key: &Key, position: Requeue) {
+        self.parts.registry.withdraw_fetching_of(key.clone());
+        self.lanes.of(key).put_back(key, position);
+        self.flights.put_back(key);
+        self.enqueue(key);
         self.dispatch();
     }
 
-    /// Returns how long a fetch without waiters may stall. After a failover, its claim holds up the node that took over.
-    fn stall_timeout(&self, key: &Key) -> Duration {
-        let usual = self.parts.context.config.stalled_fetch_patience;
-        if self.parts.routing.origins.is_cut_off(key) { usual.min(2 * STALL_CHECK_INTERVAL) } else { usual }
-    }
-
-    fn cancel(&mut self, key: &Key, preempted: bool) {
-        let Some(running) = self.running.get_mut(key).filter(|running| !running.cancel.is_cancelled()) else { return };
-        info!(%key, preempted, "cancelling a stalled update");
-        running.preempted = preempted;
-        running.cancel.cancel();
-    }
-
-    /// Handles the end of a cancelled job.
-    fn cancelled(&mut self, key: &Key, preempted: bool) {
+    /// Handles the end of a job that was cancelled because it had no waiters.
+    fn cancelled(&mut self, key: &Key) {
         self.parts.registry.withdraw_fetching_of(key.clone());
-        if preempted {
-            self.flights.put_back(key);
-            self.enqueue(key);
-            return self.dispatch();
-        }
         let (waiters, follows) = self.flights.finish_flight(key);
         if follows.is_some() {
             self.enqueue(key);
@@ -369,14 +268,13 @@ impl State {
     fn finish(&mut self, key: &Key, work: &Work, reason: UpdateReason, outcome: Outcome) {
         self.parts.routing.origins.limits().leave(key);
         self.parts.routing.running_updates.end(key);
-        let (preempted, pinned) = self.running.remove(key).map(|job| (job.preempted, job.pinned)).unwrap_or_default();
-        if matches!(outcome, Outcome::Cancelled) && preempted {
-            self.scheduler.put_back(key, reason);
-        } else {
-            self.scheduler.leave(self.parts.context.uptime(), key);
+        let Some(job) = self.running.remove(key) else { return };
+        if let Some(position) = self.retry_position(key, work, &job, &outcome) {
+            return self.requeue(key, position);
         }
+        self.lanes.leave(self.parts.context.uptime(), key);
         if matches!(outcome, Outcome::Cancelled) {
-            return self.cancelled(key, preempted);
+            return self.cancelled(key);
         }
         let (waiters, follows) = self.flights.finish_flight(key);
         if follows.is_some() {
@@ -409,7 +307,7 @@ impl State {
             }
             Outcome::Failed(error) => {
                 let reply = failures::record(&self.parts, key, work, error, self.rng.random());
-                if pinned {
+                if job.pinned {
                     self.parts.routing.origins.backoff().reset(key);
                 }
                 if reason == UpdateReason::Repair && work.may_ask_origin() && waiters.is_empty() {

@@ -1,4 +1,4 @@
-//! One job: the work that an updater of the pool does for one key.
+//! One job: the work for one key that a slot of a lane allows.
 //!
 //! The order of steps keeps the promise "`Ready` is published only after the data is durable":
 //! claim `Fetching`, update, and only when the provider has returned, claim `Ready`. The provider
@@ -36,7 +36,7 @@ use crate::{
         peer_client::{NotHeld, PeerClient},
     },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
-    runtime::counts::Source,
+    runtime::{counts::Source, nested::Enclosing},
     util::trace,
 };
 
@@ -63,7 +63,6 @@ pub(crate) enum Outcome {
 }
 
 /// A job's parameters, with handles to monitor and cancel it.
-#[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) key: Key,
     pub(crate) work: Work,
@@ -74,6 +73,7 @@ pub(crate) struct Task {
     /// Ends the provider's update, and with it the job.
     pub(crate) cancel: CancellationToken,
     pub(crate) not_held: NotHeld,
+    pub(crate) enclosing: Enclosing,
 }
 
 /// An update brought the key up to date.
@@ -420,7 +420,7 @@ async fn update_once(
     let running = blocks::update(parts, provider.clone(), key.clone(), context.clone());
     let announced_max = announced_bytes_max(parts, key, *reason);
     let running = within_limits(parts.disk.clone(), key.clone(), progress.clone(), announced_max, running);
-    let running = AbortOnDropHandle::new(tokio::spawn(running.instrument(span)));
+    let running = AbortOnDropHandle::new(tokio::spawn(task.enclosing.clone().scope(running).instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
     let bytes = progress.bytes().saturating_sub(received);

@@ -4,9 +4,9 @@
 //!   Ensure / Refresh / Remove --> actor --> flights (pure: waiting callers, running jobs)
 //!                                   |  jobs, by priority
 //!   origin_limits (pure: which job may use its origin now?)
-//!   fair_scheduler (pure: which key does a free updater take?)
+//!   lanes (pure: which key gets a free slot?)
 //!                                   v
-//!                           at most `updaters` tasks --> job.rs: provider.update in a task of its own,
+//!                               a task for each slot --> job.rs: provider.update in a task of its own,
 //!                                   |                    with the steps of fetch_plan (pure)
 //!                                   |
 //!                                   v
@@ -28,6 +28,6 @@ parts! {
     /// The parts of the node used by the updater and its jobs.
     pub(crate) struct Parts {
         takes: context, lookup, peers, gossip, disk, traffic, routing, events;
-        asks: membership, registry, ledgers, catalog, balancer, refresher;
+        asks: membership, registry, ledgers, catalog, balancer, refresher, updater;
     }
 }

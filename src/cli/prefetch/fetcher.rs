@@ -59,8 +59,14 @@ impl Fetcher {
         let url =
             format!("{}{}", target.path, target.query.as_ref().map(|query| format!("?{query}")).unwrap_or_default());
         for accept in media_types(kind, &target.path) {
-            let response =
-                self.send(|| self.node.request(Method::GET, &url, &[]).header(header::ACCEPT, *accept)).await?;
+            let response = self
+                .send(|| {
+                    self.node
+                        .request(Method::GET, &url, &[])
+                        .header(header::ACCEPT, *accept)
+                        .header("sec-purpose", "prefetch")
+                })
+                .await?;
             // Not every key can be downloaded: the root of a repository cannot, and a mirror's keys differ from its URLs.
             let may_be_key = target.node.is_none() || (kind.is_none() && self.is_repository_root(target, &response));
             if response.status().is_client_error() && may_be_key {

@@ -191,8 +191,8 @@ fn normalized(options: &Command, name: &str, value: toml::Value) -> anyhow::Resu
         .map_err(|cause| anyhow::anyhow!("`{name}` is {shown}: {cause}"))
 }
 
-/// The default number of updaters if they only download files, which costs much less than running a program.
-const DOWNLOAD_UPDATERS: i64 = 16;
+/// With lanes, `updaters` only bounds how many repairs and refreshes are queued at a time.
+const BACKGROUND_UPDATERS: i64 = 16;
 
 /// Formats an error. A renamed setting is shown under both names, because the user may have written either.
 fn describe(error: &anyhow::Error) -> String {
@@ -209,10 +209,9 @@ impl Settings {
         let is_ipv6 = node.get("advertise").and_then(toml::Value::as_str).is_some_and(|text| text.starts_with('['));
         let wildcard = if is_ipv6 { "[::]" } else { "0.0.0.0" };
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
-        if !own.contains_key("git") && !own.contains_key("exec") {
-            node.entry("updaters").or_insert(DOWNLOAD_UPDATERS.into());
-        }
-        let mut settings = Self { node: node.try_into()?, own: own.try_into()? };
+        let lanes = !node.contains_key("updaters");
+        node.entry("updaters").or_insert(BACKGROUND_UPDATERS.into());
+        let mut settings = Self { node: NodeConfig { lanes, ..node.try_into()? }, own: own.try_into()? };
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();
@@ -232,6 +231,9 @@ impl Settings {
     /// Renders the settings as a config file, without secrets.
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
         let mut table = toml::Table::try_from(&self.node)?;
+        if self.node.lanes {
+            table.remove("updaters");
+        }
         table.extend(toml::Table::try_from(self.own.without_secrets())?);
         let options = options();
         let annotate = |line: &str| {

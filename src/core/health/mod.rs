@@ -3,12 +3,14 @@
 
 mod finding;
 mod members;
+mod queues;
 mod replicas;
 mod report;
 mod zones;
 
 pub use self::finding::{Finding, Severity};
 pub(crate) use self::{
+    queues::queue_finding,
     report::{Report, Response, Responses},
     zones::SpreadSurvey,
 };

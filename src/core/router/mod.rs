@@ -13,6 +13,7 @@ mod budget;
 mod choose;
 mod circuit_breaker;
 mod copy_rate;
+mod freshness;
 mod latencies;
 mod peer_stats;
 mod validation;
@@ -25,6 +26,7 @@ pub(crate) use self::{
     budget::RetryBudget,
     circuit_breaker::{CircuitBreaker, Passage},
     copy_rate::CopyRateLimiter,
+    freshness::{CopyAge, needs_validation},
     peer_stats::{PeerHealth, PeerStats},
     validation::{StaleReason, Validated},
     verdict::{Requirement, Selection, Verdict},

@@ -1,17 +1,11 @@
 //! The version of each key that this node served last, so that responses do not go back in time.
 
-use std::{
-    collections::HashMap,
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::{Mutex, MutexGuard},
-};
+use std::collections::HashMap;
 
-use crate::{core::registry::KeyHasher, key::Key, provider::DataVersion};
+use crate::{core::registry::KeyHasher, key::Key, provider::DataVersion, util::sharded::Sharded};
 
 /// Keys per generation. Each shard has two generations.
 const SEEN_MAX: usize = 512;
-/// Shards, with a lock each.
-const SHARDS: usize = 16;
 
 /// The hasher needs no secret seed, because [`SEEN_MAX`] bounds the cost of collisions.
 type Generation = HashMap<Key, DataVersion, KeyHasher>;
@@ -19,12 +13,12 @@ type Generation = HashMap<Key, DataVersion, KeyHasher>;
 /// The last served version of each recently requested key. The next response must not be older while a holder has a
 /// newer one.
 #[derive(Debug, Default)]
-pub(crate) struct SeenVersions([Mutex<[Generation; 2]>; SHARDS]);
+pub(crate) struct SeenVersions(Sharded<[Generation; 2]>);
 
 impl SeenVersions {
     /// Returns whether `version` is older than the last served one.
     pub(crate) fn is_older(&self, key: &Key, version: DataVersion) -> bool {
-        let [recent, before] = &*self.shard(key);
+        let [recent, before] = &*self.0.of(key);
         recent.get(key).or_else(|| before.get(key)).is_some_and(|seen| version.is_older_than(*seen))
     }
 
@@ -34,7 +28,7 @@ impl SeenVersions {
         if !was_sought && self.is_older(key, version) {
             return;
         }
-        let [recent, before] = &mut *self.shard(key);
+        let [recent, before] = &mut *self.0.of(key);
         match recent.get_mut(key) {
             Some(seen) => *seen = version,
             None => _ = recent.insert(key.clone(), version),
@@ -44,18 +38,13 @@ impl SeenVersions {
             recent.clear();
         }
     }
-
-    fn shard(&self, key: &Key) -> MutexGuard<'_, [Generation; 2]> {
-        let mut hasher = DefaultHasher::new();
-        key.hash(&mut hasher);
-        self.0[hasher.finish() as usize % SHARDS].lock().expect("no panic under this lock")
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::provider::AskedAt;
+    use crate::util::sharded::SHARDS;
 
     fn key(number: usize) -> Key {
         Key::new(format!("k{number}")).unwrap()

@@ -20,6 +20,8 @@ use crate::{key::Key, provider::UpdateReason};
 pub(crate) const FETCH_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Requests that may wait for one key. Further ones are refused as overload.
 const WAITERS_PER_KEY_MAX: usize = 16_384;
+/// How often a flight is queued again because its origin was overloaded.
+const RETRIES_MAX: u8 = 3;
 
 /// The work to do with a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +98,7 @@ struct Flight<W> {
     /// When it was requested.
     since: Duration,
     running: bool,
+    retries: u8,
     waiters: Vec<W>,
     /// Whether it is wanted even if no request waits for it: by a pin, a repair, a refresh, an
     /// explicit update.
@@ -181,6 +184,28 @@ impl<W> Flights<W> {
         self.flights.get(key).filter(|flight| !flight.running).map(|flight| (&flight.work, flight.reason))
     }
 
+    /// Returns the work for `key`, queued or running, and when it was requested.
+    pub(crate) fn current(&self, key: &Key) -> Option<(&Work, UpdateReason, Duration)> {
+        self.flights.get(key).map(|flight| (&flight.work, flight.reason, flight.since))
+    }
+
+    /// Returns the queued keys with a matching waiter, and when they were requested.
+    pub(crate) fn awaited(&self, matches: impl Fn(&W) -> bool) -> impl Iterator<Item = (&Key, Duration)> {
+        self.flights.iter().filter_map(move |(key, flight)| {
+            let is_awaited =
+                !flight.running && flight.reason == UpdateReason::Request && flight.waiters.iter().any(&matches);
+            is_awaited.then_some((key, flight.since))
+        })
+    }
+
+    /// Counts a retry of the running flight. Returns false if it has had enough.
+    pub(crate) fn may_retry(&mut self, key: &Key) -> bool {
+        self.flights.get_mut(key).is_some_and(|flight| {
+            flight.retries += 1;
+            flight.retries <= RETRIES_MAX
+        })
+    }
+
     /// Returns the callers that wait for `key`.
     pub(crate) fn waiters(&self, key: &Key) -> &[W] {
         self.flights.get(key).map_or(&[], |flight| &flight.waiters)
@@ -261,7 +286,16 @@ impl<W> Flights<W> {
 impl<W> Flight<W> {
     fn new(now: Duration, work: Work, reason: UpdateReason, waiter: Option<W>) -> Self {
         let kept = Self::is_kept(&work, reason, waiter.is_some());
-        Self { work, reason, since: now, running: false, waiters: waiter.into_iter().collect(), kept, next: None }
+        Self {
+            work,
+            reason,
+            since: now,
+            running: false,
+            retries: 0,
+            waiters: waiter.into_iter().collect(),
+            kept,
+            next: None,
+        }
     }
 
     /// Returns whether the work continues even if the caller that requested it leaves.

@@ -3,28 +3,40 @@
 //! | file | decides |
 //! | --- | --- |
 //! | `flights` | which callers share an update |
-//! | `fair_scheduler` | which key a free updater takes |
+//! | `lanes` | which pool of slots an update uses |
+//! | `shares` | how large a lane is, and how much of it one origin or client gets |
+//! | `fair_scheduler` | which key gets a free slot |
+//! | `ceiling` | how far an origin's refusals lower its concurrency |
 //! | `origin_limits` | when the operator's limits allow a request to an origin |
 //! | `origin_backoff` | when earlier errors rule out such a request |
 //! | `origin_health` | whether an origin fails for this node or for all |
 //! | `fetch_plan` | whether a key comes from a peer or from the origin |
 //! | `failing_keys` | which errors need an operator's attention |
 
+mod ceiling;
+mod demand;
 mod ensured;
 mod failing_keys;
 mod fair_scheduler;
 pub(crate) mod fetch_plan;
 mod flights;
+mod lanes;
 mod origin_backoff;
 mod origin_health;
 mod origin_limits;
+mod shares;
 
+pub use self::lanes::LaneStatus;
 pub(crate) use self::{
+    ceiling::Signal,
+    demand::{Consumer, Demand},
     ensured::Ensured,
     failing_keys::{FailingKeys, truncate},
-    fair_scheduler::FairScheduler,
+    fair_scheduler::{Priority, Requeue},
     flights::{Admission, Backlog, FETCH_MAX, Flights, OriginAccess, Work},
+    lanes::{Bottleneck, Lanes, lane_for},
     origin_backoff::{OriginBackoff, Query, clamp_retry_after},
     origin_health::{Elsewhere, NodeFault, OriginHealth},
     origin_limits::OriginLimits,
+    shares::Limit,
 };

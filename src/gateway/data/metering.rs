@@ -13,10 +13,7 @@ use http_body::{Frame, SizeHint};
 
 use crate::{
     gateway::problem::Problem,
-    provider::{
-        self, BodyError,
-        served_by::{Found, ServedBy},
-    },
+    provider::{self, BodyError, CacheOutcome, ServedBy},
     runtime::usage::{Meter, Outcome},
 };
 
@@ -31,15 +28,11 @@ pub(super) fn metered(
         meter.count_request(failure(response.status()));
         return Ok(response.map(Body::new));
     }
-    let found = response.extensions().get::<ServedBy>().map(|served_by| served_by.found);
-    let is_bypass = found.is_none()
-        && response.headers().get("cache-status").is_some_and(|status| status.as_bytes().ends_with(b"fwd=bypass"));
-    meter.count_request(match found {
-        Some(Found::Held | Found::Old | Found::Shared) => Outcome::Hit,
-        Some(Found::Fetched) => Outcome::Miss,
-        None if is_bypass => Outcome::Miss,
-        None => Outcome::Other,
-    });
+    let outcome = response.extensions().get::<ServedBy>().map(|served_by| served_by.outcome);
+    let is_bypass = matches!(outcome, Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
+    meter.count_request(
+        outcome.map_or(Outcome::Other, |outcome| if outcome.is_from_origin() { Outcome::Miss } else { Outcome::Hit }),
+    );
     Ok(response.map(|inner| Body::new(MeteredBody { inner, meter: meter.clone(), is_bypass })))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! HTTP metrics are updated by each request. The others are defined in `node`, and sampled at each scrape.
 
+mod histogram;
 mod node;
 #[cfg(all(test, feature = "git"))]
 mod reference;
@@ -25,23 +26,20 @@ use prometheus_client::{
         DescriptorEncoder, EncodeLabelSet,
         text::{encode_eof, encode_registry},
     },
-    metrics::{
-        counter::Counter,
-        family::Family,
-        gauge::Gauge,
-        histogram::{Histogram, exponential_buckets},
-    },
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
 use tokio::time::Instant;
 
-use self::node::{NodeCollector, Snapshot};
+use self::{
+    histogram::Histogram,
+    node::{NodeCollector, Snapshot},
+};
 use super::client_limits::Caller;
 use crate::{
     client::Client,
     key::NodeName,
-    provider::served_by::{Found, ServedBy},
-    util::body::GuardedBody,
+    provider::{CacheOutcome, ServedBy},
 };
 
 /// The content type of [`Metrics::render`].
@@ -149,7 +147,7 @@ pub(crate) struct Requests {
 impl Metrics {
     pub(crate) fn new(stuck_threads: Option<Arc<AtomicU64>>) -> Self {
         let (in_flight, ended) = (Family::<KindLabels, Gauge>::default(), Family::<StatusLabels, Counter>::default());
-        let seconds = Family::<CacheLabels, Histogram>::new_with_constructor(latencies);
+        let seconds = Family::<CacheLabels, Histogram>::default();
         let of_kind = |kind, cache: &[&'static str]| Requests {
             in_flight: in_flight.get_or_create_owned(&KindLabels { kind }),
             ended: STATUSES.map(|status| ended.get_or_create_owned(&StatusLabels { kind, status })).into(),
@@ -209,11 +207,6 @@ impl Collector for Latest {
     }
 }
 
-/// Creates a histogram with buckets from 0.5 ms to 90 s.
-fn latencies() -> Histogram {
-    Histogram::new(exponential_buckets(0.000_5, 3.0, 12))
-}
-
 impl Requests {
     /// Starts measuring a request.
     pub(crate) fn begin(&self) -> Observed<'_> {
@@ -230,25 +223,25 @@ pub(crate) struct Observed<'a> {
 }
 
 impl Observed<'_> {
-    /// Counts the response. The request stays in flight until the body ends.
-    pub(crate) fn finish(self, me: &NodeName, response: Response<Body>) -> Response<Body> {
+    /// Counts the response. The request stays in flight until the result is dropped.
+    pub(crate) fn finish(self, me: &NodeName, response: &Response<Body>) -> InFlight {
         let Self { requests, started, in_flight } = self;
         let class = usize::from(response.status().as_u16() / 100);
         requests.ended[class.clamp(2, 5) - 2].inc();
-        let cache = response.extensions().get::<ServedBy>().map_or("none", |served_by| match served_by.found {
-            Found::Held if served_by.node == *me => "hit",
-            Found::Held => "peer",
-            Found::Old => "stale",
-            Found::Fetched => "miss",
-            Found::Shared => "shared",
+        let cache = response.extensions().get::<ServedBy>().map_or("none", |served_by| match served_by.outcome {
+            CacheOutcome::Hit if served_by.node == *me => "hit",
+            CacheOutcome::Hit => "peer",
+            CacheOutcome::Stale => "stale",
+            CacheOutcome::Miss | CacheOutcome::NotStored | CacheOutcome::Bypass => "miss",
+            CacheOutcome::Shared => "shared",
         });
         let seconds = CACHE.iter().position(|name| *name == cache).and_then(|index| requests.seconds.get(index));
-        seconds.into_iter().for_each(|seconds| seconds.observe(started.elapsed().as_secs_f64()));
-        response.map(|body| Body::new(GuardedBody::new(body, in_flight)))
+        seconds.into_iter().for_each(|seconds| seconds.observe(started.elapsed()));
+        in_flight
     }
 }
 
-struct InFlight(Gauge);
+pub(crate) struct InFlight(Gauge);
 
 impl Drop for InFlight {
     fn drop(&mut self) {

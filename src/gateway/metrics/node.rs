@@ -11,10 +11,14 @@ use prometheus_client::{
 use crate::{
     api::state_name,
     client::Measured,
-    core::{router::Nature, updater::Backlog, usage::Counts},
+    core::{
+        router::Nature,
+        updater::{Backlog, LaneStatus},
+        usage::Counts,
+    },
     key::NodeName,
     net::Link,
-    provider::{MountCounts, UpdateReason},
+    provider::UpdateReason,
     runtime::counts::{Fetches, Source},
 };
 
@@ -79,6 +83,9 @@ const NODE: &[Metric] = &[
         by("state", [("waiting", waiting as f64), ("running", running as f64)])
     }),
     ("updates", "Queued and running updates", |now| of_work(now, |work| work.keys as f64)),
+    ("lane_slots", "Updates that each lane can run at once", |now| of_lanes(now, |lane| lane.slots as f64)),
+    ("lane_running", "Updates that hold a slot", |now| of_lanes(now, |lane| lane.running as f64)),
+    ("lane_queued", "Updates that wait for a slot or an origin limit", |now| of_lanes(now, |lane| lane.queued as f64)),
     ("updates_oldest_seconds", "Age of the oldest queued or running update", |now| {
         of_work(now, |work| work.oldest.as_secs_f64())
     }),
@@ -167,6 +174,10 @@ const COUNTERS: &[Metric] = &[
         of_mirrors(now, |counts| counts.misses)
     }),
     ("mirror_errors", "Client requests that failed with 5xx, by mirror", |now| of_mirrors(now, |counts| counts.errors)),
+    ("lane_started", "Updates that each lane has started", |now| of_lanes(now, |lane| lane.started as f64)),
+    ("lane_queued_seconds", "Time that started updates had spent queued", |now| {
+        of_lanes(now, |lane| lane.queued_ms as f64 / 1_000.0)
+    }),
     ("origin_errors", "Failed origin fetches", |now| of_origins(now, |fetches| fetches.failed)),
     ("origin_received_bytes", "Bytes received from origins", |now| of_origins(now, |fetches| fetches.bytes)),
     ("copies", "Finished copies from peers, by reason", |now| of_copies(now, |copies| copies.ended)),
@@ -201,6 +212,10 @@ const COUNTERS: &[Metric] = &[
 fn of_work(now: &Snapshot, read: fn(&Backlog) -> f64) -> Values {
     let [waiting, running] = &now.node.updates;
     by("state", [("waiting", read(waiting)), ("running", read(running))])
+}
+
+fn of_lanes(now: &Snapshot, read: fn(&LaneStatus) -> f64) -> Values {
+    by("lane", now.node.status.lanes.iter().map(|lane| (lane.lane.to_string(), read(lane))))
 }
 
 fn of_links(now: &Snapshot, read: fn(&Link) -> f64) -> Values {
@@ -248,9 +263,9 @@ fn of_sources(now: &Snapshot, read: fn(&Counts) -> u64) -> Values {
     by("source", now.node.usage.iter().map(|(source, counts)| (source, read(counts) as f64)))
 }
 
-fn of_mirrors(now: &Snapshot, read: fn(MountCounts) -> u64) -> Values {
+fn of_mirrors(now: &Snapshot, read: fn(&Counts) -> u64) -> Values {
     let named = now.node.mounts.iter().filter(|mount| !mount.0.name().is_empty());
-    by("mirror", named.map(|mount| (mount.0.name(), read(mount.0.counts()) as f64)))
+    by("mirror", named.map(|mount| (mount.0.name(), now.node.usage.get(mount.0.name()).map_or(0, read) as f64)))
 }
 
 fn reason_name(reason: UpdateReason) -> &'static str {

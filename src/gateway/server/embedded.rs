@@ -17,6 +17,7 @@ use super::idle_connections::{Activity, IdleConnections};
 use crate::{
     gateway::{auth::access::Peer, service::Service, state::Closing},
     provider::BoxError,
+    transport::unrouted,
 };
 
 /// A gateway for your own HTTP server; see [`Gateway::into_service`](crate::gateway::Gateway::into_service).
@@ -64,6 +65,8 @@ where
         self.sweeping.get_or_init(sweep);
         let (service, active) = (self.service.clone(), Activity::new(IdleConnections::default()).begin_request());
         let peer = Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None };
-        Box::pin(async move { Ok(service.handle(&peer, request.map(Body::new), active).await) })
+        Box::pin(async move {
+            Ok(service.handle(&peer, unrouted(request.map(Body::new)).await, active).await.map(Body::new))
+        })
     }
 }

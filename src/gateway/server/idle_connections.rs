@@ -2,9 +2,8 @@
 //! connection with a running request is never evicted.
 
 use std::{
-    collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -35,47 +34,38 @@ pub(crate) async fn slot(slots: &Arc<Semaphore>, idle: &IdleConnections) -> Owne
     }
 }
 
-/// The idle connections, longest-idle first.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct IdleConnections(Arc<Mutex<IdleQueue>>);
-
-#[derive(Debug, Default)]
-struct IdleQueue {
-    entries: u64,
-    by_age: BTreeMap<u64, (Instant, CancellationToken)>,
-}
+/// The connections of a listener. Requests do not touch it: only an eviction looks for idle ones.
+#[derive(Clone, Default)]
+pub(crate) struct IdleConnections(Arc<Mutex<Vec<Weak<Activity>>>>);
 
 impl IdleConnections {
     /// Evicts the longest-idle connection, if it has been idle long enough.
     fn evict_oldest(&self) {
-        let mut connections = self.lock();
-        if let Some(first) = connections.by_age.first_entry()
-            && first.get().0.elapsed() >= IDLE_MIN
+        let all = self.0.lock().expect("nothing panics while it holds this lock");
+        let open = all.iter().filter_map(Weak::upgrade).filter(|connection| !connection.evicted.is_cancelled());
+        let idle = open.filter_map(|connection| {
+            let since = connection.lock().idle_since;
+            since.zip(Some(connection))
+        });
+        if let Some((since, connection)) = idle.min_by_key(|(since, _)| *since)
+            && since.elapsed() >= IDLE_MIN
         {
-            first.remove().1.cancel();
+            connection.evicted.cancel();
         }
     }
 
-    fn enter(&self, connection: &CancellationToken) -> u64 {
-        let mut connections = self.lock();
-        connections.entries += 1;
-        let position = connections.entries;
-        connections.by_age.insert(position, (Instant::now(), connection.clone()));
-        position
-    }
-
-    fn leave(&self, position: u64) {
-        self.lock().by_age.remove(&position);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, IdleQueue> {
-        self.0.lock().expect("nothing panics while it holds this lock")
+    fn add(&self, connection: &Arc<Activity>) {
+        let all = &mut *self.0.lock().expect("nothing panics while it holds this lock");
+        if all.len() == all.capacity() {
+            all.retain(|connection| connection.strong_count() > 0);
+            all.reserve(all.len());
+        }
+        all.push(Arc::downgrade(connection));
     }
 }
 
-/// Counts a connection's requests, and registers it as idle while it has none.
+/// Counts a connection's requests. It is idle while it has none.
 pub(crate) struct Activity {
-    idle: IdleConnections,
     /// Cancelled when the connection is evicted.
     pub(crate) evicted: CancellationToken,
     /// Cancelled when the client reads none of its responses.
@@ -88,13 +78,14 @@ struct RequestCounts {
     requests: usize,
     /// Requests whose response the client does not read.
     stalled: usize,
-    position: Option<u64>,
+    idle_since: Option<Instant>,
 }
 
 impl Activity {
     pub(crate) fn new(idle: IdleConnections) -> Arc<Self> {
         let (evicted, stalled, state) = (CancellationToken::new(), CancellationToken::new(), Mutex::default());
-        let activity = Arc::new(Self { idle, evicted, stalled, state });
+        let activity = Arc::new(Self { evicted, stalled, state });
+        idle.add(&activity);
         activity.count(|requests| requests);
         activity
     }
@@ -108,24 +99,11 @@ impl Activity {
     fn count(&self, change: impl FnOnce(usize) -> usize) {
         let mut counts = self.lock();
         counts.requests = change(counts.requests);
-        if let Some(position) = counts.position.take() {
-            self.idle.leave(position);
-        }
-        counts.position = (counts.requests == 0).then(|| self.idle.enter(&self.evicted));
+        counts.idle_since = (counts.requests == 0).then(Instant::now);
     }
-}
 
-impl Activity {
     fn lock(&self) -> MutexGuard<'_, RequestCounts> {
         self.state.lock().expect("nothing panics while it holds this lock")
-    }
-}
-
-impl Drop for Activity {
-    fn drop(&mut self) {
-        if let Some(position) = self.state.get_mut().ok().and_then(|counts| counts.position.take()) {
-            self.idle.leave(position);
-        }
     }
 }
 

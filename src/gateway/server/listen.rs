@@ -167,8 +167,9 @@ pub(crate) async fn serve(
     let idle = IdleConnections::default();
     let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
     let spawn = |stream, peer, revoked: Revoked, slot: OwnedSemaphorePermit| {
-        let connection = serve_connection(service.clone(), stream, peer, stop.clone(), idle.clone());
-        let (revoked, abort) = (OptionFuture::from(revoked), abort.clone());
+        // Polling a token locks it, so each connection has its own.
+        let connection = serve_connection(service.clone(), stream, peer, stop.child_token(), idle.clone());
+        let (revoked, abort) = (OptionFuture::from(revoked), abort.child_token());
         connections.spawn(async move {
             tokio::select! {
                 () = connection => {}

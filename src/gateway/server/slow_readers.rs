@@ -10,7 +10,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
     time::Duration,
@@ -23,6 +23,10 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::idle_connections::ActiveRequest;
+use crate::{
+    gateway::client_limits::Caller,
+    util::{fair_semaphore::Permit, sharded::Sharded},
+};
 
 /// The minimum that a client must transfer within the idle timeout. Even a slow link carries more in a minute.
 pub(crate) const BYTES_MIN: u64 = 16 << 10;
@@ -36,31 +40,40 @@ const SWEEPS: u32 = 6;
 
 /// Monitors all responses in progress.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SlowReaders(Arc<Mutex<Registry>>);
+pub(crate) struct SlowReaders(Arc<Registry>);
 
 #[derive(Debug, Default)]
 struct Registry {
-    next: u64,
-    bodies: BTreeMap<u64, Weak<Mutex<State>>>,
+    next: AtomicU64,
+    bodies: Sharded<BTreeMap<u64, Weak<Mutex<State>>>>,
+}
+
+/// What a request holds until its response body ends or stalls.
+#[derive(Default)]
+pub(crate) struct Guards {
+    pub(crate) permit: Option<Permit<Caller>>,
+    #[cfg(feature = "metrics")]
+    pub(crate) in_flight: Option<crate::gateway::metrics::InFlight>,
 }
 
 struct State {
     /// `None` after the client has stalled.
     body: Option<Body>,
+    guards: Guards,
     /// The remainder of the last frame.
     rest: Bytes,
     active: Option<ActiveRequest>,
     /// Bytes sent since `since`.
     bytes: u64,
     since: Instant,
-    /// Whether the body had no data when it was last polled, and still has none.
-    waits_for_source: Arc<AtomicBool>,
+    /// Set if the body had no data when it was last polled.
+    source: Option<Arc<SourceWaker>>,
 }
 
 /// Records that the source has data again, and forwards the wake-up. The next poll may come much later, when the client
 /// reads.
 struct SourceWaker {
-    waits_for_source: Arc<AtomicBool>,
+    waits_for_source: AtomicBool,
     task: Waker,
 }
 
@@ -79,20 +92,19 @@ impl std::fmt::Debug for State {
 
 impl SlowReaders {
     /// Wraps a body, so that the sweep monitors it.
-    pub(crate) fn watch(&self, body: Body, active: ActiveRequest) -> MonitoredBody {
+    pub(crate) fn watch(&self, body: Body, guards: Guards, active: ActiveRequest) -> MonitoredBody {
         let state = State {
             body: Some(body),
             rest: Bytes::new(),
             active: Some(active),
             bytes: 0,
             since: Instant::now(),
-            waits_for_source: Arc::default(),
+            source: None,
+            guards,
         };
         let state = Arc::new(Mutex::new(state));
-        let mut registry = lock(&self.0);
-        registry.next += 1;
-        let number = registry.next;
-        registry.bodies.insert(number, Arc::downgrade(&state));
+        let number = self.0.next.fetch_add(1, Ordering::Relaxed);
+        self.0.bodies.of(number).insert(number, Arc::downgrade(&state));
         MonitoredBody { state, number, responses: self.clone() }
     }
 
@@ -101,8 +113,8 @@ impl SlowReaders {
         loop {
             tokio::time::sleep(limit / SWEEPS).await;
             let now = Instant::now();
-            let responses: Vec<_> = lock(&self.0).bodies.values().filter_map(Weak::upgrade).collect();
-            for response in responses {
+            let responses: Vec<_> = self.0.bodies.each().flat_map(|shard| shard.clone().into_values()).collect();
+            for response in responses.iter().filter_map(Weak::upgrade) {
                 // Dropping a body runs provider code, so do it outside the lock.
                 let stalled = lock(&response).take_if_stalled(now, limit);
                 if let Some((body, active)) = stalled {
@@ -127,14 +139,16 @@ impl State {
 
     /// Takes the body if its client has stalled.
     fn take_if_stalled(&mut self, now: Instant, limit: Duration) -> Option<(Body, ActiveRequest)> {
-        if self.waits_for_source.load(Ordering::Relaxed) || self.bytes >= BYTES_MIN {
+        if self.source.as_ref().is_some_and(|source| source.waits_for_source.load(Ordering::Relaxed))
+            || self.bytes >= BYTES_MIN
+        {
             (self.since, self.bytes) = (now, 0);
             return None;
         }
         if now.duration_since(self.since) < limit {
             return None;
         }
-        self.rest = Bytes::new();
+        (self.rest, self.guards) = Default::default();
         Some((self.body.take()?, self.active.take()?))
     }
 }
@@ -152,7 +166,7 @@ pub(crate) struct MonitoredBody {
 
 impl Drop for MonitoredBody {
     fn drop(&mut self) {
-        lock(&self.responses.0).bodies.remove(&self.number);
+        self.responses.0.bodies.of(self.number).remove(&self.number);
     }
 }
 
@@ -169,13 +183,15 @@ impl http_body::Body for MonitoredBody {
         if !state.rest.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(state.chunk()))));
         }
-        let waits_for_source = state.waits_for_source.clone();
-        waits_for_source.store(true, Ordering::Relaxed);
-        let waker = SourceWaker { waits_for_source: waits_for_source.clone(), task: context.waker().clone() };
-        let polled = Pin::new(body).poll_frame(&mut Context::from_waker(&Arc::new(waker).into()));
-        if polled.is_ready() {
-            waits_for_source.store(false, Ordering::Relaxed);
+        let mut polled = Pin::new(&mut *body).poll_frame(context);
+        if polled.is_pending() {
+            // Only now, so that a body in memory needs no waker of its own.
+            let waker = state
+                .source
+                .insert(Arc::new(SourceWaker { waits_for_source: true.into(), task: context.waker().clone() }));
+            polled = Pin::new(body).poll_frame(&mut Context::from_waker(&waker.clone().into()));
         }
+        state.source.take_if(|_| polled.is_ready());
         polled.map_ok(|frame| match frame.into_data() {
             Ok(data) => {
                 state.rest = data;
@@ -217,8 +233,11 @@ mod tests {
     async fn read_at(rate: u64) -> usize {
         let responses = SlowReaders::default();
         let sweeping = tokio::spawn(responses.clone().sweep(LIMIT));
-        let mut body =
-            responses.watch(Body::from(vec![7; 1 << 20]), Activity::new(IdleConnections::default()).begin_request());
+        let mut body = responses.watch(
+            Body::from(vec![7; 1 << 20]),
+            Guards::default(),
+            Activity::new(IdleConnections::default()).begin_request(),
+        );
         let mut arrived = 0;
         while let Some(Ok(frame)) = body.frame().await {
             let length = frame.into_data().unwrap().len();

@@ -23,6 +23,7 @@ use crate::{
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
         router::Validated,
+        updater::{Bottleneck, Demand},
         usage,
     },
     key::{Key, NodeName},
@@ -272,6 +273,28 @@ pub(crate) struct LoopCheck {
     pub(crate) chain: Chain,
 }
 
+/// As [`Ensure`] or [`Create`], on behalf of a particular caller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EnsureFor {
+    pub(crate) call: Ensure,
+    pub(crate) is_create: bool,
+    pub(crate) demand: Demand,
+    /// Whether to reply as soon as the running update can be read.
+    pub(crate) until_readable: bool,
+}
+
+/// The reply to [`EnsureFor`].
+#[derive(Debug)]
+pub(crate) enum FetchState {
+    /// This node serves requests from its running update.
+    Readable(NodeName),
+    Ended(Ensured),
+}
+
+/// Asks a node which limits have recently made its clients wait.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bottlenecks;
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -302,6 +325,8 @@ pub(crate) enum Call {
     Usage(Usage),
     ZoneReads(ZoneReads),
     LoopCheck(LoopCheck),
+    EnsureFor(EnsureFor),
+    Bottlenecks(Bottlenecks),
 }
 
 impl Call {
@@ -310,6 +335,10 @@ impl Call {
         match self {
             Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
                 Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
+            }
+            Self::EnsureFor(EnsureFor { call, is_create, .. }) if revision < self.since() => {
+                let Ensure { key, timeout_ms, hops, ring } = call.clone();
+                Some(if is_create { Self::Create(Create { key, timeout_ms, hops, ring }) } else { Self::Ensure(call) })
             }
             call => (revision >= call.since()).then_some(call),
         }
@@ -324,7 +353,7 @@ impl Call {
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
-            Self::LoopCheck(_) => REVISION_CAUSES,
+            Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
             _ => 0,
         }
     }
@@ -358,6 +387,8 @@ pub(crate) enum Reply {
     Usage(usage::Report),
     Noted(()),
     IsLoop(bool),
+    Readable(NodeName),
+    Bottlenecks(Vec<Bottleneck>),
 }
 
 impl Reply {
@@ -424,9 +455,34 @@ requests! {
     Call::DrainUntil(DrainUntil) => Reply::DrainedUntil((Drained, u64)),
     Call::Health(Health) => Reply::Health(Box<Report>),
     Call::FreeSpace(FreeSpace) => Reply::FreeSpace(u64),
+    Call::Bottlenecks(Bottlenecks) => Reply::Bottlenecks(Vec<Bottleneck>),
     Call::Usage(Usage) => Reply::Usage(usage::Report),
     Call::ZoneReads(ZoneReads) => Reply::Noted(()),
     Call::LoopCheck(LoopCheck) => Reply::IsLoop(bool),
+}
+
+impl From<EnsureFor> for Call {
+    fn from(request: EnsureFor) -> Self {
+        Self::EnsureFor(request)
+    }
+}
+
+impl NodeRequest for EnsureFor {
+    type Answer = FetchState;
+
+    fn reply(state: FetchState) -> Reply {
+        match state {
+            FetchState::Readable(node) => Reply::Readable(node),
+            FetchState::Ended(ensured) => Reply::Ensured(ensured),
+        }
+    }
+
+    fn read(reply: Reply) -> Result<FetchState, Reply> {
+        match reply {
+            Reply::Readable(node) => Ok(FetchState::Readable(node)),
+            other => Ensure::read(other).map(FetchState::Ended),
+        }
+    }
 }
 
 impl From<Intend> for Call {

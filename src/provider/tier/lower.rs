@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use headers::{CacheControl, HeaderMapExt};
 use http::{HeaderMap, request::Parts};
 
 use super::chain::{CDN_LOOP, Chain};
@@ -18,16 +17,11 @@ pub(crate) struct LowerTier {
 impl LowerTier {
     pub(crate) fn parse(headers: &HeaderMap) -> Option<Self> {
         let chain = Chain::parse(headers, &CDN_LOOP)?;
-        Some(Self { chain, max_age: headers.typed_get::<CacheControl>().and_then(|control| control.max_age()) })
+        Some(Self { chain, max_age: crate::provider::expiry::seconds(headers, "max-age") })
     }
 
     pub(crate) fn of(request: &Parts) -> Option<&Self> {
         request.extensions.get()
-    }
-
-    /// Lowers `max_age` to that of the tier that sent `request`, if any.
-    pub(crate) fn limit(request: &Parts, max_age: Duration) -> Duration {
-        Self::of(request).and_then(|tier| tier.max_age).map_or(max_age, |limit| limit.min(max_age))
     }
 }
 

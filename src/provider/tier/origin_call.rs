@@ -23,6 +23,7 @@ tokio::task_local! {
 pub(crate) struct OriginCall {
     chain: Chain,
     max_age: Option<Duration>,
+    is_bypass: bool,
     upstream: UpstreamAge,
 }
 
@@ -36,7 +37,16 @@ pub(crate) struct UpstreamAge {
 
 impl OriginCall {
     pub(crate) fn new(chain: Chain, max_age: Option<Duration>) -> Self {
-        Self { chain, max_age, upstream: UpstreamAge::default() }
+        Self { chain, max_age, ..Self::default() }
+    }
+
+    /// Marks a call whose response is not stored.
+    pub(crate) fn bypassing(self) -> Self {
+        Self { is_bypass: true, ..self }
+    }
+
+    pub(crate) fn is_bypass() -> bool {
+        CURRENT.try_with(|call| call.borrow().is_bypass).unwrap_or(false)
     }
 
     /// Runs `work` in this context. Also returns the age of the oldest response that it received.
@@ -74,8 +84,11 @@ impl OriginCall {
 }
 
 impl UpstreamAge {
-    /// Marks a response as stale if the upstream's was.
+    /// Gives a response without a version the age and the staleness of the upstream's.
     pub(crate) fn mark(&self, response: &mut HeaderMap) {
         response.extend(self.stale.clone().map(|reason| (VALIDATION, reason)));
+        if !self.age.is_zero() {
+            response.insert(AGE_MS, u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX).into());
+        }
     }
 }

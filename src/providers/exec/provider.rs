@@ -15,7 +15,7 @@ use crate::{
     durable::Durable,
     key::{Key, KeyError},
     provider::{
-        Body, CLIENT, Capacity, Description, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
+        Body, CLIENT, Capacity, Description, Lane, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
         UpdateReason,
     },
     providers::{
@@ -172,6 +172,10 @@ impl Provider for Exec {
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         self.program.keys().boxed()
+    }
+
+    fn lane(&self, _key: &Key) -> Lane {
+        Lane::Process
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {

@@ -15,9 +15,8 @@ use http_body_util::BodyExt;
 
 use super::{
     cache::Draft,
-    committing::Buffered,
     content::{Content, Metadata, Representation},
-    head::head_of,
+    head::{announced_head, head_of},
     manifest::{Manifest, Object},
     setup::Files,
     source::Source,
@@ -25,9 +24,12 @@ use super::{
 use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
-    provider::{Body, ScrubThrottle, UpdateContext, UpdateError, empty, tier::OriginCall},
+    provider::{
+        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VERSION, empty, header_names::DOCUMENT,
+        tier::OriginCall,
+    },
     providers::parts::{
-        Expected, is_intact,
+        Expected, STREAM_AFTER, is_intact,
         multi_source::{self, FetchRange},
     },
 };
@@ -161,18 +163,17 @@ impl Files {
             length => context.note_progress(length as u64),
         });
         let (size, mut object) = (metadata.size, Object::announced(name, metadata.clone(), representation));
-        let incoming = (size.is_some() && object.has_strong_tag()).then(|| {
-            let (known, upstream) = (object.clone(), OriginCall::upstream_age());
-            self.incoming.begin(name, move |request| {
-                let (mut response, range) = head_of(request, &known)?;
-                upstream.mark(response.headers_mut());
-                Ok((response, range))
-            })
+        let (known, upstream) = (object.clone(), OriginCall::upstream_age());
+        let incoming = self.incoming.begin(name, move |request| {
+            // A document is rewritten as a whole, and clients need its `ETag`.
+            let mut head =
+                announced_head(request, &known, size)?.filter(|_| !known.headers.contains_key(DOCUMENT.as_str()));
+            head.iter_mut().for_each(|(response, _)| upstream.mark(response.headers_mut()));
+            Ok(head)
         });
-        let written = draft.write(bytes, Expected { size, sha256: None }, incoming.as_ref()).await?;
-        if let Some(incoming) = incoming {
-            incoming.end(written.size);
-        }
+        let written = Box::pin(draft.write(bytes, Expected { size, sha256: None }, Some(&incoming)));
+        let written = incoming.offer_after(STREAM_AFTER, context, written).await?;
+        let _ = draft.download.set((name.clone(), incoming));
         if matches!(self.source, Source::Directory { .. }) && self.source.describe(name).await?.0 != metadata {
             return Err(UpdateError::Unavailable(format!("{name} changed while it was read")));
         }
@@ -185,7 +186,7 @@ impl Files {
         &self,
         key: &Key,
         held: &Held,
-        draft: Draft,
+        mut draft: Draft,
         objects: BTreeMap<String, Object>,
         context: &UpdateContext,
     ) -> Result<(), UpdateError> {
@@ -197,8 +198,19 @@ impl Files {
             tracing::debug!(%key, "nothing changed");
             return Ok(());
         }
-        let buffered = Buffered::of(&manifest, &draft);
-        self.committing.run(key, buffered, Box::pin(self.cache.commit(draft, manifest))).await?;
+        let own = draft.download.take().filter(|(name, _)| name == key).zip(manifest.objects.get("").cloned());
+        let (version, commit) = (manifest.data, Box::pin(self.cache.commit(draft, manifest)));
+        match own.zip(self.commit_wait) {
+            Some((((_, incoming), object), wait)) => {
+                incoming.describe(move |request| {
+                    let mut head = head_of(request, &object)?;
+                    head.0.headers_mut().insert(VERSION, AtLeast::Version(version).to_value());
+                    Ok(Some(head))
+                });
+                incoming.offer_after(wait, context, commit).await?;
+            }
+            None => commit.await?,
+        }
         context.report_changed(true);
         Ok(())
     }

@@ -1,14 +1,14 @@
 //! Builds response headers from an object's metadata. Pure.
 
-use std::{io, ops::Range};
+use std::io;
 
-use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
 
 use super::manifest::Object;
-use crate::{provider::Body, providers::parts};
+use crate::providers::parts::{self, CONDITIONS, Head};
 
 /// Returns the response without its body, and the byte range to send, if any.
-pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<(Response<Body>, Option<Range<u64>>)> {
+pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<Head> {
     let (mut response, range) = parts::head_of(request, object.validators());
     let (status, headers) = (response.status(), response.headers_mut());
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
@@ -21,4 +21,22 @@ pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<(Response<
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(&object.content_type).map_err(io::Error::other)?);
     }
     Ok((response, range))
+}
+
+/// Returns the head for an object that is still arriving, and whose hash is therefore unknown. Without its `size` and a strong
+/// `ETag`, conditions and ranges cannot be evaluated, and the result for such a request is `None`.
+pub(super) fn announced_head(request: &Parts, object: &Object, size: Option<u64>) -> io::Result<Option<Head>> {
+    if !(size.is_some() && object.has_strong_tag()) && CONDITIONS.iter().any(|name| request.headers.contains_key(name))
+    {
+        return Ok(None);
+    }
+    let (mut response, mut range) = head_of(request, object)?;
+    if !object.has_strong_tag() {
+        response.headers_mut().remove(header::ETAG);
+    }
+    if size.is_none() {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        range = range.map(|_| 0..u64::MAX);
+    }
+    Ok(Some((response, range)))
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     key::Key,
-    provider::DataVersion,
+    provider::{DataVersion, expiry::CacheMeta},
     providers::{
         parts::{Validators, are_valid},
         version_of,
@@ -43,6 +43,18 @@ pub(crate) struct Manifest {
     /// An index from hash to path, built on first use.
     #[serde(skip)]
     by_hash: OnceLock<BTreeMap<String, String>>,
+    /// Built for the first hit in memory.
+    #[serde(skip)]
+    pub(super) ready: OnceLock<Option<ReadyHead>>,
+}
+
+/// The parsed headers of an unconditional response with the key's own object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ReadyHead {
+    pub(super) headers: Vec<(http::HeaderName, http::HeaderValue)>,
+    pub(super) meta: CacheMeta,
+    /// The key of the content in the memory cache.
+    pub(super) hash: [u8; 32],
 }
 
 /// One object.
@@ -67,7 +79,14 @@ pub(crate) struct Object {
 
 impl Manifest {
     pub(crate) fn new(key: Key, objects: BTreeMap<String, Object>) -> Self {
-        Self { format: FORMAT, key, objects, data: DataVersion::UNKNOWN, by_hash: OnceLock::new() }
+        Self {
+            format: FORMAT,
+            key,
+            objects,
+            data: DataVersion::UNKNOWN,
+            by_hash: OnceLock::new(),
+            ready: OnceLock::new(),
+        }
     }
 
     /// Parses and validates a manifest from disk or from a peer.

@@ -15,6 +15,7 @@ use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::manifest::{Manifest, Object};
@@ -24,8 +25,8 @@ use crate::{durable::PIECE_BYTES, key::Key};
 const DEFAULT_BYTES: u64 = 96 << 20;
 /// Larger blobs are not cached, because opening the file is a small part of their cost.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
-/// The approximate size of a manifest without its entries, most of which is the first node of each map.
-const MANIFEST_BYTES: u64 = 2_000;
+/// The approximate size of a manifest without its entries, which is its parsed headers and the first node of each map.
+const MANIFEST_BYTES: u64 = 2_700;
 /// The approximate size of one manifest entry, and the overhead of one cached piece.
 const ENTRY_BYTES: u64 = 500;
 /// Caps the weight of a manifest, so that very large ones can be cached too.
@@ -125,7 +126,9 @@ impl Memory {
         let mut changes = self.lock(key);
         *changes += 1;
         match manifest {
-            Some(manifest) => {
+            Some(mut manifest) => {
+                // It may be a clone with another version.
+                manifest.ready.take();
                 self.manifests
                     .insert(key.clone(), CachedManifest { manifest: Arc::new(manifest), seen: Instant::now() });
             }
@@ -134,8 +137,7 @@ impl Memory {
     }
 
     /// Returns a range of an object, if it is fully cached.
-    pub(super) fn read(&self, object: &Object, range: &Range<u64>) -> Option<Vec<Bytes>> {
-        let hash = cache_key(object)?;
+    pub(super) fn read(&self, hash: [u8; 32], range: &Range<u64>) -> Option<SmallVec<[Bytes; 1]>> {
         let pieces = range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES);
         let part = |number: u64| {
             let (bytes, begin) = (self.contents.get(&(hash, number))?, number * PIECE_BYTES);
@@ -187,11 +189,11 @@ mod tests {
         for (range, is_here) in
             [(0..10, true), (0..131_073, false), (262_144..300_000, true), (131_072..131_073, false)]
         {
-            assert_eq!(memory.read(&object, &range).is_some(), is_here, "{range:?}");
+            assert_eq!(memory.read(cache_key(&object).unwrap(), &range).is_some(), is_here, "{range:?}");
         }
         memory.note(hash, 1, &pieces[1]);
         for range in [0..300_000, 5..299_999, 131_071..131_073, 131_072..262_144] {
-            let read = memory.read(&object, &range).unwrap().concat();
+            let read = memory.read(cache_key(&object).unwrap(), &range).unwrap().concat();
             assert_eq!(read, bytes[range.start as usize..range.end as usize], "{range:?}");
         }
         assert!(memory.read(&self::object(300_000, "b"), &(0..1)).is_none());

@@ -10,7 +10,6 @@
 //! | `source`, `content` | directories, web servers and S3, and what they return |
 //! | `manifest` | the objects of a key (pure) |
 //! | `cache`, `memory` | the disk cache and the memory cache |
-//! | `committing` | responses that do not wait for a slow disk |
 //! | `upstream` | the hook for mirrors |
 //! | `validate` | checks against the source |
 //! | `verify` | scrubbing |
@@ -23,7 +22,6 @@
 
 mod blocks;
 mod cache;
-mod committing;
 mod config;
 mod content;
 mod downloads;
@@ -34,6 +32,7 @@ mod head;
 mod head_from_origin;
 mod manifest;
 mod memory;
+mod pass_through;
 mod provider;
 mod respond;
 mod setup;

@@ -9,8 +9,8 @@ use super::{blocks::resolve_stub, respond::object_name, setup::Files, source::So
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Block, BlockSource, Body, Capacity, DataVersion, Description, Freshness, MissPolicy, Mount, Provider,
-        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, VERIFIED, Validation,
+        Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
+        Mount, PassThrough, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
     providers::exists_at_origin,
 };
@@ -76,9 +76,25 @@ impl Provider for Files {
         self.cache.keys()
     }
 
+    fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
+        object_name(key, request.uri.path()).filter(|name| name == key)?;
+        self.cached_object(key, request)
+    }
+
+    fn lane(&self, key: &Key) -> Lane {
+        match self.source {
+            Source::Code(_) => Lane::Updaters,
+            _ if self.is_prefix(key) || Block::parse(key).is_some() => Lane::Large,
+            _ => Lane::Small,
+        }
+    }
+
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.check(key)?;
         if context.peers().is_empty() {
+            if matches!(self.source, Source::Code(_)) {
+                context.note_silent();
+            }
             self.fetch_from_source(key, &context).await
         } else {
             self.copy_from_peers(key, &context).await
@@ -102,7 +118,7 @@ impl Provider for Files {
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        self.compare_with_source(key).await
+        if self.source.has_metadata() { self.compare_with_source(key).await } else { Ok(Validation::Unknown) }
     }
 
     async fn verify(&self, key: &Key, throttle: &ScrubThrottle) -> Result<(), ServeError> {
@@ -119,6 +135,17 @@ impl Provider for Files {
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let request = request.into_parts().0;
+        if request.extensions.get::<PassThrough>().is_some() {
+            // The reader of a split file has its own way to the origin.
+            let name = object_name(key, request.uri.path())
+                .filter(|_| Block::parse(key).is_none())
+                .ok_or(ServeError::NotHeld)?;
+            let passed = async {
+                self.check(key)?;
+                self.pass_through(&name, request).await
+            };
+            return Box::pin(passed).await.map_err(|error| ServeError::Failed(error.into()));
+        }
         let response = self.respond(key, &request).await?;
         resolve_stub(key, &request, response, |head| async move { self.respond(key, &head).await }).await
     }
@@ -136,14 +163,11 @@ impl Provider for Files {
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let request = request.into_parts().0;
         let Some(name) = &object_name(key, request.uri.path()) else { return Ok(None) };
-        if request.headers.contains_key(VERIFIED) {
-            self.committing.offered(name).await;
-        }
         if let Some(response) = self.serve_late_range(name, &request).await {
             return Ok(Some(response));
         }
-        let Some(response) = self.respond_incoming(name, &request).await? else { return Ok(None) };
-        let ask_again = |head| async move { self.respond_incoming(name, &head).await?.ok_or(ServeError::NotHeld) };
+        let Some(response) = self.incoming.respond(name, &request).await? else { return Ok(None) };
+        let ask_again = |head| async move { self.incoming.respond(name, &head).await?.ok_or(ServeError::NotHeld) };
         Ok(resolve_stub(name, &request, response, ask_again).await.ok())
     }
 

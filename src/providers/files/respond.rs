@@ -3,26 +3,31 @@
 use std::{io, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
-use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use futures::{FutureExt, StreamExt, stream};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body::Frame;
 use http_body_util::StreamBody;
 
 use super::{
     head::head_of,
-    manifest::{Object, is_sha256},
+    manifest::{Object, ReadyHead, is_sha256},
     memory::{Memory, cache_key},
     setup::Files,
 };
 use crate::{
     durable::FileReader,
     key::Key,
-    provider::{AtLeast, Body, BoxError, SECOND_OPINION, ServeError, VERSION, body, full},
-    providers::parts::{Outcome, checked, decide, plain},
+    provider::{
+        AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, body,
+        expiry::CacheMeta, full, header_names::BLOCK_MAP,
+    },
+    providers::parts::{CONDITIONS, Outcome, checked, decide, plain},
 };
 
 /// A concurrent update may delete a blob before it is opened, so the lookup is retried.
 const ATTEMPTS: usize = 3;
+/// The headers that the node and its gateway add to a response.
+const ADDED_HEADERS: usize = 5;
 
 impl Files {
     /// Rejects a request that no copy can satisfy.
@@ -69,15 +74,44 @@ impl Files {
     async fn serve_object(&self, key: &Key, request: &Parts, object: &Object) -> io::Result<Response<Body>> {
         let (mut response, range) = head_of(request, object)?;
         let Some(range) = range.filter(|range| !range.is_empty()) else { return Ok(response) };
-        *response.body_mut() = match self.cache.memory.read(object, &range) {
-            Some(mut pieces) if pieces.len() == 1 => full(pieces.remove(0)),
-            Some(pieces) => {
-                body(StreamBody::new(stream::iter(pieces).map(|piece| Ok::<_, BoxError>(Frame::data(piece)))))
-            }
+        *response.body_mut() = match cache_key(object).and_then(|hash| self.read_from_memory(hash, &range)) {
+            Some(content) => content,
             // Boxed, to keep the future of a memory hit small.
             None => Box::pin(self.read_from_disk(key, object, range)).await?,
         };
         Ok(response)
+    }
+
+    /// Responds with the key's own object, if that needs no wait for the disk.
+    pub(crate) fn cached_object(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
+        let manifest = match self.cache.memory.manifest(key).filter(|_| request.method == Method::GET)? {
+            (manifest, true) => manifest,
+            (_, false) => self.cache.manifest(key).now_or_never()?.ok()??,
+        };
+        let (object, version) = (manifest.objects.get("")?, manifest.data);
+        let ReadyHead { headers, meta, hash } = manifest.ready.get_or_init(|| ready_head(object, version)).as_ref()?;
+        let mut response;
+        if request.headers.keys().any(|name| CONDITIONS.contains(name)) {
+            let range;
+            (response, range) = head_of(request, object).ok().filter(|(head, _)| !head.status().is_client_error())?;
+            *response.body_mut() = self.read_from_memory(*hash, &range.unwrap_or_default())?;
+            response.headers_mut().insert(VERSION, AtLeast::Version(version).to_value());
+        } else {
+            response = Response::new(self.read_from_memory(*hash, &(0..object.size))?);
+            *response.headers_mut() = HeaderMap::with_capacity(headers.len() + ADDED_HEADERS);
+            headers.iter().for_each(|(name, value)| _ = response.headers_mut().insert(name, value.clone()));
+        }
+        Some(CachedResponse { response, meta: *meta, version })
+    }
+
+    fn read_from_memory(&self, hash: [u8; 32], range: &Range<u64>) -> Option<Body> {
+        let mut pieces = self.cache.memory.read(hash, range)?;
+        Some(match pieces.len() {
+            0 | 1 => full(pieces.pop().unwrap_or_default()),
+            _ => body(StreamBody::new(
+                stream::iter(pieces.into_vec()).map(|piece| Ok::<_, BoxError>(Frame::data(piece))),
+            )),
+        })
     }
 
     async fn read_from_disk(&self, key: &Key, object: &Object, range: Range<u64>) -> io::Result<Body> {
@@ -112,6 +146,15 @@ impl Files {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Parses the headers of an object that the memory cache can hold. The stub of a split file is not its content.
+fn ready_head(object: &Object, version: DataVersion) -> Option<ReadyHead> {
+    let hash = cache_key(object).filter(|_| !object.headers.contains_key(BLOCK_MAP.as_str()))?;
+    let (mut response, _) = head_of(&Request::new(()).into_parts().0, object).ok()?;
+    response.headers_mut().insert(VERSION, AtLeast::Version(version).to_value());
+    let headers = response.headers().iter().map(|(name, value)| (name.clone(), value.clone())).collect();
+    Some(ReadyHead { headers, meta: CacheMeta::parse(response.headers()), hash })
 }
 
 /// Returns the full name of the object that a request path refers to. The path `/` means the key's own object.

@@ -4,7 +4,6 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
     cache::Cache,
-    committing::Committing,
     config::{BlockConfig, FilesConfig, FilesError},
     downloads::Downloads,
     source::{RedirectingClient, Source, Symlinks},
@@ -41,7 +40,8 @@ pub struct Files {
     pub(super) freshness: Box<dyn Fn(&Key) -> Freshness + Send + Sync>,
     pub(super) cache: Arc<Cache>,
     pub(super) incoming: Incoming,
-    pub(super) committing: Committing,
+    /// With `None`, clients wait for the commit of a small file that has arrived at once.
+    pub(super) commit_wait: Option<Duration>,
     pub(super) mount: Option<Mount>,
 }
 
@@ -124,7 +124,7 @@ impl Files {
     /// get it from memory, before the key is held. By default they wait until it is durable.
     #[must_use]
     pub fn with_commit_wait(mut self, wait: Duration) -> Self {
-        self.committing.wait = Some(wait);
+        self.commit_wait = Some(wait);
         self
     }
 
@@ -176,7 +176,7 @@ impl Files {
             freshness: Box::new(|_| Freshness::Any),
             cache: Arc::new(cache),
             incoming: Incoming::default(),
-            committing: Committing::default(),
+            commit_wait: None,
             mount: None,
         })
     }

@@ -18,8 +18,8 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Freshness, Metric, MissPolicy, PendingResponse, Provider,
-        ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PendingResponse,
+        Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
@@ -102,6 +102,10 @@ impl Provider for Git {
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         self.mirrors.store.keys(KEY_FILE)
+    }
+
+    fn lane(&self, key: &Key) -> Lane {
+        if Pointer::of(key).is_some() { Lane::Small } else { Lane::Process }
     }
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {

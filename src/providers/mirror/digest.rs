@@ -3,7 +3,6 @@
 use std::fmt;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use md5::{Digest as _, Md5};
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512};
@@ -48,23 +47,21 @@ impl Digest {
         Some(Self { prefix: format!("blob {size}\0"), ..Self::new("sha1", hex)? })
     }
 
-    /// Makes `bytes` fail at their end unless they match. The last chunk is withheld until then, so that no client receives a
-    /// complete wrong file.
+    /// Makes `bytes` fail at their end unless they match. Readers withhold the last byte from clients until then.
     pub(super) fn verify(&self, bytes: ByteStream<'static>) -> ByteStream<'static> {
         let mut hasher = Hasher::new(self.algorithm).expect("the constructors check the algorithm");
         hasher.update(self.prefix.as_bytes());
-        let bytes = bytes.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
-        let checked = stream::try_unfold(Some((self.clone(), hasher, bytes, Bytes::new())), |state| async move {
-            let Some((expected, mut hasher, mut bytes, withheld)) = state else { return Ok(None) };
-            if let Some(chunk) = bytes.try_next().await? {
-                hasher.update(&chunk);
-                return Ok(Some((withheld, Some((expected, hasher, bytes, chunk)))));
-            }
-            if hasher.finish() != expected.hex {
-                return Err(UpdateError::Unavailable(format!("the download does not match its digest {expected}")));
-            }
-            Ok(Some((withheld, None)))
-        });
+        let checked =
+            stream::try_unfold((self.clone(), hasher, bytes), |(expected, mut hasher, mut bytes)| async move {
+                if let Some(chunk) = bytes.try_next().await? {
+                    hasher.update(&chunk);
+                    return Ok(Some((chunk, (expected, hasher, bytes))));
+                }
+                if hasher.finish() != expected.hex {
+                    return Err(UpdateError::Unavailable(format!("the download does not match its digest {expected}")));
+                }
+                Ok(None)
+            });
         checked.boxed()
     }
 }

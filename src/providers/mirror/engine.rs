@@ -1,7 +1,5 @@
 //! Combines a preset with the operator's rules: which key a request has, how long it is fresh, and how it is fetched.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, Method, header};
 use object_store::client::HttpResponse;
@@ -12,7 +10,6 @@ use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     escape::{self, EMPTY},
     exchange::Policy,
-    expiry,
     fetch::{Fetch, Fetched},
     preset::Preset,
     presets,
@@ -22,7 +19,7 @@ use super::{
 };
 use crate::{
     key::{Key, KeyError},
-    provider::{UpdateError, tier::OriginCall},
+    provider::{UpdateError, expiry, tier::OriginCall},
     providers::{
         AllowList,
         files::{Redirects, Upstream},
@@ -106,7 +103,7 @@ impl Engine {
         self.allow.check(&self.owner(key))
     }
 
-    fn rules<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a CacheRule> {
+    pub(super) fn rules<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a CacheRule> {
         rules::matching(&self.site.rules, base_name(key))
     }
 }
@@ -115,14 +112,11 @@ impl Policy for Engine {
     fn lifetime(&self, key: &Key) -> Lifetime {
         match self.preset.lifetime(self.site.resource(key).path) {
             Lifetime::Forever => Lifetime::Forever,
+            default if self.site.rules.is_empty() => default,
             default => rules::lifetime(&self.site.rules, base_name(key))
                 .or_else(|| rules::lifetime(&self.site.rules, self.owner(key).as_str()))
                 .unwrap_or(default),
         }
-    }
-
-    fn origin(&self) -> &dyn Upstream {
-        self
     }
 }
 
@@ -148,6 +142,7 @@ impl Upstream for Engine {
         {
             OriginCall::annotate(&mut headers, Some(max_age));
         }
+        let is_stored = method == Method::GET && !OriginCall::is_bypass();
         let fetch = Fetch { site, path: resource.path, query: resource.query(), method, headers, scope: None };
         let mut fetched = self.preset.fetch(fetch).await?.expecting(self.preset.format(resource.path));
         self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
@@ -158,24 +153,11 @@ impl Upstream for Engine {
         } else {
             expiry::record(response.headers_mut(), &redirects, site.now());
         }
-        Ok((url, response))
-    }
-}
-
-/// The origin as the cache sees it: responses that must not be stored are errors.
-pub(super) struct Storable(pub(super) Arc<Engine>);
-
-#[async_trait]
-impl Upstream for Storable {
-    async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, HttpResponse), UpdateError> {
-        let Self(engine) = self;
-        let is_download = method == Method::GET;
-        let (url, response) = engine.send(method, key, headers).await?;
-        let is_refused = is_download
+        let is_refused = is_stored
             && response.status().is_success()
             && expiry::is_no_store(response.headers())
-            && engine.lifetime(key) == Lifetime::Origin
-            && engine.site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
+            && self.lifetime(key) == Lifetime::Origin
+            && site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
         if is_refused { Err(UpdateError::NoStore) } else { Ok((url, response)) }
     }
 }

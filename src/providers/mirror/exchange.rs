@@ -1,71 +1,35 @@
 //! One client request, and the ways in which a preset can answer it.
-//!
-//! Only a stored response tells how long it is fresh. So a key is first requested without a maximum age, which is the fast path.
-//! If that copy has expired, the request is repeated with one, and the cluster validates the key.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use headers::{ContentLength, HeaderMapExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts, uri::Authority};
 use http_body_util::{BodyExt, Limited};
-use tokio::time::Instant;
 
 use super::{
-    admission::{admit, local_error},
+    admission::admit,
     document::Stored,
-    expiry,
     format::TEXT_BYTES_MAX,
     resource::with_header,
-    rules::{Lifetime, matching},
-    site::{Confirmation, Site, base_name, request_for},
+    rules::Lifetime,
+    site::{Site, request_for},
 };
 use crate::{
     key::Key,
     provider::{
-        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, ValidatedAge, body, empty,
-        header_names::{AGE_MS, DOCUMENT},
-        served_by::{Found, ServedBy},
-        tier::{LowerTier, report_age},
-        version_in,
+        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, empty, expiry,
+        header_names::{AGE_MS, DOCUMENT, SEC_PURPOSE},
     },
-    providers::{files::Upstream, origin_error::OriginError},
-    route_error::{FailureKind, RouteError},
-    util::body::GuardedBody,
+    providers::{files::Upstream, parts::CONDITIONS},
+    route_error::RouteError,
+    util::trace,
 };
-
-const CONDITIONS: [HeaderName; 6] = [
-    header::IF_MATCH,
-    header::IF_MODIFIED_SINCE,
-    header::IF_NONE_MATCH,
-    header::IF_RANGE,
-    header::IF_UNMODIFIED_SINCE,
-    header::RANGE,
-];
-/// The headers of a response that is passed through, besides those that rules keep.
-const PASSED: [HeaderName; 11] = [
-    header::ACCEPT_RANGES,
-    header::AGE,
-    header::CACHE_CONTROL,
-    header::CONTENT_DISPOSITION,
-    header::CONTENT_ENCODING,
-    header::CONTENT_LANGUAGE,
-    header::CONTENT_LENGTH,
-    header::CONTENT_RANGE,
-    header::CONTENT_TYPE,
-    header::ETAG,
-    header::LAST_MODIFIED,
-];
-/// Up to this age, a copy that was fetched for a request satisfies any maximum age.
-const JUST_FETCHED: Duration = Duration::from_secs(1);
 
 pub(super) type Reply = Result<Response<Body>, MountError>;
 
 /// What an exchange needs from the engine.
-pub(super) trait Policy: Send + Sync {
+pub(super) trait Policy: Upstream {
     fn lifetime(&self, key: &Key) -> Lifetime;
-
-    /// Returns the origin, without the check for `no-store`.
-    fn origin(&self) -> &dyn Upstream;
 }
 
 pub(super) struct Exchange<'a> {
@@ -81,23 +45,10 @@ pub(super) struct Exchange<'a> {
     pub(super) path: &'a str,
 }
 
-/// The parts of a client's request that go to the holders.
-#[derive(Default)]
-struct Selection {
-    method: Method,
-    headers: HeaderMap,
-}
-
 impl Exchange<'_> {
     /// Serves `key` as it is stored, with the client's conditions and range.
     pub(super) async fn serve(&self, key: &Key) -> Reply {
-        let selection = Selection { method: self.request.method.clone(), headers: self.client_headers(&CONDITIONS) };
-        match self.fresh(key, self.policy.lifetime(key), &selection).await {
-            Err(MountError::Route(error)) if error.kind() == FailureKind::NoStore => {
-                Box::pin(self.pass_through(key, selection)).await
-            }
-            reply => reply,
-        }
+        self.route(key, self.policy.lifetime(key), self.request.method.clone(), &CONDITIONS).await
     }
 
     /// Serves the requested key, which `index` links to. Clients with a lock file never request the index, so a cold artifact
@@ -115,9 +66,8 @@ impl Exchange<'_> {
 
     /// Serves the requested key, which is a document. Ranges do not apply.
     pub(super) async fn serve_document(&self) -> Reply {
-        let headers = self.client_headers(&[header::IF_MATCH, header::IF_NONE_MATCH]);
-        let selection = Selection { method: Method::GET, headers };
-        let (mut head, stored) = self.fresh(self.key, self.policy.lifetime(self.key), &selection).await?.into_parts();
+        let (lifetime, conditions) = (self.policy.lifetime(self.key), [header::IF_MATCH, header::IF_NONE_MATCH]);
+        let (mut head, stored) = self.route(self.key, lifetime, Method::GET, &conditions).await?.into_parts();
         head.headers.remove(header::ACCEPT_RANGES);
         if head.headers.remove(DOCUMENT).is_none() || head.status != StatusCode::OK {
             return Ok(Response::from_parts(head, stored));
@@ -138,7 +88,7 @@ impl Exchange<'_> {
 
     /// Gets all of `key`, whatever the client asked for.
     pub(super) async fn whole(&self, key: &Key, lifetime: Lifetime) -> Reply {
-        let response = self.fresh(key, lifetime, &Selection::default()).await?;
+        let response = self.route(key, lifetime, Method::GET, &[]).await?;
         match response.status() {
             StatusCode::OK => Ok(response),
             status => Err(self.failure(format!("the holder of {key} responded with {status}"))),
@@ -180,11 +130,7 @@ impl Exchange<'_> {
 
     /// Builds a 502.
     pub(super) fn failure(&self, reason: impl ToString) -> MountError {
-        self.error(UpdateError::Unavailable(reason.to_string()))
-    }
-
-    fn error(&self, error: UpdateError) -> MountError {
-        local_error(&*self.cluster, self.key.clone(), error)
+        UpdateError::Unavailable(reason.to_string()).at(self.cluster.node().clone(), self.key.clone()).into()
     }
 
     /// Returns the length and the body of a stored document for this client.
@@ -194,151 +140,22 @@ impl Exchange<'_> {
         rendered.await.map_err(|error| self.failure(error))
     }
 
-    /// Returns a response within its lifetime, or one that is marked as stale.
-    async fn fresh(&self, key: &Key, lifetime: Lifetime, selection: &Selection) -> Reply {
+    /// Returns a response within its lifetime, or one that is marked as stale. These `conditions` of the client apply.
+    async fn route(&self, key: &Key, lifetime: Lifetime, method: Method, conditions: &[HeaderName]) -> Reply {
         admit(&*self.cluster, self.site.name(), key, self.request.extensions.get())?;
-        let mut response = self.route(key, None, selection).await?;
-        let mut age = self.age(key, &response);
-        if let Some(max_age) = self.expired(lifetime, &response, age) {
-            drop(response);
-            response = Box::pin(self.validated(key, max_age, selection)).await?;
-            age = self.age(key, &response);
-        }
-        let (age, headers) = (age.unwrap_or_default(), response.headers_mut());
-        if lifetime != Lifetime::Forever {
-            let initial = if lifetime == Lifetime::Origin { age.initial } else { Duration::ZERO };
-            report_age(self.request, headers, age.own + initial);
-        }
-        let shown = match lifetime {
-            Lifetime::Fixed(_) | Lifetime::AtMost(_) => {
-                expiry::set_max_age(headers, self.max_age(lifetime, headers, age).unwrap_or_default());
-                age.own
-            }
-            Lifetime::Forever | Lifetime::Origin => {
-                expiry::publish(headers);
-                age.own + age.initial
-            }
-        };
-        headers.insert(header::AGE, shown.as_secs().into());
-        Ok(response)
-    }
-
-    /// Returns the maximum age to validate with, if `response` is too old.
-    fn expired(&self, lifetime: Lifetime, response: &Response<Body>, age: Option<Age>) -> Option<Duration> {
-        let is_fetched = response.extensions().get::<ServedBy>().is_some_and(|served| served.found == Found::Fetched);
-        let max_age = self.max_age(lifetime, response.headers(), age.unwrap_or_default())?;
-        // A response without a version comes straight from the origin.
-        let version = version_in(response.headers())?;
-        // A copy from an upstream tier may be stale or old even though it has just been fetched.
-        let is_reload = expiry::has(&self.request.headers, "no-cache");
-        let has_own_limit = || is_reload || LowerTier::of(self.request).is_some();
-        if is_fetched && version.is_dated() && !(has_own_limit() && age.is_some_and(|age| age.own > JUST_FETCHED)) {
-            return None;
-        }
-        // A failed precondition lacks the headers that give its lifetime.
-        if is_reload || response.status().is_client_error() {
-            return Some(Duration::ZERO);
-        }
-        let Some(age) = age else { return Some(max_age) };
-        let max_age = if lifetime == Lifetime::Origin { max_age.saturating_sub(age.initial) } else { max_age };
-        let max_age = LowerTier::limit(self.request, max_age);
-        (age.own >= max_age).then_some(max_age)
-    }
-
-    fn max_age(&self, lifetime: Lifetime, headers: &HeaderMap, age: Age) -> Option<Duration> {
-        let of_origin = || expiry::lifetime(headers, self.site.now() - age.own);
-        match lifetime {
-            Lifetime::Forever => None,
-            Lifetime::Fixed(max_age) => Some(max_age),
-            Lifetime::AtMost(limit) => Some(of_origin().min(limit)),
-            Lifetime::Origin => Some(of_origin()),
-        }
-    }
-
-    /// Returns the age of a copy, unless its fetch time is unknown or ahead of this node's clock.
-    fn age(&self, key: &Key, response: &Response<Body>) -> Option<Age> {
-        let version = version_in(response.headers())?;
-        let initial = expiry::initial_age(response.headers());
-        let fetched = version.age(self.cluster.unix_ms()).map(|own| Age { own, initial });
-        let validated = self.site.validations.get(key).filter(|known| known.version.is_same_data(version));
-        let validated = validated.map(|known| Age { own: known.age + known.at.elapsed(), initial: Duration::ZERO });
-        fetched.into_iter().chain(validated).min_by_key(|age| age.own)
-    }
-
-    async fn validated(&self, key: &Key, max_age: Duration, selection: &Selection) -> Reply {
-        let at = Instant::now();
-        match self.route(key, Some(max_age), selection).await {
-            Ok(response) => {
-                if let Some((version, &ValidatedAge(age))) =
-                    version_in(response.headers()).zip(response.extensions().get())
-                {
-                    self.site.validations.insert(key.clone(), Confirmation { version, age, at });
-                }
-                Ok(response)
-            }
-            // The origin has changed, but its new content is broken or cannot be downloaded.
-            Err(error @ RouteError::Failed { .. })
-                if error.kind() != FailureKind::NoStore && self.cluster.is_held(key) =>
-            {
-                tracing::debug!(%key, %error, "serving the previous copy");
-                let mut response = self.route(key, None, selection).await?;
-                response.headers_mut().insert(VALIDATION, HeaderValue::from_static("unavailable"));
-                Ok(response)
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn route(
-        &self,
-        key: &Key,
-        max_age: Option<Duration>,
-        selection: &Selection,
-    ) -> Result<Response<Body>, RouteError> {
-        let mut request = request_for(key, max_age);
-        *request.method_mut() = selection.method.clone();
+        let mut request = request_for(key);
+        *request.method_mut() = method;
         request.extensions_mut().clone_from(&self.request.extensions);
-        let headers = request.headers_mut();
-        headers.extend(selection.headers.clone());
-        for name in [CLIENT, AT_LEAST, HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")] {
-            if let Some(value) = self.request.headers.get(&name).filter(|_| name != AT_LEAST || key == self.key) {
-                headers.insert(name, value.clone());
+        request.extensions_mut().insert(lifetime);
+        for (name, value) in &self.request.headers {
+            let is_context = name == CLIENT || name == SEC_PURPOSE || trace::FIELDS.contains(name);
+            let is_reload = name == header::CACHE_CONTROL && expiry::has(&self.request.headers, "no-cache");
+            if is_context || is_reload || conditions.contains(name) || name == AT_LEAST && key == self.key {
+                request.headers_mut().append(name, value.clone());
             }
         }
-        self.cluster.request(key, request).await
+        Ok(self.cluster.request(key, request).await?)
     }
-
-    /// Streams a response from the origin without storing it.
-    async fn pass_through(&self, key: &Key, selection: Selection) -> Reply {
-        let permit = self.cluster.acquire(key).await.map_err(|error| self.error(error))?;
-        let sent = self.policy.origin().send(selection.method, key, selection.headers).await;
-        let sent = sent.and_then(|(url, response)| match response.status().as_u16() {
-            200..=299 | 304 | 412 | 416 => Ok(response),
-            _ => Err(OriginError::from_response(&url, response.status(), response.headers()).into()),
-        });
-        self.cluster.record(key, sent.as_ref().err());
-        let (head, content) = sent.map_err(|error| self.error(error))?.into_parts();
-        let mut response = Response::new(body(GuardedBody::new(content, permit)));
-        *response.status_mut() = head.status;
-        let rules = matching(&self.site.rules, base_name(key));
-        let names: Vec<_> = PASSED.into_iter().chain(rules.flat_map(|rule| rule.kept_headers.clone())).collect();
-        *response.headers_mut() = select(&head.headers, &names);
-        expiry::publish(response.headers_mut());
-        response.headers_mut().insert("cache-status", HeaderValue::from_static("datad-gossip; fwd=bypass"));
-        Ok(response)
-    }
-
-    fn client_headers(&self, names: &[HeaderName]) -> HeaderMap {
-        select(&self.request.headers, names)
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-struct Age {
-    /// The time since the last fetch or validation.
-    own: Duration,
-    /// The time that the response had spent in upstream caches by then.
-    initial: Duration,
 }
 
 /// Gives a derived response the age and the lifetime of its source.

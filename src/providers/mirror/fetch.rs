@@ -164,7 +164,7 @@ impl Fetch<'_> {
                 continue;
             };
             let read = async {
-                let response = cluster.request(&key, request_for(&key, None)).await.ok()?;
+                let response = cluster.request(&key, request_for(&key)).await.ok()?;
                 Stored::open(response.into_body()).await.ok()?.find(name).await.ok()?
             };
             if let Ok(Some(link)) = tokio::time::timeout(TIMEOUT, read).await {

@@ -1,4 +1,4 @@
-//! What all kinds do with a client's request: refuse writes, choose the variant, complete the headers and count.
+//! What all kinds do with a client's request: refuse writes, choose the variant and complete the headers.
 
 use std::sync::Arc;
 
@@ -9,27 +9,21 @@ use http_body_util::{BodyExt, Limited};
 
 use super::{
     config::MirrorKind,
-    counters::Counters,
     engine::{Engine, UNMIRRORED},
-    exchange::{Exchange, Reply},
+    exchange::{Exchange, Policy, Reply},
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Frontend, MountCounts, MountError},
+    provider::{Body, Cluster, Frontend, MountError, expiry::Lifetime},
     providers::parts::plain,
     route_error::RouteError,
 };
 
 pub(super) struct MirrorFrontend {
-    engine: Arc<Engine>,
-    counters: Counters,
+    pub(super) engine: Arc<Engine>,
 }
 
 impl MirrorFrontend {
-    pub(super) fn new(engine: Arc<Engine>) -> Self {
-        Self { engine, counters: Counters::default() }
-    }
-
     async fn read(&self, key: &Key, request: &Parts, body: &[u8]) -> Reply {
         let (engine, site) = (&*self.engine, &self.engine.site);
         let cluster = site.cluster().expect("a node attaches its mirrors before it accepts requests");
@@ -105,12 +99,14 @@ impl Frontend for MirrorFrontend {
         path == UNMIRRORED || self.engine.preset.handshake() == Some(path)
     }
 
-    fn counts(&self) -> MountCounts {
-        self.counters.read()
+    fn verbatim_lifetime(&self, key: &Key) -> Option<Lifetime> {
+        let engine = &self.engine;
+        let has_variants =
+            engine.rules(key).any(|rule| !rule.media_types.is_empty() || !rule.forwarded_headers.is_empty());
+        (!has_variants && engine.preset.is_verbatim(engine.site.resource(key).path)).then(|| engine.lifetime(key))
     }
 
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
-        self.counters.count_request();
         let ((request, body), path) = (request.into_parts(), self.engine.site.resource(key).path);
         let body = match request.method {
             Method::GET | Method::HEAD if path == UNMIRRORED => return Ok(self.refuse_path(&request)),
@@ -118,9 +114,7 @@ impl Frontend for MirrorFrontend {
             Method::POST if self.engine.preset.reads_by_post(path) => read_body(body).await?,
             _ => return Ok(self.refuse_write(&request)),
         };
-        let reply = self.read(key, &request, &body).await;
-        self.counters.count_reply(&reply);
-        match reply {
+        match self.read(key, &request, &body).await {
             Err(MountError::Route(error)) => self.translate(path, error),
             reply => reply,
         }

@@ -9,12 +9,13 @@ use super::{
     client::token_url,
     config::MirrorKind::{Apt, Cargo, Conda, Go, Hf, Maven, Npm, Oci, Pypi},
     document::Editor,
-    escape, expiry,
+    escape,
     presets::{self, apt, cargo, hf, npm, pypi},
     repodata,
     rewrite::Rewrite,
     rules::CacheRule,
 };
+use crate::provider::expiry;
 
 pub(crate) const SAMPLES: &[&str] = &[
     "<base href=/x/><a href='a-1.whl#md5=00000000000000000000000000000000' data-core-metadata=true>a</a>",

@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | `config`, `provider` | settings, and the `Provider` implementation |
 //! | `escape`, `resource` | from URLs to keys and back (pure) |
-//! | `rules`, `accept`, `expiry` | cache rules, content negotiation and HTTP freshness (pure) |
+//! | `rules`, `accept` | cache rules and content negotiation (pure) |
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission`, `counters` | a client's request |
@@ -28,13 +28,11 @@ mod accept;
 mod admission;
 mod client;
 mod config;
-mod counters;
 mod digest;
 mod document;
 mod engine;
 mod escape;
 mod exchange;
-mod expiry;
 mod fetch;
 mod format;
 mod frontend;

@@ -63,6 +63,11 @@ pub(super) trait Preset: Send + Sync {
         false
     }
 
+    /// Returns whether [`respond`](Self::respond) serves a held `path` as it is stored, so that a hit can skip it.
+    fn is_verbatim(&self, path: &str) -> bool {
+        self.lifetime(path) == Lifetime::Forever
+    }
+
     /// Returns whether clients may read a download before it is verified.
     fn streams(&self, _path: &str) -> bool {
         true

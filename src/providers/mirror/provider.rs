@@ -10,10 +10,9 @@ use percent_encoding::percent_decode_str;
 
 use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
-    engine::{Engine, Storable, UNMIRRORED},
+    engine::{Engine, UNMIRRORED},
     escape::has_escapes,
     exchange::Policy,
-    expiry::HEURISTIC_MIN,
     format::Format,
     frontend::MirrorFrontend,
     registries::Registries,
@@ -22,8 +21,9 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Body, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy, UpdateContext,
-        UpdateError, Validation,
+        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy,
+        UpdateContext, UpdateError, Validation,
+        expiry::HEURISTIC_MIN,
         header_names::{DOCUMENT, MAX_AGE},
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, parts::plain},
@@ -60,8 +60,8 @@ impl Mirror {
         let engine = Arc::new(Engine::new(&config)?);
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
-        let files = Files::through(storage, engine.site.client.http.clone(), Arc::new(Storable(engine.clone())))?;
-        Ok(Self { mount: Mount(Arc::new(MirrorFrontend::new(engine.clone()))), engine, files })
+        let files = Files::through(storage, engine.site.client.http.clone(), engine.clone())?;
+        Ok(Self { mount: Mount(Arc::new(MirrorFrontend { engine: engine.clone() })), engine, files })
     }
 
     /// Applies the builder methods of [`Files`] to the mirror's cache.
@@ -185,6 +185,13 @@ impl Provider for Mirror {
         self.engine.check(&self.file_of(key))?;
         context.note_validates();
         self.files.update(key, context).await
+    }
+
+    fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
+        let cached = self.files.cached_object(key, request)?;
+        // Only a frontend can complete the links of a document or a page.
+        let has_links = cached.response.headers().keys().any(|name| name == DOCUMENT || name == http::header::LINK);
+        (!has_links || request.headers.contains_key(MAX_AGE)).then_some(cached)
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {

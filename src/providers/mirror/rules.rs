@@ -6,6 +6,7 @@ use http::HeaderName;
 use wildmatch::WildMatch;
 
 use super::escape::{normalize_query, unescape};
+pub(super) use crate::provider::expiry::Lifetime;
 use crate::{
     key::Key,
     provider::{Freshness, StalePolicy},
@@ -67,17 +68,6 @@ pub struct CacheRule {
     pub(super) forwarded_headers: Vec<HeaderName>,
     pub(super) kept_headers: Vec<HeaderName>,
     pub(super) media_types: Vec<String>,
-}
-
-/// How long a copy is served without validation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lifetime {
-    Forever,
-    Fixed(Duration),
-    /// As the origin says, up to this limit. `no-store` counts as zero.
-    AtMost(Duration),
-    /// As the origin says.
-    Origin,
 }
 
 impl CacheRule {

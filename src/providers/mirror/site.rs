@@ -8,8 +8,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use http::{HeaderMap, HeaderValue, Request};
 use percent_encoding::utf8_percent_encode;
-use quick_cache::sync::Cache;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::sync::Semaphore;
 use url::Url;
 
 use super::{
@@ -21,12 +20,10 @@ use super::{
 };
 use crate::{
     key::{Key, KeyError},
-    provider::{Body, Cluster, DataVersion, empty, header_names::MAX_AGE},
+    provider::{Body, Cluster, empty, header_names::MAX_AGE},
     providers::files::RedirectingClient,
 };
 
-/// Forgetting a validation costs one call to a holder.
-const VALIDATIONS_MAX: usize = 65_536;
 /// Bounds the CPU time and the memory that rewriting takes.
 const REWRITES_MAX: usize = 2;
 
@@ -37,17 +34,7 @@ pub(super) struct Site {
     pub(super) rules: Vec<CacheRule>,
     pub(super) public_url: Option<Url>,
     pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
-    /// The last validations that this node has asked for.
-    pub(super) validations: Cache<Key, Confirmation>,
     pub(super) rewrites: Arc<Semaphore>,
-}
-
-/// A version that had this age at a moment.
-#[derive(Clone, Copy)]
-pub(super) struct Confirmation {
-    pub(super) version: DataVersion,
-    pub(super) age: Duration,
-    pub(super) at: Instant,
 }
 
 impl Site {
@@ -59,7 +46,6 @@ impl Site {
             rules: config.rules.clone(),
             public_url: config.public_url.clone(),
             cluster: ArcSwapOption::empty(),
-            validations: Cache::new(VALIDATIONS_MAX),
             rewrites: Semaphore::new(REWRITES_MAX).into(),
         })
     }
@@ -97,14 +83,13 @@ pub(super) fn base_name(key: &Key) -> &str {
 }
 
 /// Builds a GET for the holders of `key`. Members of earlier releases need the key in its path.
-pub(super) fn request_for(key: &Key, max_age: Option<Duration>) -> Request<Body> {
+pub(super) fn request_for(key: &Key) -> Request<Body> {
     let mut path = String::with_capacity(key.as_str().len() + 1);
     path.push('/');
     path.extend(utf8_percent_encode(key.as_str(), IN_PATH));
-    let millis = max_age.map(|max_age| u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX));
     let mut request = Request::new(empty());
     *request.uri_mut() = path.try_into().expect("the path is percent-encoded");
     *request.headers_mut() = HeaderMap::with_capacity(4);
-    request.headers_mut().insert(MAX_AGE, millis.map_or(HeaderValue::from_static("any"), HeaderValue::from));
+    request.headers_mut().insert(MAX_AGE, HeaderValue::from_static("any"));
     request
 }

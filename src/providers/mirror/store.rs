@@ -9,13 +9,12 @@ use http::Request;
 use super::{
     admission::admit,
     config::{MirrorConfig, MirrorError, MirrorKind},
-    counters::Counters,
     exchange::Reply,
     rules::CacheRule,
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Frontend, Mount, MountCounts},
+    provider::{Body, Cluster, Frontend, Mount},
     providers::{Files, FilesConfig},
 };
 
@@ -33,22 +32,13 @@ pub fn open_store(config: MirrorConfig) -> Result<Files, MirrorError> {
     let files = Files::open(FilesConfig { key_depth: None, ..files })?;
     let files = files.with_freshness(move |file| CacheRule::freshness(&rules, file));
     let Some(name) = name else { return Ok(files) };
-    let frontend = StoreFrontend { name, cluster: ArcSwapOption::empty(), counters: Counters::default() };
+    let frontend = StoreFrontend { name, cluster: ArcSwapOption::empty() };
     Ok(files.mounted(Mount(Arc::new(frontend))))
 }
 
 struct StoreFrontend {
     name: String,
     cluster: ArcSwapOption<Arc<dyn Cluster>>,
-    counters: Counters,
-}
-
-impl StoreFrontend {
-    async fn route(&self, key: &Key, request: Request<Body>) -> Reply {
-        let cluster = self.cluster.load_full().expect("a node attaches its mirrors before it accepts requests");
-        admit(&**cluster, &self.name, key, request.extensions().get())?;
-        Ok(cluster.request(key, request).await?)
-    }
 }
 
 #[async_trait]
@@ -69,14 +59,9 @@ impl Frontend for StoreFrontend {
         false
     }
 
-    fn counts(&self) -> MountCounts {
-        self.counters.read()
-    }
-
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
-        self.counters.count_request();
-        let reply = self.route(key, request).await;
-        self.counters.count_reply(&reply);
-        reply
+        let cluster = self.cluster.load_full().expect("a node attaches its mirrors before it accepts requests");
+        admit(&**cluster, &self.name, key, request.extensions().get())?;
+        Ok(cluster.request(key, request).await?)
     }
 }

@@ -3,13 +3,23 @@
 use std::ops::Range;
 
 use headers::{AcceptRanges, ContentLength, ContentRange, HeaderMapExt, LastModified};
-use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 
 use super::conditional::{Outcome, Validators, decide};
 use crate::provider::{Body, empty, full};
 
 /// Enough for the headers that all layers add, so that the map never grows.
 const RESPONSE_HEADERS: usize = 16;
+
+/// The request headers that select a part or a version.
+pub(crate) static CONDITIONS: [HeaderName; 6] = [
+    header::IF_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_NONE_MATCH,
+    header::IF_RANGE,
+    header::IF_UNMODIFIED_SINCE,
+    header::RANGE,
+];
 
 /// Returns the response without its body, and the byte range to send, if any.
 pub(crate) fn head_of(request: &Parts, known: Validators) -> (Response<Body>, Option<Range<u64>>) {

@@ -1,19 +1,19 @@
 //! Lets clients read a download that is still in progress.
 //!
 //! ```text
-//!   update:  source --> part file, and how far it is readable --> commit
+//!   update:  source --> memory, or a part file --> verified --> commit
 //!   client:             wait for the first byte that is wanted --> head, then bytes as they come
 //! ```
 //!
-//! This requires a known length and a strong `ETag`, so that a reader can resume at another copy. If the download
-//! fails, the response body fails too.
+//! A response does not end before the download is verified. If the download fails, the response body fails too.
 
 use std::{
     collections::BTreeMap,
     fmt, io,
     ops::Range,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -21,162 +21,164 @@ use futures::{Stream, stream};
 use http::{Response, request::Parts};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use tokio::sync::{Notify, watch};
+use tokio::{sync::watch, time::timeout};
 
 use crate::{
-    durable::{Durable, FileReader},
+    durable::FileReader,
     key::Key,
-    provider::{Body, BoxError, body},
+    provider::{Body, BoxError, UpdateContext, body},
 };
 
-/// The downloads in progress, by object name.
-#[derive(Debug, Default)]
-pub(crate) struct Incoming(Mutex<BTreeMap<Key, Arc<Download>>>);
+/// A body that arrives within this time is not streamed, which saves calls between nodes and lets an error keep its status.
+pub(crate) const STREAM_AFTER: Duration = Duration::from_millis(10);
 
-/// Builds a response without its body, and the byte range to send.
-type Head = dyn Fn(&Parts) -> io::Result<(Response<Body>, Option<Range<u64>>)> + Send + Sync;
+/// The downloads that clients can read, by object name. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Incoming(Arc<Mutex<BTreeMap<Key, watch::Receiver<Download>>>>);
 
-/// One download in progress.
+/// A response without its body, and the byte range to send.
+pub(crate) type Head = (Response<Body>, Option<Range<u64>>);
+
+/// Builds the head for a request, or returns `None` if that has to wait for the whole download.
+type HeadOf = dyn Fn(&Parts) -> io::Result<Option<Head>> + Send + Sync;
+
+/// One download in progress. Its sender is dropped when it ends.
 struct Download {
-    /// Built from the origin's metadata.
-    head: Box<Head>,
-    /// The file that it is written to.
-    file: OnceLock<PathBuf>,
-    /// The number of readable bytes, or `None` after a failure.
-    readable: watch::Sender<Option<u64>>,
-    /// Tells the writer that a reader is waiting.
-    wanted: Notify,
+    head: Box<HeadOf>,
+    /// Its content, until there is a file.
+    memory: Vec<u8>,
+    file: Option<FileReader>,
+    received: u64,
+    is_verified: bool,
 }
 
-impl fmt::Debug for Download {
+impl Download {
+    /// Withholds the last byte until the download is verified.
+    fn readable(&self) -> u64 {
+        self.received.saturating_sub((!self.is_verified).into())
+    }
+}
+
+impl fmt::Debug for Incoming {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Download").field("file", &self.file).finish_non_exhaustive()
+        f.debug_set().entries(self.lock().keys()).finish()
     }
 }
 
 impl Incoming {
-    /// Registers a download until the returned entry is ended or dropped.
+    /// Starts a download. Clients can read it from its [offer](Entry::offer_after) until the entry is dropped.
     pub(crate) fn begin(
         &self,
         name: &Key,
-        head: impl Fn(&Parts) -> io::Result<(Response<Body>, Option<Range<u64>>)> + Send + Sync + 'static,
-    ) -> Entry<'_> {
-        let (file, readable, wanted) = (OnceLock::new(), watch::Sender::new(Some(0)), Notify::new());
-        let download = Arc::new(Download { head: Box::new(head), file, readable, wanted });
-        self.lock().insert(name.clone(), download.clone());
-        Entry { incoming: self, name: name.clone(), download, is_whole: false }
+        head: impl Fn(&Parts) -> io::Result<Option<Head>> + Send + Sync + 'static,
+    ) -> Entry {
+        let download =
+            Download { head: Box::new(head), memory: Vec::new(), file: None, received: 0, is_verified: false };
+        Entry { incoming: self.clone(), name: name.clone(), download: watch::Sender::new(download) }
     }
 
     /// Responds as soon as the first requested byte has arrived. Returns `None` if `name` is not being downloaded.
-    pub(crate) async fn respond(
-        &self,
-        name: &Key,
-        request: &Parts,
-        durable: &Durable,
-    ) -> io::Result<Option<Response<Body>>> {
-        let Some(download) = self.lock().get(name).cloned() else { return Ok(None) };
-        let (mut response, range) = (download.head)(request)?;
-        let Some(range) = range.filter(|range| !range.is_empty()) else { return Ok(Some(response)) };
-        // From now on the writer flushes the file for readers, too.
-        let mut readable = download.readable.subscribe();
-        download.wanted.notify_one();
-        if reaches(&mut readable, range.start).await.is_none() {
-            return Ok(None);
-        }
-        let Some(path) = download.file.get() else { return Ok(None) };
-        let file = match durable.open(path.clone()).await {
-            Ok(file) => file,
-            // The download has finished and the file was renamed.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        *response.body_mut() = body(StreamBody::new(follow(file, readable, range)));
-        Ok(Some(response))
+    pub(crate) async fn respond(&self, name: &Key, request: &Parts) -> io::Result<Option<Response<Body>>> {
+        let Some(mut download) = self.lock().get(name).cloned() else { return Ok(None) };
+        let Some((response, range)) = (download.borrow().head)(request)? else { return Ok(None) };
+        let Some(range) = range else { return Ok(Some(response)) };
+        let is_readable = download.wait_for(|now| now.is_verified || now.readable() > range.start).await.is_ok();
+        Ok(is_readable.then(|| response.map(|_| body(StreamBody::new(follow(download, range))))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Download>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, watch::Receiver<Download>>> {
         self.0.lock().expect("no panic under this lock")
     }
 }
 
-/// Waits for the byte at `position`, and returns the readable length, or `None` if the download fails.
-async fn reaches(readable: &mut watch::Receiver<Option<u64>>, position: u64) -> Option<u64> {
-    let there = readable.wait_for(|readable| readable.is_none_or(|bytes| bytes > position)).await;
-    there.ok().and_then(|readable| *readable)
-}
-
-/// Streams `range` as it arrives.
+/// Streams `range` as it arrives, or up to the end of the download.
 fn follow(
-    file: FileReader,
-    readable: watch::Receiver<Option<u64>>,
+    download: watch::Receiver<Download>,
     range: Range<u64>,
 ) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
-    stream::try_unfold((file, readable, range), |(file, mut readable, range)| async move {
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let Some(there) = reaches(&mut readable, range.start).await else {
-            return Err("the download failed".into());
+    stream::try_unfold((download, range), |(mut download, range)| async move {
+        let (source, next) = {
+            let now =
+                download.wait_for(|now| range.is_empty() || now.is_verified || now.readable() > range.start).await;
+            let now = now.map_err(|_| "the download failed")?;
+            let next = range.start..now.readable().min(range.end);
+            if next.is_empty() {
+                return Ok(None);
+            }
+            (now.file.clone().ok_or_else(|| now.memory[next.start as usize..next.end as usize].to_vec()), next)
         };
-        let bytes = file.read(range.start..there.min(range.end)).await?;
+        let bytes = match source {
+            Ok(file) => file.read(next).await?,
+            Err(memory) => memory.into(),
+        };
         let rest = range.start + bytes.len() as u64..range.end;
-        Ok(Some((Frame::data(bytes), (file, readable, rest))))
+        Ok(Some((Frame::data(bytes), (download, rest))))
     })
 }
 
 /// The writer's handle to a download.
-#[derive(Debug)]
-pub(crate) struct Entry<'i> {
-    incoming: &'i Incoming,
+pub(crate) struct Entry {
+    incoming: Incoming,
     name: Key,
-    download: Arc<Download>,
-    is_whole: bool,
+    download: watch::Sender<Download>,
 }
 
-impl Entry<'_> {
-    /// Waits for a reader. Cancel safe.
-    pub(crate) async fn wanted(entry: Option<&Self>) {
-        match entry {
-            Some(entry) => entry.download.wanted.notified().await,
-            None => std::future::pending().await,
+impl Entry {
+    /// Runs `work`, and notifies the waiting clients if it takes longer than `delay`.
+    pub(crate) async fn offer_after<T>(
+        &self,
+        delay: Duration,
+        context: &UpdateContext,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        if let Ok(result) = timeout(delay, &mut work).await {
+            return result;
         }
+        self.offer();
+        context.note_readable();
+        work.await
     }
 
-    /// Returns whether there is a reader.
-    pub(crate) fn is_read(&self) -> bool {
-        self.download.readable.receiver_count() > 0
+    fn offer(&self) {
+        self.incoming.lock().insert(self.name.clone(), self.download.subscribe());
     }
 
-    /// Makes the first `bytes` bytes of `file` readable.
-    pub(crate) fn reached(&self, file: &Path, bytes: u64) {
-        self.download.file.get_or_init(|| file.to_owned());
-        self.download.readable.send_if_modified(|readable| readable.replace(bytes) != Some(bytes));
+    /// Appends to a download that is kept in memory.
+    pub(crate) fn buffered(&self, chunk: &[u8]) {
+        self.download.send_modify(|now| {
+            now.memory.extend_from_slice(chunk);
+            now.received = now.memory.len() as u64;
+        });
     }
 
-    /// Marks the download as complete, with its final size.
-    pub(crate) fn end(mut self, bytes: u64) {
-        self.is_whole = true;
-        self.download.readable.send_replace(Some(bytes));
+    /// Records that `file` has the first `bytes` bytes.
+    pub(crate) fn written(&self, file: &FileReader, bytes: u64) {
+        self.download.send_modify(|now| (now.memory, now.file, now.received) = (Vec::new(), Some(file.clone()), bytes));
+    }
+
+    /// Marks the download as complete and correct.
+    pub(crate) fn verified(&self) {
+        self.download.send_modify(|now| now.is_verified = true);
+    }
+
+    /// Replaces the head, once the content's hash and version are known.
+    pub(crate) fn describe(&self, head: impl Fn(&Parts) -> io::Result<Option<Head>> + Send + Sync + 'static) {
+        self.download.send_modify(|now| now.head = Box::new(head));
     }
 }
 
-impl Drop for Entry<'_> {
+impl Drop for Entry {
     fn drop(&mut self) {
-        let mut open = self.incoming.lock();
-        if open.get(&self.name).is_some_and(|open| Arc::ptr_eq(open, &self.download)) {
-            open.remove(&self.name);
-        }
-        drop(open);
-        if !self.is_whole {
-            self.download.readable.send_replace(None);
+        let mut offered = self.incoming.lock();
+        if offered.get(&self.name).is_some_and(|offered| offered.same_channel(&self.download.subscribe())) {
+            offered.remove(&self.name);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use http::{Request, header};
     use http_body_util::BodyExt;
 
@@ -186,9 +188,11 @@ mod tests {
         testing::key,
     };
 
-    fn begin(incoming: &Incoming) -> Entry<'_> {
+    fn begin(incoming: &Incoming) -> Entry {
         let known = || Validators { size: 9, etag: "\"v\"".parse().unwrap(), modified: None };
-        incoming.begin(&key("a"), move |request| Ok(head_of(request, known())))
+        let entry = incoming.begin(&key("a"), move |request| Ok(Some(head_of(request, known()))));
+        entry.offer();
+        entry
     }
 
     fn ask(fields: &[(&str, &str)]) -> Parts {
@@ -201,14 +205,11 @@ mod tests {
         for fails in [false, true] {
             let incoming = Incoming::default();
             let entry = begin(&incoming);
-            let mut file = tempfile::NamedTempFile::new().unwrap();
             let asked = ask(&[("range", "bytes=2-5")]);
-            let (name, durable) = (key("a"), Durable::default());
-            let mut respond = Box::pin(incoming.respond(&name, &asked, &durable));
+            let name = key("a");
+            let mut respond = Box::pin(incoming.respond(&name, &asked));
             assert!(futures::poll!(&mut respond).is_pending());
-            assert!(entry.is_read());
-            file.write_all(b"abcd").unwrap();
-            entry.reached(file.path(), 4);
+            entry.buffered(b"abcde");
             let response = respond.await.unwrap().unwrap();
             assert_eq!(response.headers()[header::CONTENT_RANGE], "bytes 2-5/9");
             assert_eq!(response.headers()[header::ETAG], "\"v\"");
@@ -218,14 +219,12 @@ mod tests {
                 drop(entry);
                 assert!(body.collect().await.is_err());
             } else {
-                file.write_all(b"efghi").unwrap();
-                entry.end(9);
+                entry.buffered(b"fghi");
+                entry.verified();
+                drop(entry);
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "ef");
             }
-            assert!(
-                incoming.respond(&name, &asked, &durable).await.unwrap().is_none(),
-                "it is not being fetched any more"
-            );
+            assert!(incoming.respond(&name, &asked).await.unwrap().is_none(), "it is not being fetched any more");
         }
     }
 
@@ -233,9 +232,8 @@ mod tests {
     async fn parts_are_served_only_of_the_requested_version() {
         let incoming = Incoming::default();
         let entry = begin(&incoming);
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(b"abcdefghi").unwrap();
-        entry.reached(file.path(), 9);
+        entry.buffered(b"abcdefghi");
+        entry.verified();
         for (fields, status, content) in [
             (&[][..], 200, "abcdefghi"),
             (&[("range", "bytes=-2")], 206, "hi"),
@@ -245,7 +243,7 @@ mod tests {
             (&[("if-none-match", "\"v\"")], 304, ""),
             (&[("if-match", "\"other\"")], 412, ""),
         ] {
-            let response = incoming.respond(&key("a"), &ask(fields), &Durable::default()).await.unwrap().unwrap();
+            let response = incoming.respond(&key("a"), &ask(fields)).await.unwrap().unwrap();
             assert_eq!(response.status().as_u16(), status, "{fields:?}");
             assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), content, "{fields:?}");
         }

@@ -16,6 +16,7 @@ mod conditional;
 mod head;
 mod incoming;
 pub(super) mod multi_source;
+mod passed;
 mod resume;
 mod stored;
 mod written;
@@ -24,7 +25,8 @@ pub(crate) use self::{
     checksums::are_valid,
     conditional::Validators,
     head::{head_of, plain},
-    incoming::Incoming,
+    incoming::{Incoming, STREAM_AFTER},
+    passed::passed_through,
     resume::{ByteStream, resumable},
     stored::{checked, sums_of},
     written::{Expected, Written, write},
@@ -33,5 +35,6 @@ pub(crate) use self::{
 pub(crate) use self::{
     checksums::is_intact,
     conditional::{Outcome, decide},
-    incoming::Entry,
+    head::CONDITIONS,
+    incoming::{Entry, Head},
 };

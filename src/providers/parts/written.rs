@@ -1,10 +1,14 @@
 //! Writes a download to disk while hashing it.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use sha2::{Digest, Sha256};
+use tokio::time::{Instant, timeout_at};
 
 use super::{checksums::Sums, incoming::Entry};
 use crate::{
@@ -17,6 +21,8 @@ use crate::{
 const SPACE_CHECK_BYTES_MIN: u64 = 1 << 20;
 /// How often free space is checked if the size is unknown.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 20;
+/// How long bytes stay in the write buffer, where the readers of a download do not see them.
+const FLUSH_DELAY: Duration = Duration::from_millis(4);
 
 /// A blob that has been written.
 #[derive(Debug)]
@@ -67,7 +73,7 @@ pub(crate) async fn write<S>(
     name: impl Fn(&str) -> PathBuf,
     bytes: S,
     expected: Expected<'_>,
-    incoming: Option<&Entry<'_>>,
+    incoming: Option<&Entry>,
 ) -> Result<Written, UpdateError>
 where
     S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
@@ -100,42 +106,45 @@ async fn write_part<S>(
     name: impl Fn(&str) -> PathBuf,
     mut bytes: S,
     expected: Expected<'_>,
-    incoming: Option<&Entry<'_>>,
+    incoming: Option<&Entry>,
 ) -> Result<Written, UpdateError>
 where
     S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
 {
-    let Expected { size, sha256: wanted } = expected;
+    let size = expected.size;
     let (mut hash, mut sums, mut written, mut looked_at) = (Sha256::new(), Sums::default(), 0u64, 0u64);
-    // Withhold the last byte from readers until the hash is verified.
-    let shown_max = wanted.and(size).map_or(u64::MAX, |size| size.saturating_sub(1));
-    let mut file = durable.stream(part.to_owned());
-    loop {
-        let chunk = tokio::select! {
-            chunk = bytes.try_next() => chunk?,
-            () = Entry::wanted(incoming) => Some(Bytes::new()),
+    let (mut file, mut reader, mut flush_at) = (durable.stream(part.to_owned()), None, None);
+    let (mut shown, mut is_complete) = (0, false);
+    while !is_complete && size.is_none_or(|size| written <= size) {
+        let next = match flush_at {
+            Some(deadline) => timeout_at(deadline, bytes.try_next()).await.ok().transpose()?,
+            None => Some(bytes.try_next().await?),
         };
-        let Some(chunk) = chunk else { break };
-        written += chunk.len() as u64;
-        if size.is_some_and(|size| written > size) {
-            break;
+        is_complete = matches!(next, Some(None));
+        if let Some(chunk) = next.flatten() {
+            written += chunk.len() as u64;
+            hash.update(&chunk);
+            sums.update(&chunk);
+            file.write(&chunk).await?;
+        } else if incoming.is_some() {
+            file.flush().await?;
         }
         if size.is_none() && written >= looked_at + SPACE_CHECK_INTERVAL_BYTES {
             looked_at = written;
             check_free_space(durable, part, SPACE_CHECK_INTERVAL_BYTES).await?;
         }
-        hash.update(&chunk);
-        sums.update(&chunk);
-        file.write(&chunk).await?;
-        if let Some(incoming) = incoming {
-            if incoming.is_read() {
-                file.flush().await?;
-            }
-            incoming.reached(part, file.readable().min(shown_max));
+        let Some(incoming) = incoming else { continue };
+        if file.readable() > shown {
+            let opened = if let Some(opened) = reader { opened } else { durable.open(part.to_owned()).await? };
+            shown = file.readable();
+            incoming.written(&opened, shown.min(size.unwrap_or(u64::MAX)));
+            reader = Some(opened);
         }
+        flush_at = (shown < written).then(|| flush_at.unwrap_or_else(|| Instant::now() + FLUSH_DELAY));
     }
     let written =
         Written { sha256: hex::encode(hash.finalize()), size: written, sums: sums.finish() }.verify(expected)?;
+    incoming.inspect(|incoming| incoming.verified());
     file.finish(&name(&written.sha256)).await?;
     Ok(written)
 }

@@ -7,14 +7,12 @@
 //! The memory limit covers writable memory (`RLIMIT_DATA`), so packs of any size can be mapped. Disk use is monitored
 //! separately, in `git/process/progress.rs`.
 
-mod memory;
-
 use rustix::{
     io::Result,
     process::{Pid, Resource, Rlimit, getrlimit, prlimit},
 };
 
-use self::memory::memory_bytes;
+use crate::world::resources::{memory_bytes, processors};
 
 #[cfg(feature = "git")]
 const PROGRAMS_PER_PROCESSOR: u64 = 16;
@@ -42,10 +40,6 @@ pub(crate) fn limits_of_children() -> [(Resource, u64); 4] {
         (Resource::Nofile, FILES_MAX),
         (Resource::Core, 0),
     ]
-}
-
-fn processors() -> u64 {
-    std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
 
 /// Returns the memory limit of one program.

@@ -11,10 +11,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{
-        self, BLOCK_MAP, BlockMap, Body,
-        served_by::{Found, NotStored, ServedBy},
-    },
+    provider::{self, BLOCK_MAP, BlockMap, Body, CacheOutcome, ServedBy},
     request::{early_response::send, fetch_on_miss::RETRY, route::Router},
     route_error::RouteError,
     runtime::Shared,
@@ -38,7 +35,7 @@ pub(crate) async fn assemble(
 ) -> Result<Response<Body>, RouteError> {
     let mut restarts = 0;
     while let Some(map) = BlockMap::from_headers(file, response.headers()) {
-        match with_body(shared, map, response).await {
+        match with_body(shared, map, &request, response).await {
             Err(RouteError::NotFound { .. }) if restarts < RESTARTS_MAX => tokio::time::sleep(RETRY * restarts).await,
             result => return result,
         }
@@ -52,6 +49,7 @@ pub(crate) async fn assemble(
 async fn with_body(
     shared: &Arc<Shared>,
     map: BlockMap,
+    request: &Parts,
     response: Response<Body>,
 ) -> Result<Response<Body>, RouteError> {
     let (mut head, _) = response.into_parts();
@@ -59,15 +57,13 @@ async fn with_body(
     let range = requested.map_or(0..map.version().size, |(first, last)| first..last.saturating_add(1));
     head.headers.remove(BLOCK_MAP);
     head.headers.typed_insert(ContentLength(range.end - range.start));
-    // `Fetched` also means fresh. Only a fetch of the first block confirms the version before the response starts.
+    // The first block decides the outcome, because the headers are sent before the others are read.
     if let Some(served_by) = head.extensions.get_mut::<ServedBy>()
-        && served_by.found != Found::Old
+        && served_by.outcome != CacheOutcome::Stale
         && map.segments(range.clone()).take(1).any(|segment| shared.lookup.ready_holders(&segment.block).is_empty())
     {
-        served_by.found = Found::Fetched;
-        if !(fits_in_cache(shared, &map) && has_space(shared)) {
-            head.extensions.insert(NotStored);
-        }
+        let is_stored = fits_in_cache(shared, &map) && has_space(shared);
+        served_by.outcome = if is_stored { CacheOutcome::Miss } else { CacheOutcome::NotStored };
     }
-    Ok(Response::from_parts(head, Reader::start(shared.clone(), map, range).await?))
+    Ok(Response::from_parts(head, Reader::start(shared.clone(), map, range, request).await?))
 }

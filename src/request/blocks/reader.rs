@@ -6,6 +6,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::stream;
+use http::{HeaderMap, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use sha2::{Digest, Sha256};
@@ -18,7 +19,7 @@ use super::{
     segment::{self, Preference},
 };
 use crate::{
-    provider::{self, AtLeast, BlockMap, Body, BodyError, Segment},
+    provider::{self, AtLeast, BlockMap, Body, BodyError, CLIENT, Segment, header_names::SEC_PURPOSE},
     request::{
         fetch_missing::renew,
         fetch_on_miss::{Wanted, ensure},
@@ -41,6 +42,8 @@ const BACKOFF: Duration = Duration::from_millis(250);
 pub(super) struct Reader {
     shared: Arc<Shared>,
     map: BlockMap,
+    /// The headers by which the scheduler knows the client.
+    client: HeaderMap,
     fits_in_cache: bool,
     /// The bytes of the file that are still to be sent.
     rest: Range<u64>,
@@ -56,10 +59,17 @@ impl Reader {
     ///
     /// # Errors
     /// [`RouteError::NotFound`] if the origin no longer has this version. The file has then been refreshed.
-    pub(super) async fn start(shared: Arc<Shared>, map: BlockMap, range: Range<u64>) -> Result<Body, RouteError> {
+    pub(super) async fn start(
+        shared: Arc<Shared>,
+        map: BlockMap,
+        range: Range<u64>,
+        request: &Parts,
+    ) -> Result<Body, RouteError> {
+        let header = |name| request.headers.get(&name).map(|value| (name, value.clone()));
+        let client = [CLIENT, SEC_PURPOSE].into_iter().filter_map(header).collect();
         let (fits_in_cache, body, body_end) = (fits_in_cache(&shared, &map), provider::empty(), range.start);
         let is_small = range.end - range.start <= SMALL_RANGE_BYTES;
-        let mut reader = Self { shared, map, fits_in_cache, rest: range, body, body_end, next: None };
+        let mut reader = Self { shared, map, client, fits_in_cache, rest: range, body, body_end, next: None };
         // Only the first range of a block skips its leader, which limits how much the origin sends twice.
         let skips_leader = reader.segment_at(body_end).is_some_and(|first| {
             (is_small || first.range.start > SMALL_RANGE_BYTES)
@@ -110,7 +120,7 @@ impl Reader {
             && self.next.is_none()
             && let Some(next) = self.segment_at(self.body_end)
         {
-            let opening = segment::open(self.shared.clone(), next, self.preference());
+            let opening = segment::open(self.shared.clone(), next, self.preference(), self.client.clone());
             self.next = Some(AbortOnDropHandle::new(tokio::spawn(opening.in_current_span())));
         }
         let frame = self.body.frame().await.ok_or_else(|| BodyError::new("a block is shorter than expected"))??;
@@ -136,7 +146,7 @@ impl Reader {
         {
             opened
         } else {
-            segment::open(self.shared.clone(), segment, preference).await
+            segment::open(self.shared.clone(), segment, preference, self.client.clone()).await
         };
         if matches!(opened, Err(RouteError::NotFound { .. })) {
             refresh(&self.shared, &self.map).await?;

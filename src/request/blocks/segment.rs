@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use headers::{ContentRange, HeaderMapExt};
-use http::{Request, header};
+use http::{HeaderMap, Request, header};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
@@ -17,7 +17,7 @@ use crate::{
         route::Router,
     },
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::Shared,
+    runtime::{Shared, ports::updater::Interest},
 };
 
 /// Where to read a block that no node holds or fetches.
@@ -33,15 +33,20 @@ pub(super) enum Preference {
 ///
 /// # Errors
 /// [`RouteError::NotFound`] if the block is not cached, and the origin no longer has its version.
-pub(super) async fn open(shared: Arc<Shared>, segment: Segment, preference: Preference) -> Result<Body, RouteError> {
+pub(super) async fn open(
+    shared: Arc<Shared>,
+    segment: Segment,
+    preference: Preference,
+    client: HeaderMap,
+) -> Result<Body, RouteError> {
     if preference == Preference::Origin && is_cold(&shared, &segment.block) {
         return match from_origin(&shared, &segment).await {
             Some(body) => Ok(body),
             // Another node may reach the origin. If not, the leader classifies and caches the failure.
-            None => from_cluster(&shared, &segment).await,
+            None => from_cluster(&shared, &segment, client).await,
         };
     }
-    match from_cluster(&shared, &segment).await {
+    match from_cluster(&shared, &segment, client).await {
         Err(error @ (RouteError::Failed { .. } | RouteError::Pending { .. })) => {
             from_origin(&shared, &segment).await.ok_or(error)
         }
@@ -56,7 +61,8 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
     }
     let (node, deadline) = (shared.clone(), Instant::now() + shared.context.config.request_patience);
     shared.context.spawn(async move {
-        let _ = ensure(&node, &Wanted { deadline, ..Wanted::for_request(&block, 0) }).await;
+        let _ =
+            ensure(&node, &Wanted { deadline, interest: Interest::BACKGROUND, ..Wanted::for_request(&block, 0) }).await;
         node.routing.blocks.finish_prefetch(&block);
     });
 }
@@ -65,10 +71,15 @@ fn is_cold(shared: &Shared, block: &Key) -> bool {
     !shared.lookup.live_holders(block).iter().any(|(_, state)| state.is_there() || *state == HolderState::Fetching)
 }
 
-async fn from_cluster(shared: &Arc<Shared>, Segment { block, range }: &Segment) -> Result<Body, RouteError> {
+async fn from_cluster(
+    shared: &Arc<Shared>,
+    Segment { block, range }: &Segment,
+    client: HeaderMap,
+) -> Result<Body, RouteError> {
     let (first, last) = (range.start, range.end - 1);
     let request = Request::get("/").header(header::RANGE, format!("bytes={first}-{last}"));
-    let request = request.body(provider::empty()).expect("digits are a header value");
+    let mut request = request.body(provider::empty()).expect("digits are a header value");
+    request.headers_mut().extend(client);
     let response = Box::pin(send(shared, block, Router::new(shared.clone(), block.clone(), request).await?)).await?;
     if response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range()) == Some((first, last)) {
         return Ok(response.into_body());

@@ -10,10 +10,13 @@ use crate::{
     core::router::{Requirement, StaleReason, Validated},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{Body, DataVersion, FRESH, StalePolicy, VALIDATION, ValidatedAge, tier::report_age},
-    request::{loop_check, revalidate::revalidate},
-    route_error::{Attempt, AttemptError, RouteError},
-    runtime::Shared,
+    provider::{Body, DataVersion, FRESH, VALIDATION, tier::report_age},
+    request::{loop_check, policy::ServeStale, revalidate::revalidate},
+    route_error::{Attempt, AttemptError, FailureKind, RouteError},
+    runtime::{
+        Shared,
+        nested::{Dependents, without_slot},
+    },
 };
 
 /// How often a request validates again because no holder served the validated data.
@@ -24,10 +27,14 @@ const STALE_RETRY_AFTER: Duration = Duration::from_secs(5);
 impl Router {
     /// Validates the key if the request needs that, and puts a node with the validated data first among `candidates`.
     pub(super) async fn validate(&mut self, candidates: &mut Vec<NodeName>) -> Result<(), RouteError> {
-        let Some((max_age, _)) = self.policy.max_age.filter(|_| !candidates.is_empty()) else { return Ok(()) };
+        let Some((max_age, serve_stale)) = self.policy.max_age.filter(|_| !candidates.is_empty()) else {
+            return Ok(());
+        };
         loop_check::check(&self.shared, &self.key, &self.parts, || candidates.clone()).await?;
-        let validated =
-            timeout_at(self.deadline, Box::pin(revalidate(&self.shared, &self.key, max_age, candidates))).await;
+        self.check_cycle(&mut Dependents::of_task(&self.shared.lookup))?;
+        let asked_at = self.shared.context.uptime();
+        let validated = Box::pin(revalidate(&self.shared, &self.key, max_age, candidates));
+        let validated = timeout_at(self.deadline, without_slot(validated)).await;
         // The header tells the holder not to validate again.
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
         self.selection.requirement = self.policy.requirement();
@@ -37,6 +44,10 @@ impl Router {
         };
         self.validation = match validated {
             Ok(Some((node, Validated::Fresh { version, .. }) | (_, Validated::FreshAt { node, version }))) => {
+                // This node decides when the response expires, so it has to know of the validation.
+                if serve_stale == ServeStale::IfUpdateFails && node != self.shared.context.name {
+                    self.shared.routing.validations.confirm(&self.key, version, asked_at, self.validated_age);
+                }
                 if candidates[0] != node
                     && !is_closer_copy(&self.shared, &self.key, &candidates[0], &node, version).await
                 {
@@ -51,7 +62,15 @@ impl Router {
             Ok(Some((node, Validated::Stale(reason)))) => self.allow_stale(&node, reason)?,
             Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),
             Ok(Some((node, Validated::UpdateFailed(failure)))) => {
-                return Err(self.error(Vec::from_iter(failure.into_attempt(node))));
+                let is_deleted = failure == Ensured::NotFound;
+                let error = self.error(Vec::from_iter(failure.into_attempt(node)));
+                match (serve_stale, error.kind()) {
+                    (ServeStale::IfUpdateFails, FailureKind::Other | FailureKind::Loop) => {
+                        ValidationState::Stale(StaleReason::Unavailable)
+                    }
+                    _ if is_deleted => return Err(RouteError::NotFound { key: self.key.clone() }),
+                    _ => return Err(error),
+                }
             }
             Ok(None) => {
                 if self.may_delegate {
@@ -80,7 +99,6 @@ impl Router {
     /// Reports the validation in a header of `response`, and returns whether the response is stale.
     pub(super) fn mark_validation(&self, node: &NodeName, response: &mut Response<Body>) -> Result<bool, RouteError> {
         if self.validation == ValidationState::Fresh {
-            response.extensions_mut().insert(ValidatedAge(self.validated_age));
             report_age(&self.parts, response.headers_mut(), self.validated_age);
         }
         let headers = response.headers_mut();
@@ -100,7 +118,7 @@ impl Router {
     }
 
     fn allow_stale(&self, node: &NodeName, reason: StaleReason) -> Result<ValidationState, RouteError> {
-        if !matches!(self.policy.max_age, Some((_, StalePolicy::Refuse))) {
+        if !matches!(self.policy.max_age, Some((_, ServeStale::Never))) {
             return Ok(ValidationState::Stale(reason));
         }
         let reason = format!("refusing to serve a copy that may be stale: {reason}");

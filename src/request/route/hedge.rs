@@ -1,10 +1,10 @@
-//! Tries holders one after the other. An idempotent request also goes to the next one when the first is unusually slow (Dean and
+//! Tries holders one after the other. An idempotent read also goes to the next one when the first is unusually slow (Dean and
 //! Barroso, "The tail at scale", 2013).
 
 use std::{collections::VecDeque, time::Duration};
 
 use futures::{FutureExt, StreamExt};
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
@@ -55,7 +55,7 @@ impl Router {
             if self.selection.settle_if(|| running.is_empty() || waiting.is_empty() && is_in_vain()) {
                 break;
             }
-            let may_hedge = self.may_repeat();
+            let may_hedge = self.may_repeat() && self.may_overlap();
             let awaits_link = waiting.is_empty() && !self.attempts.unanswered().is_empty();
             let pause = if awaits_link { hedge_after.min(RECONNECT_INTERVAL) } else { hedge_after };
             tokio::select! {
@@ -90,8 +90,13 @@ impl Router {
         self.policy.is_idempotent && self.body.can_repeat()
     }
 
+    /// A write may be repeated after a failure, but being slow is no reason to apply it at several nodes.
+    fn may_overlap(&self) -> bool {
+        self.policy.is_idempotent && !matches!(self.parts.method, Method::PUT | Method::DELETE)
+    }
+
     fn start_next(&mut self, waiting: &mut VecDeque<NodeName>, running: &Running) -> Start {
-        let may_overlap = self.policy.is_idempotent || running.is_empty();
+        let may_overlap = self.may_overlap() || running.is_empty();
         if !may_overlap || !self.attempts.may_start() || waiting.is_empty() || !self.body.is_there() {
             return Start::Done;
         }

@@ -1,14 +1,14 @@
 //! Waits for the fetch of a key that no node holds, or of a part that no holder has.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use http::Request;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
 use super::state::{Router, Waiting};
 use crate::{
-    core::updater::FETCH_MAX,
+    core::updater::{Demand, FETCH_MAX},
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy},
@@ -16,9 +16,14 @@ use crate::{
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
-        loop_check,
+        loop_check, pass_through,
+        policy::consumer_of,
     },
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
+    runtime::{
+        nested::{Dependents, without_slot},
+        ports::updater::Interest,
+    },
     util::fair_semaphore::Permit,
 };
 
@@ -28,8 +33,10 @@ impl Router {
     pub(super) async fn fetch_key(&mut self) -> Result<Vec<NodeName>, RouteError> {
         let (shared, key) = (&self.shared, &self.key);
         loop_check::check(shared, key, &self.parts, || shared.lookup.fetchers(key)).await?;
-        let long_wait = self.apply_miss_policy();
-        let holders = Box::pin(self.await_holder()).await;
+        let (notify, readable) = watch::channel(None);
+        let long_wait = self.apply_miss_policy(readable);
+        let holders =
+            without_slot(Box::pin(self.await_holder(Some(notify).filter(|notify| !notify.is_closed())))).await;
         if long_wait.is_some() {
             self.deadline = Instant::now() + self.shared.context.config.request_patience;
         }
@@ -38,7 +45,7 @@ impl Router {
 
     /// Enables an early response, and extends the deadline to that of a fetch, as far as the provider wants. An extension takes
     /// the returned permit.
-    fn apply_miss_policy(&mut self) -> Option<Permit<Key>> {
+    fn apply_miss_policy(&mut self, readable: watch::Receiver<Option<NodeName>>) -> Option<Permit<Key>> {
         let (notify, body) = (self.notify_on_wait.take()?, self.body.kept()?);
         let mut policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, body);
         let mut permit = None;
@@ -51,18 +58,30 @@ impl Router {
             }
         }
         if policy != MissPolicy::Wait {
-            let _ = notify.send(Waiting { policy, request: Request::from_parts(self.parts.clone(), body.clone()) });
+            let _ = notify.send(Waiting {
+                policy,
+                readable,
+                request: Request::from_parts(self.parts.clone(), body.clone()),
+            });
         }
         permit
     }
 
-    async fn await_holder(&mut self) -> Result<Vec<NodeName>, RouteError> {
-        let key = self.key.clone();
+    async fn await_holder(
+        &mut self,
+        readable: Option<watch::Sender<Option<NodeName>>>,
+    ) -> Result<Vec<NodeName>, RouteError> {
+        let (key, mut dependents) = (self.key.clone(), Dependents::of_task(&self.shared.lookup));
         loop {
+            let (consumer, can_bypass) =
+                (consumer_of(&self.parts), pass_through::is_possible(&self.shared, &key, &self.parts));
+            let demand = Demand { consumer, can_bypass, dependents: self.check_cycle(&mut dependents)? };
+            let interest = Interest { demand, readable: readable.clone() };
             let (deadline, apart_from) = (self.deadline, self.attempts.tried());
-            let wanted = Wanted { deadline, apart_from, ..Wanted::for_request(&key, 0) };
+            let wanted = Wanted { deadline, apart_from, interest, ..Wanted::for_request(&key, 0) };
             let ensured = tokio::select! {
                 ensured = ensure(&self.shared, &wanted) => ensured,
+                () = dependents.changed() => continue,
                 holders = until_reachable(&self.shared, &key, self.attempts.unanswered()) => {
                     self.attempts.reachable_again(&holders);
                     return Ok(Vec::new());
@@ -93,6 +112,16 @@ impl Router {
                 Err(_) => self.pause(RETRY).await?,
             }
         }
+    }
+
+    /// Returns the keys whose updates wait for this request, and fails if its own key is among them.
+    pub(super) fn check_cycle(&self, dependents: &mut Dependents) -> Result<BTreeSet<Key>, RouteError> {
+        let keys = dependents.keys();
+        if !keys.contains(&self.key) {
+            return Ok(keys);
+        }
+        let error = AttemptError::FetchFailed(format!("dependency cycle: loading {} waits for itself", self.key));
+        Err(self.error(vec![Attempt::new(self.shared.context.name.clone(), error)]))
     }
 
     /// Asks a holder to fetch from the origin what the fallback response lacks.

@@ -19,7 +19,4 @@ mod miss;
 mod state;
 mod steps;
 
-pub(super) use self::{
-    state::{Router, Waiting},
-    steps::refetch,
-};
+pub(super) use self::state::{Router, Waiting};

@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::FuturesUnordered};
 use http::{Request, Response, header, request::Parts};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use crate::{
     core::router::{Attempts, Requirement, Selection, StaleReason},
@@ -56,6 +59,8 @@ pub(super) enum ValidationState {
 pub(in crate::request) struct Waiting {
     pub(in crate::request) policy: MissPolicy,
     pub(in crate::request) request: Request<Bytes>,
+    /// Names the fetching node when its update becomes readable.
+    pub(in crate::request) readable: watch::Receiver<Option<NodeName>>,
 }
 
 /// A response, and the node that sent it.

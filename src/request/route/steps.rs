@@ -16,16 +16,13 @@ use crate::{
         router::{Nature, Requirement, Step, Verdict},
     },
     key::{Key, NodeName},
-    provider::{
-        Body, SECOND_OPINION,
-        served_by::{Found, ServedBy},
-        version_in,
-    },
+    provider::{Body, CacheOutcome, SECOND_OPINION, ServedBy, version_in},
     request::{
         attempt::attempt_here,
         fetch_missing::Renewed,
         head_from_origin::preview,
         holders::{ranked, to_ask},
+        pass_through,
         policy::Target,
         resume::{Refetch, Resumable},
         stall_probe::StallProbe,
@@ -71,12 +68,19 @@ impl Router {
         Box::pin(async move {
             let ((node, mut response), is_fallback) = match self.find_response().await {
                 Ok(served) => (served, false),
-                Err(error) => (self.selection.take_fallback().ok_or(error)?, true),
+                Err(error) => match self.selection.take_fallback() {
+                    Some(served) => (served, true),
+                    None => return Box::pin(pass_through::after(error, &self.shared, &self.key, self.parts)).await,
+                },
             };
             let is_incomplete = response.headers_mut().remove(SECOND_OPINION).is_some();
             let is_stale = self.mark_validation(&node, &mut response)?;
-            let found = Found::of(is_fallback || is_incomplete || is_stale, self.attempts.has_ensured());
-            Ok(self.finish(ServedBy { node, found }, response))
+            let outcome = match (is_fallback || is_incomplete || is_stale, self.attempts.has_ensured()) {
+                (true, _) => CacheOutcome::Stale,
+                (false, true) => CacheOutcome::Miss,
+                (false, false) => CacheOutcome::Hit,
+            };
+            Ok(self.finish(ServedBy { node, outcome }, response))
         })
     }
 
@@ -141,7 +145,7 @@ impl Router {
 }
 
 /// Returns a function that requests the rest of a response that `node` started. It avoids the node that was last interrupted.
-pub(in crate::request) fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch {
+fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch {
     let last = Arc::new(Mutex::new(node));
     Box::new(move |request| {
         let (shared, key, last) = (shared.clone(), key.clone(), last.clone());

@@ -1,10 +1,10 @@
 //! Requests to the updater pool.
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::Span;
 
 use crate::{
-    core::updater::{Backlog, OriginAccess},
+    core::updater::{Backlog, Bottleneck, Demand, LaneStatus, OriginAccess},
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::UpdateReason,
@@ -30,8 +30,37 @@ pub(crate) enum Request {
     Release { ticket: Key },
     /// The limits for origins have changed.
     LimitsChanged,
+    /// The update of this key waits for another key, and needs no slot until then.
+    Lend { key: Key },
+    /// That wait has ended. `reply` is dropped when the update may continue.
+    Reclaim { key: Key, reply: oneshot::Sender<()> },
     /// Asks for the queued and the running work.
-    Backlog(oneshot::Sender<[Backlog; 2]>),
+    Queues(oneshot::Sender<Queues>),
+}
+
+/// The load of the updater.
+#[derive(Debug, Default)]
+pub(crate) struct Queues {
+    /// Queued and running updates.
+    pub(crate) backlog: [Backlog; 2],
+    pub(crate) lanes: Vec<LaneStatus>,
+    pub(crate) bottlenecks: Vec<Bottleneck>,
+}
+
+/// Who waits for a key, and whether it can read a running update.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Interest {
+    pub(crate) demand: Demand,
+    /// Receives the node whose update of the key has become readable.
+    pub(crate) readable: Option<watch::Sender<Option<NodeName>>>,
+}
+
+impl Interest {
+    pub(crate) const BACKGROUND: Self = Self { demand: Demand::BACKGROUND, readable: None };
+
+    pub(crate) fn notify_readable(&self, node: &NodeName) {
+        self.readable.iter().for_each(|readable| _ = readable.send_replace(Some(node.clone())));
+    }
 }
 
 /// A caller that waits for an update.
@@ -40,11 +69,12 @@ pub(crate) struct Waiter {
     pub(crate) reply: oneshot::Sender<Ensured>,
     /// The span of the caller, for traces.
     pub(crate) cause: Span,
+    pub(crate) interest: Interest,
 }
 
 impl Waiter {
     fn new(reply: oneshot::Sender<Ensured>) -> Self {
-        Self { reply, cause: Span::current() }
+        Self { reply, cause: Span::current(), interest: Interest::default() }
     }
 }
 
@@ -64,6 +94,12 @@ impl Mailbox<Request> {
     /// Fetches or copies `key` unless it is held. If the caller gives up, the fetch continues for a while.
     pub(crate) async fn ensure(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> Result<Ensured, Gone> {
         self.ask(|reply| Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) }).await
+    }
+
+    /// Like [`ensure`](Self::ensure), for a request.
+    pub(crate) async fn ensure_for(&self, key: Key, origin: OriginAccess, interest: Interest) -> Result<Ensured, Gone> {
+        let waiter = |reply| Some(Waiter { interest, ..Waiter::new(reply) });
+        self.ask(|reply| Request::Ensure { key, origin, reason: UpdateReason::Request, reply: waiter(reply) }).await
     }
 
     /// Like [`ensure`](Self::ensure), and returns at once. The caller counts as waiting until it drops the receiver.
@@ -143,7 +179,7 @@ impl Mailbox<Request> {
     }
 
     /// Returns the queued and the running work.
-    pub(crate) async fn backlog(&self) -> Result<[Backlog; 2], Gone> {
-        self.ask(Request::Backlog).await
+    pub(crate) async fn queues(&self) -> Result<Queues, Gone> {
+        self.ask(Request::Queues).await
     }
 }

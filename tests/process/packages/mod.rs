@@ -1,5 +1,6 @@
 //! Web origins and package mirrors.
 
+mod cold;
 mod conda;
 mod error_pages;
 mod installs;

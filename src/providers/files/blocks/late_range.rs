@@ -8,7 +8,7 @@ use http_body_util::StreamBody;
 
 use crate::{
     key::Key,
-    provider::{Block, Body, ServeError, body},
+    provider::{Block, Body, body},
     providers::{
         files::setup::Files,
         parts::{ByteStream, Validators, head_of},
@@ -44,23 +44,11 @@ impl Files {
         Some(response)
     }
 
-    /// Responds from what the running download of `name` has received.
-    pub(in crate::providers::files) async fn respond_incoming(
-        &self,
-        name: &Key,
-        request: &Parts,
-    ) -> Result<Option<Response<Body>>, ServeError> {
-        if let Some(response) = self.committing.respond(name, request)? {
-            return Ok(Some(response));
-        }
-        Ok(self.incoming.respond(name, request, &self.cache.store.durable).await?)
-    }
-
     /// Returns the headers with which the object that is being downloaded will be served.
     async fn incoming_headers(&self, name: &Key, request: &Parts) -> Option<HeaderMap> {
         let mut head = request.clone();
         (head.method, head.headers) = (Method::HEAD, HeaderMap::new());
-        Some(self.respond_incoming(name, &head).await.ok()??.into_parts().0.headers)
+        Some(self.incoming.respond(name, &head).await.ok()??.into_parts().0.headers)
     }
 }
 

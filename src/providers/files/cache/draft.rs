@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 use super::{directory::CONTENTS, record::CONTENT_BYTES_MAX};
 use crate::{
     durable::FileReader,
+    key::Key,
     provider::UpdateError,
     providers::{
         key_store::{KeyStore, StagingDir},
@@ -24,8 +25,9 @@ use crate::{
 };
 
 /// Verified blobs that are not committed yet. Dropping the draft deletes them.
-#[derive(Debug)]
 pub(crate) struct Draft {
+    /// The first finished download, which clients can read until the commit ends.
+    pub(crate) download: OnceLock<(Key, Entry)>,
     store: Arc<KeyStore>,
     /// A hash and its content.
     buffered: OnceLock<(String, Bytes)>,
@@ -35,7 +37,8 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub(crate) fn new(store: &Arc<KeyStore>) -> Self {
-        Self { store: store.clone(), buffered: OnceLock::new(), staging: OnceCell::new(), writes: AtomicU64::new(0) }
+        let (download, buffered, staging, writes) = Default::default();
+        Self { download, store: store.clone(), buffered, staging, writes }
     }
 
     /// Returns a blob if it is in memory.
@@ -62,26 +65,24 @@ impl Draft {
         &self,
         mut bytes: S,
         expected: Expected<'_>,
-        incoming: Option<&Entry<'_>>,
+        incoming: Option<&Entry>,
     ) -> Result<Written, UpdateError>
     where
         S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
     {
         let (number, size, mut buffer) = (self.writes.fetch_add(1, Ordering::Relaxed), expected.size, Vec::new());
         while number == 0 && size.unwrap_or(0).max(buffer.len() as u64) <= CONTENT_BYTES_MAX {
-            let chunk = tokio::select! {
-                biased;
-                chunk = bytes.try_next() => chunk?,
-                // A client reads a running download from its file.
-                () = Entry::wanted(incoming) => break,
-            };
-            let Some(chunk) = chunk else {
+            let Some(chunk) = bytes.try_next().await? else {
                 let written = Written::of(&buffer).verify(expected)?;
                 self.buffered.get_or_init(|| (written.sha256.clone(), buffer.into()));
+                incoming.inspect(|incoming| incoming.verified());
                 return Ok(written);
             };
             buffer.reserve((size.unwrap_or(0) as usize).saturating_sub(buffer.len()));
             buffer.extend_from_slice(&chunk);
+            if let Some(incoming) = incoming.filter(|_| size.is_none_or(|size| buffer.len() as u64 <= size)) {
+                incoming.buffered(&chunk);
+            }
         }
         let staging = self.staging().await?;
         let (part, bytes) =

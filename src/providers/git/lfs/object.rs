@@ -9,17 +9,18 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyDataStream;
+use sha2::{Digest, Sha256};
 
 use super::{batch::Batches, origin::Server, pointer::Pointer};
 use crate::{
     durable::FileReader,
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError,
-        VERSION, empty,
+        AtLeast, Body, DataVersion, Description, PassThrough, ProviderError, ScrubThrottle, ServeError, UpdateContext,
+        UpdateError, VERSION, empty,
     },
     providers::{
         git::{
@@ -28,7 +29,10 @@ use crate::{
         },
         key_store::{KEY_FILE, KeyStore},
         origin_error::Access,
-        parts::{ByteStream, Expected, Incoming, Written, are_valid, checked, resumable, sums_of, write},
+        parts::{
+            ByteStream, Expected, Incoming, STREAM_AFTER, Written, are_valid, checked, passed_through, resumable,
+            sums_of, write,
+        },
         version_of,
         versions::write_version,
     },
@@ -100,6 +104,10 @@ impl Resource for LfsObject<'_> {
     }
 
     async fn serve(&self, _caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        if request.extensions().get::<PassThrough>().is_some() {
+            let bytes = Box::pin(self.read_uncached()).await.map_err(|error| ServeError::Failed(error.into()))?;
+            return Ok(passed_through(self.pointer.head_of(&request.into_parts().0), Some(self.pointer.size), bytes));
+        }
         let file = self.open().await?;
         let (mut response, range) = self.pointer.head_of(&request.into_parts().0);
         if let Some(range) = range.filter(|range| !range.is_empty()) {
@@ -111,7 +119,7 @@ impl Resource for LfsObject<'_> {
     }
 
     async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        Ok(self.lfs.incoming.respond(self.key, &request.into_parts().0, &self.lfs.store.durable).await?)
+        Ok(self.lfs.incoming.respond(self.key, &request.into_parts().0).await?)
     }
 
     async fn version(&self) -> Result<Option<DataVersion>, ProviderError> {
@@ -166,16 +174,36 @@ impl LfsObject<'_> {
         server.read(&link.map_err(|error| server.classify(&error))?, offset).await
     }
 
+    /// Streams the object without storing it. The stream fails at its end if the content is wrong.
+    async fn read_uncached(&self) -> Result<ByteStream<'static>, UpdateError> {
+        let server = Server::new(&self.lfs.origin, &self.repository).await?;
+        let read = async {
+            let link = server.batch(std::slice::from_ref(&self.pointer)).await?.pop().ok_or(UpdateError::NotFound)?;
+            server.read(&link.map_err(|error| server.classify(&error))?, 0).await
+        };
+        let bytes =
+            read.await.map_err(|error| if server.remote.host_from_key { redact(self.key, error) } else { error })?;
+        let verified =
+            stream::try_unfold((bytes, Sha256::new(), self.pointer.oid.clone()), |(mut bytes, hash, oid)| async {
+                match bytes.try_next().await? {
+                    Some(chunk) => Ok(Some((chunk.clone(), (bytes, hash.chain_update(chunk), oid)))),
+                    None if hex::encode(hash.finalize()) == oid => Ok(None),
+                    None => Err(unavailable("the download does not match its expected SHA-256")),
+                }
+            });
+        Ok(verified.boxed())
+    }
+
     /// Writes and verifies the content. Clients can read it as it arrives.
     async fn store(&self, bytes: ByteStream<'_>, context: &UpdateContext) -> Result<(), UpdateError> {
         let (store, pointer) = (self.lfs.store.clone(), self.pointer.clone());
         let staging = store.staging()?;
-        let incoming = self.lfs.incoming.begin(self.key, move |request| Ok(pointer.head_of(request)));
+        let incoming = self.lfs.incoming.begin(self.key, move |request| Ok(Some(pointer.head_of(request))));
         let (partial, complete) = (staging.path().join("part"), staging.path().join(OBJECT));
         let expected = Expected { size: Some(self.pointer.size), sha256: Some(&self.pointer.oid) };
         let name = |_: &str| complete.clone();
-        let Written { sha256, size, sums } =
-            write(&store.durable, partial, name, bytes, expected, Some(&incoming)).await?;
+        let written = Box::pin(write(&store.durable, partial, name, bytes, expected, Some(&incoming)));
+        let Written { sha256, sums, .. } = incoming.offer_after(STREAM_AFTER, context, written).await?;
         let (version, key) = (context.version(sha256), self.key.clone());
         let published = self.lfs.store.durable.run(move |durable| {
             durable.write_new(&staging.path().join(SUMS), sums.as_bytes())?;
@@ -183,7 +211,6 @@ impl LfsObject<'_> {
             store.publish(&key, staging)
         });
         published.await?;
-        incoming.end(size);
         Ok(())
     }
 

@@ -5,6 +5,10 @@ use crate::providers::mirror::{format::Format, preset::Preset, rules::Lifetime};
 pub(super) struct Files;
 
 impl Preset for Files {
+    fn is_verbatim(&self, _path: &str) -> bool {
+        true
+    }
+
     fn lifetime(&self, _path: &str) -> Lifetime {
         Lifetime::Origin
     }

@@ -237,7 +237,7 @@ pub(in crate::providers::mirror) fn path_queries(body: &[u8]) -> Result<Vec<Stri
 /// Asks the origin for its error code, by which clients tell an optional file from a missing or gated repository.
 async fn explain(exchange: &Exchange<'_>) -> Option<Response<Body>> {
     exchange.cluster.pace(exchange.key).await.ok()?;
-    let (_, origin) = exchange.policy.origin().send(Method::HEAD, exchange.key, HeaderMap::new()).await.ok()?;
+    let (_, origin) = exchange.policy.send(Method::HEAD, exchange.key, HeaderMap::new()).await.ok()?;
     let code = origin.headers().get(ERROR_CODE).filter(|_| origin.status().is_client_error())?.to_str().ok()?;
     // A 401 would be about the node's token, not the client's.
     let status = if code.ends_with("NotFound") { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };

@@ -43,6 +43,10 @@ pub(super) struct Oci;
 
 #[async_trait]
 impl Preset for Oci {
+    fn is_verbatim(&self, _path: &str) -> bool {
+        false
+    }
+
     fn lifetime(&self, path: &str) -> Lifetime {
         if matches!(split(path), (_, "manifests" | "blobs", _)) { Lifetime::Forever } else { INDEX }
     }

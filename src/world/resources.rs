@@ -1,9 +1,43 @@
-//! The memory available to this process: the machine's, capped by the limits of its control group (cgroups(7)).
+//! The cores, memory and file descriptors available to this process, from which default limits are derived.
 
 use std::{fs, path::Path};
 
+use rustix::process::{Resource, getrlimit};
+
+/// What a node may use of its machine. The default describes a small server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Resources {
+    /// CPU cores.
+    pub cores: u64,
+    /// The machine's memory, capped by the limits of the process's control group.
+    pub memory_bytes: u64,
+    /// The limit on open files.
+    pub descriptors: u64,
+}
+
+impl Default for Resources {
+    fn default() -> Self {
+        Self { cores: 2, memory_bytes: 2 << 30, descriptors: 4_096 }
+    }
+}
+
+impl Resources {
+    pub(crate) fn detect() -> Self {
+        Self {
+            cores: processors(),
+            memory_bytes: memory_bytes().unwrap_or(Self::default().memory_bytes),
+            descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+        }
+    }
+}
+
+pub(crate) fn processors() -> u64 {
+    std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
+}
+
 /// Returns the available memory, or `None` if it is unknown.
-pub(super) fn memory_bytes() -> Option<u64> {
+pub(crate) fn memory_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     physical_bytes().into_iter().chain(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups)).min()
 }

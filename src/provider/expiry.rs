@@ -12,27 +12,67 @@ use http::{
 };
 
 /// The bounds of the heuristic lifetime, which is a tenth of the time since the last modification.
-pub(super) const HEURISTIC_MIN: Duration = Duration::from_secs(60);
+pub(crate) const HEURISTIC_MIN: Duration = Duration::from_secs(60);
 const HEURISTIC_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The `Cache-Control` of artifacts.
-pub(super) const IMMUTABLE: HeaderValue = HeaderValue::from_static("max-age=31536000, immutable");
+pub(crate) const IMMUTABLE: HeaderValue = HeaderValue::from_static("max-age=31536000, immutable");
 
 const EXTENSION: &str = "datad-";
 const TTL: &str = "datad-ttl";
 const INITIAL_AGE: &str = "datad-age";
 
+/// How long a copy is served without validation. As a request extension, it applies to the response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    Forever,
+    Fixed(Duration),
+    /// As the origin says, up to this limit. `no-store` counts as zero.
+    AtMost(Duration),
+    /// As the origin says.
+    Origin,
+}
+
+/// What a stored response says about its own freshness.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct CacheMeta {
+    pub(crate) explicit: Option<Duration>,
+    pub(crate) modified: Option<SystemTime>,
+    /// The time that it had spent in upstream caches when it was fetched.
+    pub(crate) initial_age: Duration,
+}
+
+impl CacheMeta {
+    pub(crate) fn parse(headers: &HeaderMap) -> Self {
+        Self {
+            explicit: seconds(headers, TTL).or_else(|| max_age(headers)),
+            modified: headers.typed_get::<LastModified>().map(Into::into),
+            initial_age: seconds(headers, INITIAL_AGE).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the lifetime of a response that was last known to be current at `validated`.
+    pub(crate) fn lifetime(&self, validated: SystemTime) -> Duration {
+        self.explicit.unwrap_or_else(|| {
+            let unmodified = self.modified.and_then(|modified| validated.duration_since(modified).ok());
+            (unmodified.unwrap_or_default() / 10).clamp(HEURISTIC_MIN, HEURISTIC_MAX)
+        })
+    }
+}
+
 /// Returns whether the origin forbids storing the response.
-pub(super) fn is_no_store(headers: &HeaderMap) -> bool {
+pub(crate) fn is_no_store(headers: &HeaderMap) -> bool {
     has(headers, "no-store")
 }
 
 /// Folds all that determines the lifetime of an origin's response into its `Cache-Control`.
-pub(super) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: SystemTime) {
+pub(crate) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: SystemTime) {
     let mut all: Vec<String> = standard_directives(headers).map(str::to_owned).collect();
     let explicit = |headers: &HeaderMap| max_age(headers).or_else(|| until_expires(headers, now));
     let ttl = match redirects.iter().filter_map(explicit).min() {
-        Some(limit) => Some(limit.min(explicit(headers).unwrap_or_else(|| heuristic(headers, now)))),
+        Some(limit) => {
+            Some(limit.min(CacheMeta { explicit: explicit(headers), ..CacheMeta::parse(headers) }.lifetime(now)))
+        }
         None => until_expires(headers, now).filter(|_| max_age(headers).is_none()),
     };
     all.extend(ttl.map(|ttl| format!("{TTL}={}", ttl.as_secs())));
@@ -40,18 +80,8 @@ pub(super) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: Syst
     replace(headers, &all.join(", "));
 }
 
-/// Returns the lifetime of a stored response that was last known to be current at `validated`.
-pub(super) fn lifetime(headers: &HeaderMap, validated: SystemTime) -> Duration {
-    seconds(headers, TTL).or_else(|| max_age(headers)).unwrap_or_else(|| heuristic(headers, validated))
-}
-
-/// Returns the age that a stored response had when it was fetched.
-pub(super) fn initial_age(headers: &HeaderMap) -> Duration {
-    seconds(headers, INITIAL_AGE).unwrap_or_default()
-}
-
 /// Replaces the extension directives with what clients understand.
-pub(super) fn publish(headers: &mut HeaderMap) {
+pub(crate) fn publish(headers: &mut HeaderMap) {
     if !directives(headers).any(|directive| directive.starts_with(EXTENSION)) {
         return;
     }
@@ -62,7 +92,7 @@ pub(super) fn publish(headers: &mut HeaderMap) {
 }
 
 /// Overrides the lifetime that clients and their caches apply.
-pub(super) fn set_max_age(headers: &mut HeaderMap, max_age: Duration) {
+pub(crate) fn set_max_age(headers: &mut HeaderMap, max_age: Duration) {
     let is_lifetime = |directive| ["max-age", "s-maxage", "immutable"].iter().any(|name| is_named(directive, name));
     let max_age = format!("max-age={}", max_age.as_secs());
     let others = standard_directives(headers).filter(|directive| !is_lifetime(*directive));
@@ -71,7 +101,7 @@ pub(super) fn set_max_age(headers: &mut HeaderMap, max_age: Duration) {
 }
 
 /// Returns whether `Cache-Control` has this directive, without an argument.
-pub(super) fn has(headers: &HeaderMap, name: &str) -> bool {
+pub(crate) fn has(headers: &HeaderMap, name: &str) -> bool {
     directives(headers).any(|directive| directive.eq_ignore_ascii_case(name))
 }
 
@@ -90,13 +120,8 @@ fn until_expires(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     Some(expires.duration_since(sent).unwrap_or_default())
 }
 
-fn heuristic(headers: &HeaderMap, now: SystemTime) -> Duration {
-    let unmodified = headers.typed_get::<LastModified>().and_then(|modified| now.duration_since(modified.into()).ok());
-    (unmodified.unwrap_or_default() / 10).clamp(HEURISTIC_MIN, HEURISTIC_MAX)
-}
-
 /// An invalid number counts as zero.
-fn seconds(headers: &HeaderMap, name: &str) -> Option<Duration> {
+pub(crate) fn seconds(headers: &HeaderMap, name: &str) -> Option<Duration> {
     let (_, value) = directives(headers).find(|directive| is_named(directive, name))?.split_once('=')?;
     let seconds = value.trim_matches('"').parse::<u64>().unwrap_or(0);
     Some(Duration::from_secs(seconds.min(u32::MAX.into())))
@@ -148,7 +173,7 @@ mod tests {
         ] {
             let mut stored = headers(response);
             record(&mut stored, &[headers(redirect)], now);
-            assert_eq!(lifetime(&stored, now).as_secs(), expected, "{response} after {redirect}");
+            assert_eq!(CacheMeta::parse(&stored).lifetime(now).as_secs(), expected, "{response} after {redirect}");
             publish(&mut stored);
             assert!(!format!("{stored:?}").contains(EXTENSION));
         }

@@ -1,0 +1,69 @@
+//! Decides whether a copy may be served without a validation (RFC 9111, section 4.2). Every source uses this one rule.
+
+use std::time::{Duration, SystemTime};
+
+use crate::provider::expiry::{CacheMeta, Lifetime};
+
+/// Up to this age, a copy that was fetched for a request satisfies any maximum age.
+const JUST_FETCHED: Duration = Duration::from_secs(1);
+
+/// What is known about the age of a copy. The default stands for one that has not been looked at.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct CopyAge {
+    pub(crate) meta: CacheMeta,
+    /// The time since its last fetch or validation, and the clock's time then.
+    pub(crate) confirmed: Option<(Duration, SystemTime)>,
+    /// Whether it was fetched for this request.
+    pub(crate) is_fetched: bool,
+}
+
+impl CopyAge {
+    pub(crate) fn own(&self) -> Duration {
+        self.confirmed.map_or(Duration::ZERO, |(age, _)| age)
+    }
+
+    /// Returns how long after its fetch or validation the copy is fresh, or `None` if it never expires.
+    pub(crate) fn max_age(&self, lifetime: Lifetime) -> Option<Duration> {
+        let of_origin = || self.meta.lifetime(self.confirmed.map_or(SystemTime::UNIX_EPOCH, |(_, at)| at));
+        match lifetime {
+            Lifetime::Forever => None,
+            Lifetime::Fixed(max_age) => Some(max_age),
+            Lifetime::AtMost(limit) => Some(of_origin().min(limit)),
+            Lifetime::Origin => Some(of_origin().saturating_sub(self.meta.initial_age)),
+        }
+    }
+}
+
+/// Returns the maximum age to validate `copy` with, or `None` if it is fresh. `limit` is the maximum age that the client demands.
+pub(crate) fn needs_validation(lifetime: Lifetime, limit: Option<Duration>, copy: &CopyAge) -> Option<Duration> {
+    let max_age = copy.max_age(lifetime)?.min(limit.unwrap_or(Duration::MAX));
+    // A copy from an upstream tier may be old although it has just been fetched.
+    let is_new = copy.is_fetched && (limit.is_none() || copy.own() <= JUST_FETCHED);
+    let is_fresh = is_new || copy.confirmed.is_some_and(|(age, _)| age < max_age);
+    (!is_fresh).then_some(max_age)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Lifetime::*, *};
+
+    #[test]
+    fn a_copy_expires_by_the_rule_its_origin_and_the_client() {
+        let s = Duration::from_secs;
+        let meta = CacheMeta { explicit: Some(s(100)), modified: None, initial_age: s(30) };
+        for (lifetime, limit, age, is_fetched, expected) in [
+            (Forever, Some(0), None, false, None),
+            (Origin, None, Some(69), false, None),
+            (Origin, None, Some(70), false, Some(70)),
+            (Origin, None, None, false, Some(70)),
+            (AtMost(s(60)), None, Some(60), false, Some(60)),
+            (Fixed(s(500)), None, Some(499), false, None),
+            (Fixed(s(500)), Some(0), Some(0), false, Some(0)),
+            (Fixed(s(0)), None, Some(9), true, None),
+            (Origin, Some(5), Some(9), true, Some(5)),
+        ] {
+            let copy = CopyAge { meta, confirmed: age.map(|age| (s(age), SystemTime::UNIX_EPOCH)), is_fetched };
+            assert_eq!(needs_validation(lifetime, limit.map(s), &copy), expected.map(s), "{lifetime:?} {copy:?}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Serves a fresh copy from the local memory cache. Nothing here waits or can fail, so it needs no router.
+
+use http::{Response, request::Parts};
+
+use super::age;
+use crate::{
+    core::{
+        registry::HolderState,
+        router::{Nature, needs_validation},
+    },
+    key::Key,
+    provider::{AT_LEAST, Body, CacheOutcome, CachedResponse, Freshness, ServedBy, expiry::Lifetime},
+    runtime::Shared,
+};
+
+/// Returns the response if this is a hit. Without a `lifetime`, the provider must accept a copy of any age.
+pub(crate) fn from_memory(
+    shared: &Shared,
+    key: &Key,
+    request: &Parts,
+    lifetime: Option<Lifetime>,
+) -> Option<Response<Body>> {
+    let (provider, seen) = (shared.context.provider.as_ref()?, &shared.routing.seen);
+    if shared.lookup.own_claim(key) != Some(HolderState::Ready) || request.headers.contains_key(AT_LEAST) {
+        return None;
+    }
+    let CachedResponse { mut response, meta, version } = provider.cached(key, request)?;
+    if let Some(lifetime) = lifetime {
+        let copy = age::of_version(shared, key, version, meta);
+        needs_validation(lifetime, age::client_limit(request), &copy).is_none().then_some(())?;
+        age::publish(lifetime, &copy, request, response.headers_mut());
+    }
+    if seen.is_older(key, version) || lifetime.is_none() && provider.freshness(key, request, &[]) != Freshness::Any {
+        return None;
+    }
+    seen.note(key, version, true);
+    shared.routing.counts.began(Nature::First);
+    shared.traffic.note_use(key);
+    response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), outcome: CacheOutcome::Hit });
+    Some(response)
+}

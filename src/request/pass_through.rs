@@ -1,0 +1,77 @@
+//! Streams a response from the origin if it cannot be stored: there is no space, or the origin forbids it.
+//!
+//! The request goes through the provider's `serve`, so wrappers, verification and rewriting apply as to a stored copy.
+
+use std::time::Duration;
+
+use http::{Method, Request, Response, request::Parts};
+use tokio::time::timeout;
+
+use crate::{
+    key::Key,
+    provider::{
+        self, Body, CacheOutcome, Lane, PassThrough, ServeError, ServedBy, UpdateError,
+        tier::{LowerTier, OriginCall},
+    },
+    route_error::{FailureKind, RouteError},
+    runtime::Shared,
+    util::body::GuardedBody,
+};
+
+/// Returns whether `request` is for a file, which need not be stored to be served.
+pub(super) fn is_possible(shared: &Shared, key: &Key, request: &Parts) -> bool {
+    let provider = shared.context.provider.as_ref().filter(|_| matches!(request.method, Method::GET | Method::HEAD));
+    provider.is_some_and(|provider| {
+        matches!(provider.lane(key), Lane::Small | Lane::Large) || provider.mount_of(key).is_some()
+    })
+}
+
+/// Passes `request` through if that helps against `error`, and returns `error` otherwise.
+pub(super) async fn after(
+    error: RouteError,
+    shared: &Shared,
+    key: &Key,
+    request: Parts,
+) -> Result<Response<Body>, RouteError> {
+    let outcome = match error.kind() {
+        _ if !is_possible(shared, key, &request) => return Err(error),
+        FailureKind::NoStore => CacheOutcome::Bypass,
+        FailureKind::NoRoom | FailureKind::NodeFull => CacheOutcome::NotStored,
+        _ => return Err(error),
+    };
+    let (node, waited) = (shared.context.name.clone(), shared.context.config.request_patience);
+    let read = timeout(waited, read(shared, key, request))
+        .await
+        .map_err(|_| RouteError::Pending { key: key.clone(), waited })?;
+    let mut response = read.map_err(|failure| failure.at(node.clone(), key.clone()))?.ok_or(error)?;
+    response.extensions_mut().insert(ServedBy { node, outcome });
+    Ok(response)
+}
+
+/// Reads from the origin within its limits. Returns `None` if the provider cannot do that.
+async fn read(shared: &Shared, key: &Key, mut request: Parts) -> Result<Option<Response<Body>>, UpdateError> {
+    let (Some(provider), origins) = (&shared.context.provider, &shared.routing.origins) else { return Ok(None) };
+    let later = |after| UpdateError::Later { reason: "the origin's rate limit is reached".to_owned(), after };
+    origins.rate_limit(key).map_or(Ok(()), |after| Err(later(after)))?;
+    let ticket = origins.limits().ticket(key);
+    let permit = match ticket {
+        Some(ticket) => Some(shared.ports.updater.acquire(ticket).await.map_err(|_| later(Duration::from_secs(1)))?),
+        None => None,
+    };
+    let LowerTier { chain, max_age } = LowerTier::of(&request).cloned().unwrap_or_default();
+    let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).bypassing();
+    request.extensions.insert(PassThrough);
+    match call.run(provider.serve(key, Request::from_parts(request, provider::empty()))).await {
+        (Ok(mut response), upstream) if response.extensions().get::<PassThrough>().is_some() => {
+            origins.record(key, None);
+            upstream.mark(response.headers_mut());
+            Ok(Some(response.map(|body| provider::body(GuardedBody::new(body, permit)))))
+        }
+        (Err(ServeError::Failed(error)), _) => {
+            let Ok(error) = error.downcast::<UpdateError>() else { return Ok(None) };
+            origins.record(key, Some(&error));
+            Err(*error)
+        }
+        _ => Ok(None),
+    }
+}
