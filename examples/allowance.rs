@@ -5,13 +5,10 @@
 //! cargo run --release --example allowance
 //! ```
 
-use std::sync::Arc;
-
 use datad_gossip::{
     Activation, ClusterKey, Credentials, KeyActor, MessageError, Node,
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
-    providers::Memory,
     ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
 };
 
@@ -78,7 +75,7 @@ pub(crate) async fn spend_all(client: &str) -> anyhow::Result<Vec<(NodeName, Opt
         let seeds = nodes.iter().map(|node| node.address().to_string()).collect();
         let listen = "127.0.0.1:0".parse()?;
         let config = NodeConfig { listen, seeds, profile: Profile::local(), ..NodeConfig::default() };
-        let builder = Node::builder(name.clone()).config(config).provider(Arc::new(Memory::default()));
+        let builder = Node::builder(name.clone()).config(config);
         let builder = builder.actor(move || Allowance { node: name.clone() });
         nodes.push(builder.credentials(Credentials::ClusterKey(secret.clone())).start().await?);
     }

@@ -1,9 +1,11 @@
 //! A cluster cache without a coordinator. Each key is fetched from its origin once and replicated to a configured
 //! number of nodes, and every request is routed to a node that holds it.
 //!
-//! # A tour
+//! Start with the [guide]. It covers the typed [`Cache`], [key actors](KeyActor), deployment and tests.
 //!
-//! Embedding a node takes four steps.
+//! # Serving your own data
+//!
+//! This takes four steps.
 //!
 //! **1. Choose a provider.** A [`Provider`](provider::Provider) stores one node's data. It fetches a [`Key`](key::Key)
 //! from its origin or copies it from peers ([`update`](provider::Provider::update)), and serves requests for it
@@ -76,7 +78,7 @@
 //! subscribe to two members instead of gossiping, so a cluster can have thousands. [`Client::members`] does not list
 //! them; [`Status::observers`] counts those of one node. With etcd, observers are members.
 //!
-//! An observer has no provider, so it treats a request's path as the key. Use [`Client::transport_for_key`] if they
+//! An observer has no provider, so it treats a request's path as the key. Use [`Client::with_key_of`] if they
 //! differ, as they do for git.
 //!
 //! # Where else to look
@@ -90,7 +92,7 @@
 //!
 //! # Features
 //!
-//! The node, the client, the provider trait and the in-memory provider need no feature.
+//! The node, the client, caches, actors, the provider trait and the in-memory provider need no feature.
 //!
 //! | feature | default | enables |
 //! | --- | --- | --- |
@@ -114,6 +116,7 @@
 
 mod actors;
 pub mod api;
+mod cache;
 mod client;
 pub mod config;
 mod core;
@@ -122,6 +125,9 @@ mod durable;
 pub mod etcd;
 #[cfg(feature = "gateway")]
 pub mod gateway;
+#[cfg(any(not(doctest), feature = "gateway"))]
+#[doc = include_str!("../docs/embedding.md")]
+pub mod guide {}
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]
 mod hop;
 pub mod key;
@@ -139,6 +145,7 @@ pub mod providers;
 mod request;
 mod route_error;
 mod runtime;
+mod services;
 pub mod syntax;
 pub mod testing;
 mod transport;
@@ -160,13 +167,14 @@ pub use self::core::{
     router::AvoidedPeer,
 };
 pub use crate::core::updater::LaneStatus;
+pub use cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
 pub use client::{
     Client, Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, MessageError, Nodes,
     RemovedMember, Replied, RunningUpdate, Shortage, Status, WatchEvent,
 };
 pub use key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
-pub use node::{Node, NodeBuilder};
+pub use node::{EnvError, LazyClient, Node, NodeBuilder};
 pub use operations::{
     drain::{Drained, Draining},
     events::{EventItem, History},

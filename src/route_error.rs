@@ -153,6 +153,12 @@ pub enum RouteError {
 pub(crate) const ORIGIN_LOOP: &str = "the origins form a loop; check --git, --files and --mirror on each tier";
 
 impl RouteError {
+    /// Reports a request through the client of `node`, which has stopped.
+    pub(crate) fn stopped(key: &Key, node: &NodeName) -> Self {
+        let attempts = vec![Attempt::new(node.clone(), AttemptError::Unreachable("this node has stopped".to_owned()))];
+        Self::Failed { key: key.clone(), retry_after: retry_after(&attempts), attempts }
+    }
+
     /// Reports a request that `node` itself has sent to its origin.
     pub(crate) fn origin_loop(key: Key, node: NodeName) -> Self {
         let error = AttemptError::FetchFailed(ORIGIN_LOOP.to_owned());

@@ -5,6 +5,7 @@
 //! and cancel what they started elsewhere when the future is dropped.
 
 use std::{
+    pin::pin,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -93,15 +94,20 @@ where
                     .parse()
                     .map_err(|error: http::uri::InvalidUri| RouteError::Request(error.to_string()))?;
             }
-            route(&shared, &key, unrouted(request).await).await
+            let request = unrouted(request).await;
+            shared.context.while_running(&key, pin!(route(&shared, &key, request))).await
         })
     }
 }
+
+/// Maps a request path to its key, in place of the provider.
+pub(crate) type KeyOf = Arc<dyn Fn(&str) -> Result<Key, KeyError> + Send + Sync>;
 
 /// Sends each request to the holders of the key that its path names.
 #[derive(Clone)]
 pub struct PathTransport {
     shared: Arc<Shared>,
+    key_of: Option<KeyOf>,
 }
 
 /// Why a [`PathTransport`] has no response.
@@ -128,8 +134,8 @@ impl PathError {
 }
 
 impl PathTransport {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub(crate) fn new(shared: Arc<Shared>, key_of: Option<KeyOf>) -> Self {
+        Self { shared, key_of }
     }
 
     /// Returns this node's id in `CDN-Loop`.
@@ -144,9 +150,10 @@ impl PathTransport {
     /// # Errors
     /// The path names no key.
     pub fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        match &self.shared.context.provider {
-            Some(provider) => provider.key_of(path),
-            None => Key::from_path(path),
+        match (&self.key_of, &self.shared.context.provider) {
+            (Some(key_of), _) => key_of(path),
+            (None, Some(provider)) => provider.key_of(path),
+            (None, None) => Key::from_path(path),
         }
     }
 
@@ -156,8 +163,8 @@ impl PathTransport {
     /// The path names no key.
     pub fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
         match &self.shared.context.provider {
-            Some(provider) => provider.key_of_request(uri),
-            None => Key::from_path(uri.path()),
+            Some(provider) if self.key_of.is_none() => provider.key_of_request(uri),
+            _ => self.key_of(uri.path()),
         }
     }
 
@@ -220,7 +227,8 @@ where
         let this = self.clone();
         Box::pin(async move {
             let key = this.key_of_request(request.uri())?;
-            this.send(&key, unrouted(request.map(provider::body)).await).await.map_err(|error| match error {
+            let sent = pin!(this.send(&key, unrouted(request.map(provider::body)).await));
+            this.shared.context.while_running(&key, sent).await.map_err(|error| match error {
                 MountError::Key(error) => error.into(),
                 MountError::Route(error) => error.into(),
                 MountError::Quota(_) => unreachable!("only the gateway sets quotas"),

@@ -20,6 +20,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Measured {
     pub(crate) status: Status,
+    pub(crate) actor_state_losses: u64,
     pub(crate) members: Vec<Member>,
     /// Under-replicated keys that are pinned and may exist, or that this node can repair.
     pub(crate) awaiting_repair: usize,
@@ -71,6 +72,7 @@ impl Client {
         let counts = &shared.routing.counts;
         let tally = ports.balancer.summarize().await.unwrap_or_default().tally;
         Measured {
+            actor_state_losses: self.actor_state_losses(),
             awaiting_repair: tally
                 .iter()
                 .filter(|(outlook, _)| outlook.awaits_repair())

@@ -5,13 +5,13 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use http::{Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 
 use super::Client;
 use crate::{
     key::{Key, NodeName},
-    provider::{Body, Message, ServedBy, ToHandler, full, path_of, replies},
+    provider::{Body, CLIENT, Message, ServedBy, ToHandler, full, path_of, replies},
     request::{Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
@@ -57,6 +57,9 @@ pub enum MessageError {
         /// What is wrong.
         reason: String,
     },
+    /// The caller is an actor or a loader that the target itself waits for, directly or through others.
+    #[error("deadlock: these calls form a cycle: {0}")]
+    Cycle(String),
 }
 
 /// One node's reply to a message.
@@ -152,11 +155,21 @@ impl Client {
         key: &Key,
         text: Bytes,
     ) -> Result<Replied<M>, Undelivered> {
-        let response = deliver_to(&self.shared, node, key, request::<M>(text)).await?;
-        Ok(match read::<M>(node.clone(), response).await {
-            Ok(replies) => only::<M>(node.clone(), replies).await,
-            Err(error) => Err(error),
-        })
+        Ok(only::<M>(node.clone(), self.stream_at::<M>(node, key, text, None).await?).await)
+    }
+
+    /// Like [`Client::call_at`], for any number of replies. The message counts towards the stream limit of `client`.
+    pub(crate) async fn stream_at<M: Message>(
+        &self,
+        node: &NodeName,
+        key: &Key,
+        text: Bytes,
+        client: Option<HeaderValue>,
+    ) -> Result<BoxStream<'static, Replied<M>>, Undelivered> {
+        let mut request = request::<M>(text);
+        request.headers_mut().extend(client.map(|client| (CLIENT, client)));
+        let response = deliver_to(&self.shared, node, key, request).await?;
+        Ok(read::<M>(node.clone(), response).await.unwrap_or_else(|error| stream::iter([Err(error)]).boxed()))
     }
 
     /// Routes a serialized message, and returns the response with the node that sent it.
@@ -165,7 +178,8 @@ impl Client {
         key: &Key,
         text: Bytes,
     ) -> Result<(NodeName, BoxStream<'static, Replied<M>>), MessageError> {
-        let response = deliver(&self.shared, key, request::<M>(text)).await?;
+        let response =
+            self.shared.context.while_running(key, Box::pin(deliver(&self.shared, key, request::<M>(text)))).await?;
         let answered = response.extensions().get::<ServedBy>();
         let node = answered.map_or_else(|| self.shared.context.name.clone(), |answered| answered.node.clone());
         Ok((node.clone(), read::<M>(node, response).await?))

@@ -56,7 +56,7 @@ use crate::{
     provider::{Admission, AtLeast, UpdateError},
     route_error::RouteError,
     runtime::{Names, Shared, ports::registry::Which},
-    transport::{KeyTransport, PathTransport},
+    transport::{KeyOf, KeyTransport, PathTransport},
 };
 
 /// The concurrency and total time limit of size queries. Each one may run git on a holder.
@@ -72,6 +72,7 @@ pub struct Client {
     shared: Arc<Shared>,
     /// The observer node behind this client, if it joined on its own.
     observer: Option<Arc<Box<dyn Observer>>>,
+    key_of: Option<KeyOf>,
 }
 
 /// The node behind a client that joined on its own.
@@ -83,7 +84,7 @@ pub(crate) trait Observer: Send + Sync {
 
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, observer: None }
+        Self { shared, observer: None, key_of: None }
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -92,7 +93,14 @@ impl Client {
 
     /// Creates a client that owns `observer`.
     pub(crate) fn of_observer(shared: Arc<Shared>, observer: Box<dyn Observer>) -> Self {
-        Self { shared, observer: Some(Arc::new(observer)) }
+        Self { shared, observer: Some(Arc::new(observer)), key_of: None }
+    }
+
+    /// Sets how this client, its transport and a gateway on it map request paths to keys. A node without a provider
+    /// needs this if the members' [`Provider::key_of`](crate::provider::Provider::key_of) is not the default.
+    #[must_use]
+    pub fn with_key_of(self, key_of: impl Fn(&str) -> Result<Key, KeyError> + Send + Sync + 'static) -> Self {
+        Self { key_of: Some(Arc::new(key_of)), ..self }
     }
 
     /// Leaves the cluster, if this client joined on its own and is its last clone.
@@ -199,7 +207,7 @@ impl Client {
     /// # Errors
     /// The key could not be fetched, or the node that fetches it from the origin failed.
     pub async fn update(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
-        let updated = update(&self.shared, key).await;
+        let updated = self.shared.context.while_running(key, Box::pin(update(&self.shared, key))).await;
         // Invalidate cached responses.
         self.shared.lookup.index.count_change(key);
         if let Ok([first, ..]) = updated.as_deref() {
@@ -214,7 +222,8 @@ impl Client {
     /// # Errors
     /// The origin does not have it, or is unavailable.
     pub async fn update_at_least(&self, key: &Key, wanted: &AtLeast) -> Result<Vec<UpdatedReplica>, RouteError> {
-        let updated = update_at_least(&self.shared, key, wanted).await;
+        let updated =
+            self.shared.context.while_running(key, Box::pin(update_at_least(&self.shared, key, wanted))).await;
         self.shared.lookup.index.count_change(key);
         updated
     }
@@ -258,12 +267,13 @@ impl Client {
 
     /// Unpins `key` and its [children](Client::children), and deletes all their copies. A member that is down deletes
     /// its copies when it returns. A later request fetches the key again. Like [`Client::pin`], this returns when the
-    /// change is durable; the copies are deleted shortly after. For patterns, use [`Client::forget_matching`].
+    /// change is durable; the copies are deleted shortly after. A cached "not found" ends too. Here `?` is an ordinary
+    /// character; for patterns and keys with `*`, use [`Client::forget_matching`].
     ///
     /// # Errors
     /// See [`IntentError`].
     pub async fn forget(&self, key: &Key) -> Result<IntentAck, IntentError> {
-        if catalog::is_pattern(key) {
+        if key.as_str().contains('*') {
             return Err(IntentError::Pattern(key.clone()));
         }
         forget::key(&self.shared.as_ref().into(), key).await
@@ -500,7 +510,7 @@ impl Client {
     /// Returns a transport that derives the key from each request's path.
     #[must_use]
     pub fn transport(&self) -> PathTransport {
-        PathTransport::new(self.shared.clone())
+        PathTransport::new(self.shared.clone(), self.key_of.clone())
     }
 }
 

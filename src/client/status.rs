@@ -139,7 +139,7 @@ impl Client {
     fn waiting_for(&self, max_replicas: usize) -> Vec<String> {
         let mut waiting_for = self.shared.lifecycle.lacking(&self.shared.lookup.view.load());
         let keeps = |member: &Member| member.is_eligible();
-        if !self.shared.lookup.view.load().alive().any(keeps) {
+        if waiting_for.is_empty() && !self.shared.lookup.view.load().alive().any(keeps) {
             let what =
                 "a member that stores keys: all live members are observers or have weight 0, so nothing can be fetched";
             waiting_for.push(what.to_owned());

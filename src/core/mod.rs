@@ -14,6 +14,7 @@
 //! | `scrub` | which local data is checked for damage |
 //! | `router` | which node a request goes to |
 //! | `usage` | how the members' traffic of the last hour adds up |
+//! | `services` | where key actors run, and whether a cache has missed an invalidation |
 //! | `health` | what is wrong with the cluster, and what to do about it |
 //!
 //! Each may import those above it.
@@ -28,5 +29,6 @@ pub(crate) mod refresh;
 pub mod registry;
 pub(crate) mod router;
 pub(crate) mod scrub;
+pub(crate) mod services;
 pub(crate) mod updater;
 pub(crate) mod usage;

@@ -1,15 +1,22 @@
 //! Configures and starts a node.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use super::Node;
+use super::{
+    Node,
+    lazy_client::{LazyClient, LazyClients},
+    no_data::NoData,
+};
 use crate::{
+    cache::{Cache, Cacheable},
     client::Client,
-    config::NodeConfig,
+    config::{ConfigError, NodeConfig},
+    core::membership::Services,
     key::NodeName,
-    key_actors::{Host, Hosting, KeyActor},
+    key_actors::{ActorType, KeyActor},
     net::identity::Credentials,
-    provider::{Handlers, Provider},
+    provider::{Handlers, Provider, is_name},
+    services::{Home, Service, deadlock::Waits},
     wiring::{Coordination, Plan, StartError},
     world::{Machine, World},
 };
@@ -22,7 +29,9 @@ pub struct NodeBuilder {
     credentials: Option<Credentials>,
     provider: Option<Arc<dyn Provider>>,
     handlers: Handlers,
-    hosts: Vec<Arc<dyn Hosting>>,
+    services: Vec<Box<dyn Service>>,
+    handoff_timeout: Duration,
+    clients: LazyClients,
     world: Option<Arc<dyn World>>,
     folder: Option<PathBuf>,
     http: Option<String>,
@@ -37,7 +46,9 @@ impl NodeBuilder {
             credentials: None,
             provider: None,
             handlers: Handlers::new(),
-            hosts: Vec::new(),
+            services: Vec::new(),
+            clients: LazyClients::default(),
+            handoff_timeout: Node::HANDOFF_TIMEOUT,
             world: None,
             folder: None,
             http: None,
@@ -48,6 +59,13 @@ impl NodeBuilder {
     #[must_use]
     pub fn config(mut self, config: NodeConfig) -> Self {
         self.config = config;
+        self
+    }
+
+    /// Changes some settings and keeps the others, such as those of [`Node::from_env`].
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        change(&mut self.config);
         self
     }
 
@@ -66,7 +84,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the provider. A node without one is an observer: it routes requests but stores no keys.
+    /// Sets the provider. A node without one routes requests but stores no keys. Unless it has actors or caches, it is
+    /// an observer.
     #[must_use]
     pub fn provider(mut self, provider: Arc<dyn Provider>) -> Self {
         self.provider = Some(provider);
@@ -80,10 +99,32 @@ impl NodeBuilder {
         self
     }
 
-    /// Hosts [key actors](KeyActor) of the type that `make` returns. Requires a provider.
+    /// Returns the future client of this node, for a provider or a handler that calls the cluster.
+    #[must_use]
+    pub fn client(&self) -> LazyClient {
+        self.clients.subscribe()
+    }
+
+    /// Adds a cache. It holds values on this node, unless that [joins](NodeBuilder::join) as an observer.
+    #[must_use]
+    pub fn cache<K: Cacheable, V: Cacheable>(mut self, cache: &Cache<K, V>) -> Self {
+        self.services.push(cache.service());
+        self
+    }
+
+    /// Hosts [key actors](KeyActor) of the type that `make` returns.
     #[must_use]
     pub fn actor<A: KeyActor>(mut self, make: impl Fn() -> A + Send + Sync + 'static) -> Self {
-        self.hosts.push(Arc::new(Host::new(make)));
+        self.services.push(Box::new(ActorType::new(make)));
+        self
+    }
+
+    /// Sets how long a key actor may take to finish its request, hand over its state and run `post_stop`, before it is
+    /// killed. A stopping node allows as long again for the transfer. Default [`Node::HANDOFF_TIMEOUT`]; keep it below
+    /// the request timeout, because callers wait meanwhile.
+    #[must_use]
+    pub fn handoff_timeout(mut self, timeout: Duration) -> Self {
+        self.handoff_timeout = timeout;
         self
     }
 
@@ -126,7 +167,10 @@ impl NodeBuilder {
     /// See [`StartError`].
     pub async fn join(mut self) -> Result<Client, StartError> {
         self.provider = None;
-        Ok(self.start().await?.into_client())
+        self.services()?;
+        let node = self.assemble(Services::default()).await?;
+        node.serving().await?;
+        Ok(node.into_client())
     }
 
     /// Like [`NodeBuilder::start`], but returns while the node may still be joining. Wait for [`Node::serving`] before
@@ -134,15 +178,49 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn launch(self) -> Result<Node, StartError> {
-        let Self { name, config, coordination, credentials, provider, handlers, hosts, world, folder, http } = self;
-        let handlers = hosts.iter().cloned().fold(handlers, |handlers, host| host.register(handlers));
+    pub async fn launch(mut self) -> Result<Node, StartError> {
+        let mut services = self.services()?;
+        if self.provider.is_none() && !self.services.is_empty() {
+            self.provider = Some(Arc::new(NoData));
+            services.has_no_data = true;
+        }
+        self.assemble(services).await
+    }
+
+    /// Checks and collects the names of the actor types and caches.
+    fn services(&self) -> Result<Services, ConfigError> {
+        let mut services = Services::default();
+        for id in self.services.iter().map(|service| service.id()) {
+            let invalid = |range| ConfigError { field: "name", value: id.name.clone(), range };
+            if !id.name.split_once('/').is_some_and(|(_, name)| is_name(name.as_bytes())) {
+                return Err(invalid("letters, digits, `.`, `-` and `_`"));
+            }
+            if !services.ids.insert(id.clone()) {
+                return Err(invalid("registered only once"));
+            }
+        }
+        Ok(services)
+    }
+
+    /// Starts a node that announces `services`.
+    async fn assemble(self, services: Services) -> Result<Node, StartError> {
+        if self.handoff_timeout.is_zero() {
+            return Err(ConfigError { field: "handoff_timeout", value: "0".to_owned(), range: "more than 0" }.into());
+        }
+        let Self { name, config, coordination, credentials, provider, handlers, world, folder, http, .. } = self;
+        let waits = Arc::<Waits>::default();
+        let handlers = self.services.iter().fold(waits.register(handlers), |all, service| service.register(all));
         let world = world.unwrap_or_else(|| match folder {
             Some(folder) => Arc::new(Machine::with_folder(folder)),
             None => Arc::new(Machine::default()),
         });
-        let plan = Plan { name, config, coordination, credentials, provider, handlers, world, http };
-        Ok(Node::new(plan.launch().await?, hosts))
+        let plan = Plan { name, config, coordination, credentials, provider, handlers, services, world, http };
+        let node = Node::new(plan.launch().await?);
+        let (shared, supervisor) = (node.running.shared.clone(), node.running.supervisor.get_cell());
+        let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };
+        self.services.into_iter().for_each(|service| service.start(home.clone()));
+        self.clients.resolve(&home.shared);
+        Ok(node)
     }
 }
 

@@ -5,21 +5,23 @@
 //! survives in either case.
 
 mod builder;
+mod env;
+mod lazy_client;
 mod mounts;
+mod no_data;
 mod waiting;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use async_trait::async_trait;
 use futures::stream::{self, StreamExt};
 use tracing::debug;
 
-pub use self::builder::NodeBuilder;
+pub use self::{builder::NodeBuilder, env::EnvError, lazy_client::LazyClient};
 use crate::{
     client::{Client, Observer},
     core::events::What,
     key::NodeName,
-    key_actors::{Home, Hosting},
     operations::{drain, recency, storage_upgrade::upgrade_storage, usage},
     runtime::lifecycle::ActorKind,
     wiring::{Running, StopReason},
@@ -32,22 +34,18 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A running member of the cluster.
 pub struct Node {
     running: Running,
-    /// One host for each type of key actor.
-    hosts: Vec<Arc<dyn Hosting>>,
 }
 
 impl Node {
     /// How long [`Node::shutdown`] waits for running requests.
     pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-    fn new(running: Running, hosts: Vec<Arc<dyn Hosting>>) -> Self {
-        for host in &hosts {
-            let shared = Arc::downgrade(&running.shared);
-            host.attach(Home { shared, supervisor: running.supervisor.get_cell() });
-            running.shared.context.spawn(host.clone().sweep());
-        }
+    /// The default of [`NodeBuilder::handoff_timeout`].
+    pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(30);
+
+    fn new(running: Running) -> Self {
         mounts::attach(&running.shared);
-        let node = Self { running, hosts };
+        let node = Self { running };
         if let Some(provider) = &node.running.shared.context.provider {
             let client = node.client();
             provider.follow_ownership(&|prefix| client.ownership(prefix).unwrap_or_else(|| stream::empty().boxed()));
@@ -80,7 +78,7 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(crate) fn shared(&self) -> &Arc<crate::runtime::Shared> {
+    pub(crate) fn shared(&self) -> &std::sync::Arc<crate::runtime::Shared> {
         &self.running.shared
     }
 
@@ -104,7 +102,8 @@ impl Node {
     }
 
     /// Announces the departure, waits up to [`Node::SHUTDOWN_TIMEOUT`] for running requests, and stops. The departure
-    /// is temporary unless the node was drained. Local data is kept.
+    /// is temporary unless the node was drained. Local data is kept. Key actors move to other nodes first; see
+    /// [`NodeBuilder::handoff_timeout`].
     pub async fn shutdown(self) {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await;
     }
@@ -112,15 +111,15 @@ impl Node {
     /// Like [`Node::shutdown`], but waits up to `timeout` for running requests.
     pub async fn shutdown_within(mut self, timeout: Duration) {
         self.running.shared.events.note(&What::Stopping);
-        if !self.hosts.is_empty() {
-            // Hand off actors first: peers do not ask a departed node for their state.
+        if !self.running.shared.context.services.announced.ids.is_empty() {
+            // Other nodes take over the actors once they see this one leaving.
             drain::retire(&self.running.shared, Duration::ZERO).await;
-            futures::future::join_all(self.hosts.iter().map(|host| host.leave())).await;
         }
+        self.running.shared.context.services.hand_off().await;
         drain::say_goodbye(&self.running.shared).await;
         self.finish_requests(timeout).await;
         let _ = tokio::time::timeout(timeout, recency::save(&self.running.shared)).await;
-        self.running.shared.context.stop.cancel();
+        self.running.shared.context.end();
         self.running.supervisor.stop(None);
         if let Some(supervising) = self.running.supervising.take() {
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, supervising).await;
@@ -172,7 +171,7 @@ impl Observer for Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.running.supervisor.kill();
-        self.running.shared.context.stop.cancel();
+        self.running.shared.context.end();
         self.running.shared.peers.net.abort();
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn path_of<M: Message>() -> String {
     format!("/{}/{}", M::NAME, M::VERSION)
 }
 
-const fn is_name(name: &[u8]) -> bool {
+pub(crate) const fn is_name(name: &[u8]) -> bool {
     let mut place = 0;
     while place < name.len() {
         if !matches!(name[place], b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'.' | b'-' | b'_') {
@@ -151,13 +151,28 @@ impl Handlers {
         self
     }
 
-    /// As [`Handlers::on`], also at nodes without data of the key.
-    pub(crate) fn on_any_key<M, A>(self, handle: impl Fn(Key, M) -> A + Send + Sync + 'static) -> Self
+    /// Registers a handler for an internal call with its own encoding. It needs no data of the key.
+    pub(crate) fn on_bytes<A>(mut self, path: String, handle: impl Fn(Key, &[u8]) -> A + Send + Sync + 'static) -> Self
+    where
+        A: Future<Output = Bytes> + Send + 'static,
+    {
+        let answer = move |key, bytes: &[u8]| Ok(stream::once(handle(key, bytes)).boxed());
+        self.0.insert(path, Handler { answer: Arc::new(answer), needs_data: false });
+        self
+    }
+
+    /// Returns whether this path leads to an actor or a cache.
+    pub(crate) fn is_service(&self, path: &str) -> bool {
+        self.0.get(path).is_some_and(|handler| !handler.needs_data)
+    }
+
+    /// As [`Handlers::on_stream`], also at nodes without data of the key.
+    pub(crate) fn on_any_key<M, S>(self, handle: impl Fn(Key, M) -> S + Send + Sync + 'static) -> Self
     where
         M: Message,
-        A: Future<Output = Result<M::Reply, BoxError>> + Send + 'static,
+        S: Stream<Item = Result<M::Reply, BoxError>> + Send + 'static,
     {
-        let mut handlers = self.on(handle);
+        let mut handlers = self.on_stream(handle);
         handlers.0.entry(path_of::<M>()).and_modify(|handler| handler.needs_data = false);
         handlers
     }
@@ -170,7 +185,7 @@ impl Handlers {
     /// Runs the handler. The response starts with the first reply, so a crash before that is a failed attempt.
     pub(crate) async fn answer(&self, key: &Key, request: Request<Bytes>) -> Response<Body> {
         let Some(handler) = self.0.get(request.uri().path()) else {
-            let known: Vec<&str> = self.0.keys().map(String::as_str).collect();
+            let known: Vec<&str> = self.0.keys().map(String::as_str).filter(|path| !path.starts_with("/-/")).collect();
             let mut response = refusal(StatusCode::NOT_IMPLEMENTED, format!("[{}]", known.join(" ")));
             // Another node may run another version of the program.
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));

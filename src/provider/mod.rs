@@ -68,7 +68,7 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::FRESH,
     header_names::BLOCK_MAP,
-    messages::{ToHandler, path_of, refusal, replies},
+    messages::{ToHandler, is_name, path_of, refusal, replies},
     mount::{Cluster, FetchQuota, MountError},
     outcome::{CacheOutcome, PassThrough, ServedBy},
     update::Progress,

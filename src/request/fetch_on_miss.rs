@@ -201,8 +201,11 @@ fn elsewhere(shared: &Shared) -> Rejection {
 
 /// Returns the failure to report if no live member accepts keys.
 fn no_taker(shared: &Shared) -> Option<Ensured> {
+    let not_joined = shared.lifecycle.why_not_joined(&shared.lookup.view.load());
     let why = if no_node_keeps_keys(shared) {
-        "no live member stores keys: each is an observer or has weight 0"
+        not_joined
+            .as_deref()
+            .unwrap_or("no live member stores keys: each is an observer or has weight 0 or no provider")
     } else if all_are_full(shared) {
         if shared.lookup.view.load().alive().any(|member| member.degraded.is_some()) {
             "all nodes are full or cannot write to their disks: none takes new keys"
@@ -224,7 +227,7 @@ fn all_are_full(shared: &Shared) -> bool {
 
 /// Returns whether all live members are observers or have weight 0.
 fn no_node_keeps_keys(shared: &Shared) -> bool {
-    shared.lookup.view.load().alive().all(|member| !member.is_eligible())
+    shared.lookup.view.load().alive().all(|member| !member.is_eligible() || member.has_no_data())
 }
 
 /// Returns the node that is fetching the key already, else the leader.

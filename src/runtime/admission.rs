@@ -9,6 +9,8 @@ const PEER_REQUESTS_MAX: usize = 1024;
 const PEER_EXPORTS_MAX: usize = 256;
 /// Concurrent requests that are served from a running fetch. Each lasts as long as the origin takes.
 const PEER_PARTS_MAX: usize = 256;
+/// Concurrent calls to actors and caches. They may wait for each other, so this is far above one peer's streams.
+const PEER_SERVICE_CALLS_MAX: usize = 1 << 16;
 /// Intents of peers that wait for the disk; further ones are refused, and pulled later.
 const PEER_INTENTS_MAX: usize = 256;
 /// Concurrent calls of `Provider::describe`, each of which may run a program.
@@ -22,6 +24,8 @@ pub(crate) struct Admission {
     pub(crate) exports: FairSemaphore<NodeName>,
     /// For requests that are served from a running fetch.
     pub(crate) parts: FairSemaphore<NodeName>,
+    /// For calls to actors and caches.
+    pub(crate) services: FairSemaphore<NodeName>,
     pub(crate) describing: Semaphore,
     /// For writes of intents.
     pub(crate) intents: Semaphore,
@@ -33,6 +37,7 @@ impl Default for Admission {
             requests: FairSemaphore::new(PEER_REQUESTS_MAX),
             exports: FairSemaphore::new(PEER_EXPORTS_MAX),
             parts: FairSemaphore::new(PEER_PARTS_MAX),
+            services: FairSemaphore::new(PEER_SERVICE_CALLS_MAX),
             describing: Semaphore::new(DESCRIBING_MAX),
             intents: Semaphore::new(PEER_INTENTS_MAX),
         }
@@ -42,6 +47,6 @@ impl Default for Admission {
 impl Admission {
     /// Returns the number of peers' requests in progress.
     pub(crate) fn taken(&self) -> usize {
-        [&self.requests, &self.exports, &self.parts].iter().map(|places| places.taken()).sum()
+        [&self.requests, &self.exports, &self.parts, &self.services].iter().map(|places| places.taken()).sum()
     }
 }

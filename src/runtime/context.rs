@@ -1,16 +1,26 @@
 //! The constant parts of one node, and its tasks.
 
-use std::{sync::Arc, time::Duration};
+mod services;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::services::ServiceState;
 use crate::{
     config::{Changeable, NodeConfig},
     core::membership::SharedSettings,
-    key::NodeName,
+    key::{Key, NodeName},
     limits::Limits,
     provider::{Handlers, Provider},
+    route_error::RouteError,
     world::{World, rng},
 };
 
@@ -27,10 +37,13 @@ pub(crate) struct Context {
     pub(crate) provider: Option<Arc<dyn Provider>>,
     /// The application's message handlers.
     pub(crate) handlers: Handlers,
+    pub(crate) services: ServiceState,
     /// Cancelled when the node ends.
     pub(crate) stop: CancellationToken,
     /// The tasks that end with the node.
     pub(crate) tasks: TaskTracker,
+    /// Mirrors `stop` for hot paths, because reading the token takes a lock.
+    has_ended: AtomicBool,
     began: Instant,
 }
 
@@ -44,7 +57,21 @@ impl Context {
     ) -> Self {
         let (stop, tasks, limits) = (CancellationToken::new(), TaskTracker::new(), world.limits());
         let present = watch::Sender::new(Changeable::of(&config));
-        Self { name, config, present, limits, world, provider, handlers, stop, tasks, began: Instant::now() }
+        let (services, has_ended) = Default::default();
+        Self {
+            name,
+            config,
+            present,
+            limits,
+            world,
+            provider,
+            handlers,
+            services,
+            stop,
+            tasks,
+            has_ended,
+            began: Instant::now(),
+        }
     }
 
     /// When the node was created.
@@ -60,7 +87,8 @@ impl Context {
     /// The settings that this node has to share with the others; none for an observer.
     pub(crate) fn shared_settings(&self) -> SharedSettings {
         match self.provider {
-            Some(_) => SharedSettings::of(&self.config, &self.present.borrow().refresh),
+            Some(_) => SharedSettings::of(&self.config, &self.present.borrow().refresh)
+                .with_capabilities(self.services.announced.capabilities()),
             None => SharedSettings::default(),
         }
     }
@@ -68,6 +96,31 @@ impl Context {
     /// A generator whose numbers follow from the seed of the node's world.
     pub(crate) fn rng(&self) -> rand::rngs::StdRng {
         rng(&*self.world)
+    }
+
+    /// Ends the node's tasks, and the requests of its clients.
+    pub(crate) fn end(&self) {
+        self.has_ended.store(true, Ordering::Release);
+        self.stop.cancel();
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        !self.has_ended.load(Ordering::Acquire)
+    }
+
+    /// Runs a client's request for `key`, and fails it as soon as the node has ended.
+    pub(crate) async fn while_running<T, E: From<RouteError>>(
+        &self,
+        key: &Key,
+        request: impl Future<Output = Result<T, E>> + Unpin,
+    ) -> Result<T, E> {
+        let result = tokio::select! {
+            biased;
+            result = request, if self.is_running() => Some(result),
+            () = self.stop.cancelled() => None,
+        };
+        let result = result.filter(|result| result.is_ok() || self.is_running());
+        result.unwrap_or_else(|| Err(RouteError::stopped(key, &self.name).into()))
     }
 
     /// Spawns a task that ends when the node does.

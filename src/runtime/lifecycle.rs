@@ -131,6 +131,20 @@ impl Lifecycle {
         Joining { seeds, alive, expected, rejection }.lacking()
     }
 
+    /// Returns whether a seed has answered, but no member is known yet. This node only seems to be alone then.
+    pub(crate) fn awaits_gossip(&self, view: &View) -> bool {
+        !*self.joined.borrow() && view.alive().count() <= 1 && self.seeds.load().iter().any(|seed| seed.answers)
+    }
+
+    /// Returns the error for requests at a node that has reached none of its seeds.
+    pub(crate) fn why_not_joined(&self, view: &View) -> Option<String> {
+        let seeds = self.seeds.load();
+        (!seeds.is_empty() && view.alive().count() <= 1 && seeds.iter().all(|seed| !seed.answers)).then(|| {
+            let lacking = self.lacking(view).join(" and ");
+            format!("this node has not reached its cluster; check the seeds and the cluster key. It needs {lacking}")
+        })
+    }
+
     /// Fails if others know a later start of this node: its disk was lost and its clock set back.
     /// It then has to start again with a later incarnation, or the others ignore it.
     pub(crate) fn check_incarnation(&self, own: u64) -> Result<(), String> {

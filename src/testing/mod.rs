@@ -1,4 +1,4 @@
-//! A conformance test suite for your own [`Provider`].
+//! Support for tests: a [`Cluster`] in one process, and a conformance suite for your own [`Provider`].
 //!
 //! ```
 //! use datad_gossip::{key::Key, providers::Memory, testing::provider_suite};
@@ -22,6 +22,7 @@
 //! in the `datad-sim` crate.
 
 mod checks;
+mod cluster;
 mod crash;
 mod opened;
 pub(crate) mod peers;
@@ -35,6 +36,7 @@ use futures::{FutureExt, future::BoxFuture};
 use http::Request;
 
 pub use self::{
+    cluster::Cluster,
     rules::{BrokenRule, Rule},
     suite::ProviderSuite,
 };

@@ -8,17 +8,20 @@
 //! | `codec` | message framing and bincode |
 //! | `expiry_map` | a deadline for each key, in order of time |
 //! | `fair_semaphore` | a concurrency limit that no single caller can exhaust |
+//! | `keyed_window` | a concurrency limit under which a slow key delays only its own callers |
 //! | `plural` | counts in messages |
 //! | `published` | a snapshot that one task replaces and others read without locks |
 //! | `rate_limiter` | GCRA, alone or by key |
 //! | `single_flight` | concurrent callers share one run of an operation |
 //! | `trace` | trace context across nodes |
 //! | `ttl_map` | a bounded cache whose entries expire |
+//! | `value` | a self-describing encoding of an application's values |
 
 pub(crate) mod body;
 pub(crate) mod codec;
 pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
+pub(crate) mod keyed_window;
 pub(crate) mod plural;
 pub(crate) mod published;
 pub(crate) mod rate_limiter;
@@ -26,3 +29,4 @@ pub(crate) mod sharded;
 pub(crate) mod single_flight;
 pub(crate) mod trace;
 pub(crate) mod ttl_map;
+pub(crate) mod value;

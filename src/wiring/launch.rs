@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     config::NodeConfig,
+    core::membership::Services,
     key::NodeName,
     net::{
         Net, PeerService,
@@ -36,6 +37,7 @@ pub(crate) struct Plan {
     /// Absent on an observer.
     pub(crate) provider: Option<Arc<dyn Provider>>,
     pub(crate) handlers: Handlers,
+    pub(crate) services: Services,
     pub(crate) world: Arc<dyn World>,
     /// URL of its HTTP gateway, for people.
     pub(crate) http: Option<String>,
@@ -73,7 +75,8 @@ impl Plan {
         info!(node = %self.name, address = %net.advertise(), incarnation, "starting");
 
         let seeds = self.coordination.seeds(&self.config);
-        let context = Context::new(self.name, self.config, world, self.provider, self.handlers);
+        let mut context = Context::new(self.name, self.config, world, self.provider, self.handlers);
+        context.services.announced = self.services;
         let (shared, coordination) = (Shared::new(context, net, seeds), self.coordination);
         shared.disk.integrity.recall(&shared.context).await;
         shared.events.recall().await;

@@ -161,6 +161,7 @@ impl PeerService for PeerServer {
         request: Request<Body>,
     ) -> Result<Response<Body>, Rejection> {
         let room = match head.purpose {
+            Purpose::Message { .. } if self.0.context.handlers.is_service(&head.target) => &self.0.admission.services,
             Purpose::Serve | Purpose::Relay { .. } | Purpose::Message { .. } => &self.0.admission.requests,
             Purpose::Part => &self.0.admission.parts,
             Purpose::Export | Purpose::RelayExport { .. } => &self.0.admission.exports,

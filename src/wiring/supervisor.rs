@@ -150,7 +150,7 @@ impl State {
         if let Err(reason) = outcome {
             error!(%reason, "the node gives up");
             self.ended.send_replace(Some(StopReason::GaveUp(reason)));
-            self.shared.context.stop.cancel();
+            self.shared.context.end();
             self.shared.peers.net.abort();
             myself.stop(None);
         }

@@ -190,7 +190,7 @@ async fn an_actor_that_fails_says_so_once_and_is_there_again() {
     let actor = cluster.client("n2").actor::<Counter>(&key("one"));
     assert_eq!(actor.ask(Wish::Count).await.unwrap().0, 1);
     let failed = actor.ask(Wish::Fail).await.unwrap_err();
-    assert!(matches!(&failed, MessageError::Handler { reason, .. } if reason.contains("ended")), "{failed}");
+    assert!(matches!(&failed, MessageError::Handler { reason, .. } if reason.contains("as it was told")), "{failed}");
     assert_eq!(actor.ask(Wish::Count).await.unwrap().0, 1);
 }
 

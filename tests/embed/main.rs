@@ -8,8 +8,14 @@ mod allowance;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/build_cache.rs"]
 mod build_cache_example;
+#[allow(dead_code, reason = "its own main is not called")]
+#[path = "../../examples/cache.rs"]
+mod cache_example;
 #[path = "../common/mod.rs"]
 mod common;
+#[allow(dead_code, reason = "its own main is not called")]
+#[path = "../../examples/durable_actor.rs"]
+mod durable_actor;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/grep.rs"]
 mod grep;
@@ -24,10 +30,15 @@ mod service_example;
 mod sqlite_example;
 
 mod build_cache;
+mod cache;
+mod client;
+mod counter;
+mod handoff;
 mod kept;
 mod key_actors;
 mod loaders;
 mod messages;
+mod processes;
 mod provider_suite;
 mod service;
 mod sqlite;

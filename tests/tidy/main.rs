@@ -17,7 +17,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 28] = [
+const LIBRARY: [&str; 30] = [
     "syntax",
     "key",
     "limits",
@@ -26,7 +26,6 @@ const LIBRARY: [&str; 28] = [
     "world",
     "route_error",
     "provider",
-    "testing",
     "config",
     "util",
     "providers",
@@ -37,11 +36,14 @@ const LIBRARY: [&str; 28] = [
     "operations",
     "transport",
     "client",
+    "services",
     "key_actors",
+    "cache",
     "actors",
     "etcd",
     "wiring",
     "node",
+    "testing",
     "api",
     "gateway",
     "malformed",

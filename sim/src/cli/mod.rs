@@ -171,6 +171,9 @@ struct What {
     /// Puts the machines of generated scripts in two to four zones, and makes some scripts lose a zone.
     #[arg(long, conflicts_with = "scenario")]
     zones: bool,
+    /// Generates scripts in which busy key actors move: a mass join of mixed versions, and a rolling restart.
+    #[arg(long, conflicts_with_all = ["scenario", "dense", "git"])]
+    actors: bool,
     /// Runs QUIC without TLS, to save time and memory.
     #[arg(long)]
     plaintext: bool,
@@ -191,6 +194,7 @@ impl What {
                 script.cluster.nodes = nodes.unwrap_or(script.cluster.nodes);
                 script
             }
+            (None, None) if self.actors => draw::draw_actors(seed),
             (None, None) => {
                 let shape = self.shape();
                 let is_usual = shape == draw::Shape::default() && self.minutes.is_none() && self.replicas.is_none();
@@ -275,6 +279,9 @@ impl What {
         }
         if self.zones {
             command += " --zones";
+        }
+        if self.actors {
+            command += " --actors";
         }
         if self.plaintext {
             command += " --plaintext";

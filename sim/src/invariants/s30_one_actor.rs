@@ -1,7 +1,9 @@
 //! 30: an actor of a key has a number of its own, above that of the one before. While nodes only come and go as they should,
 //! it is alone, and knows what that one handed over.
 
-use datad_gossip::key::Key;
+use std::time::Duration;
+
+use datad_gossip::{MessageError, key::Key};
 
 use crate::model::Violation;
 
@@ -38,6 +40,21 @@ pub fn check_memory(key: &Key, before: u64, count: u64) -> Result<(), Violation>
 /// There are several.
 pub fn check_alone(key: &Key, machines: &[usize]) -> Result<(), Violation> {
     if machines.len() <= 1 { Ok(()) } else { violated(format!("{key} has actors on the machines {machines:?}")) }
+}
+
+/// Checks a call that failed after it had `waited`. Calls wait for a move, which may outlast only a short `timeout`.
+pub(crate) fn check_failure(
+    key: &Key,
+    error: &MessageError,
+    waited: Duration,
+    timeout: Duration,
+) -> Result<(), Violation> {
+    const MOVE_MAX: Duration = Duration::from_secs(30);
+    if (timeout..MOVE_MAX).contains(&waited) {
+        Ok(())
+    } else {
+        violated(format!("a call to {key} failed after {waited:?}: {error}"))
+    }
 }
 
 fn violated(detail: String) -> Result<(), Violation> {

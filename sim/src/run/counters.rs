@@ -3,21 +3,27 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use datad_gossip::{
-    Activation, Client, KeyActor, MessageError,
+    Activation, Client, KeyActor, MemberState, MessageError,
     key::Key,
     provider::{BoxError, Handlers, Message},
     ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
 };
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::Program,
     invariants::{s27_once, s30_one_actor},
     model::{Answer, RequestKind, Violation},
+    script::Script,
 };
+
+/// The longest handler and `post_stop`, as a share of the request timeout: 3 s by default.
+const PAUSE_SHARE: u32 = 20;
 
 /// What the programs of all nodes have done, which none of them could know alone.
 #[derive(Clone, Default)]
@@ -29,6 +35,8 @@ struct Seen {
     handled: BTreeMap<u64, usize>,
     /// The machines on which actors of a key run.
     running: BTreeMap<Key, Vec<usize>>,
+    /// The machines that have started before.
+    started: BTreeSet<usize>,
     replies: BTreeSet<(Key, Count)>,
     /// Whether nodes agree on each other, and only come and go as they should: no actor may forget anything.
     is_orderly: bool,
@@ -36,6 +44,7 @@ struct Seen {
     counted: BTreeMap<Key, u64>,
     /// How many actors have begun with what another one handed over.
     moved: u64,
+    request_timeout: Duration,
     violation: Option<Violation>,
 }
 
@@ -46,16 +55,29 @@ impl Seen {
 }
 
 impl Counters {
-    /// What nodes need to take part.
-    pub(super) fn program(&self) -> Program {
-        let counters = self.clone();
+    /// What nodes need to take part. In an orderly mass join, some newcomers have a later version of the actor or none,
+    /// until a restart rolls them back.
+    pub(super) fn program(&self, script: &Script, seed: u64) -> Program {
+        let (counters, pause_max) =
+            (self.clone(), script.node.request_patience.min(Duration::from_secs(60)) / PAUSE_SHARE);
+        self.seen().request_timeout = script.node.request_patience;
+        let first_nodes = script.cluster.nodes - script.cluster.later;
+        let is_mixed = script.is_orderly() && script.cluster.later > first_nodes;
         let equip = move |machine: usize, builder: datad_gossip::NodeBuilder| {
             let (handling, counting) = (counters.clone(), counters.clone());
             let handlers = Handlers::new().on(move |key, order| {
                 handling.handle(&key, &order);
                 async move { Ok::<u64, BoxError>(order.0) }
             });
-            builder.handlers(handlers).actor(move || Counter { machine, counters: counting.clone() })
+            let (builder, is_first_start) = (builder.handlers(handlers), counters.seen().started.insert(machine));
+            let may_differ = is_mixed && is_first_start && machine >= first_nodes;
+            match StdRng::seed_from_u64(seed.rotate_left(8) ^ machine as u64).random_range(0..4) {
+                0 if may_differ => builder,
+                1 if may_differ => {
+                    builder.actor(move || Counter::<2> { machine, counters: counting.clone(), pause_max })
+                }
+                _ => builder.actor(move || Counter::<1> { machine, counters: counting.clone(), pause_max }),
+            }
         };
         Program { equip: Some(Arc::new(equip)), workload: None }
     }
@@ -69,13 +91,21 @@ impl Counters {
                 Err(error) => failed(error),
             };
         }
+        let began = tokio::time::Instant::now();
         let before = self.seen().counted.get(key).copied().unwrap_or(0);
-        match client.actor::<Counter>(key).ask(()).await {
+        match client.actor::<Counter<1>>(key).ask(()).await {
             Ok(reply) => {
                 self.counted(key, before, reply);
                 Answer::Replied
             }
-            Err(error) => failed(error),
+            Err(error) => {
+                let (view, mut seen) = (client.view(), self.seen());
+                if seen.is_orderly && view.member(view.me()).is_some_and(|me| me.state == MemberState::Serving) {
+                    let timeout = seen.request_timeout;
+                    seen.blame(s30_one_actor::check_failure(key, &error, began.elapsed(), timeout));
+                }
+                failed(error)
+            }
         }
     }
 
@@ -98,9 +128,9 @@ impl Counters {
         std::mem::take(&mut self.seen().moved)
     }
 
-    /// How many actors run on this machine.
-    pub(super) fn actors_at(&self, machine: usize) -> usize {
-        self.seen().running.values().flatten().filter(|place| **place == machine).count()
+    /// How many tasks the actors on this machine have: each has its own, and one that would move it.
+    pub(super) fn tasks_at(&self, machine: usize) -> usize {
+        self.seen().running.values().flatten().filter(|place| **place == machine).count() * 2
     }
 
     fn handle(&self, key: &Key, order: &Order) {
@@ -144,7 +174,8 @@ impl Message for Order {
 }
 
 /// The actor of a key.
-struct Counter {
+struct Counter<const VERSION: u16> {
+    pause_max: Duration,
     machine: usize,
     counters: Counters,
 }
@@ -164,10 +195,19 @@ enum ToCounter {
 impl ractor::Message for ToCounter {}
 
 struct State {
+    rng: StdRng,
     key: Key,
     now: Count,
     machine: usize,
     counters: Counters,
+}
+
+impl State {
+    /// Takes up to `longest` with this probability, and otherwise a hundredth of that.
+    async fn work(&mut self, longest: Duration, probability: f64) {
+        let longest = if self.rng.random_bool(probability) { longest } else { longest / 100 };
+        tokio::time::sleep(longest.mul_f64(self.rng.random())).await;
+    }
 }
 
 impl Drop for State {
@@ -180,7 +220,7 @@ impl Drop for State {
     }
 }
 
-impl Actor for Counter {
+impl<const VERSION: u16> Actor for Counter<VERSION> {
     type Msg = ToCounter;
     type State = State;
     type Arguments = Activation<Count>;
@@ -190,10 +230,20 @@ impl Actor for Counter {
         let mut seen = self.counters.seen();
         seen.blame(s30_one_actor::check_begin(&key, fence, memory.map(|memory| memory.fence)));
         seen.running.entry(key.clone()).or_default().push(self.machine);
+        if seen.is_orderly {
+            let judged = s30_one_actor::check_alone(&key, &seen.running[&key]);
+            seen.blame(judged);
+        }
         seen.moved += u64::from(memory.is_some());
         drop(seen);
         let now = Count { fence, count: memory.map_or(0, |memory| memory.count) };
-        Ok(State { key, now, machine: self.machine, counters: self.counters.clone() })
+        Ok(State {
+            rng: StdRng::seed_from_u64(fence),
+            key,
+            now,
+            machine: self.machine,
+            counters: self.counters.clone(),
+        })
     }
 
     async fn handle(
@@ -202,6 +252,7 @@ impl Actor for Counter {
         order: ToCounter,
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
+        state.work(self.pause_max, 0.1).await;
         let reply = match order {
             ToCounter::Count(reply) => {
                 state.now.count += 1;
@@ -212,13 +263,19 @@ impl Actor for Counter {
         let _ = reply.send(state.now);
         Ok(())
     }
+
+    async fn post_stop(&self, _: ActorRef<ToCounter>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        state.work(self.pause_max, 0.5).await;
+        Ok(())
+    }
 }
 
-impl KeyActor for Counter {
+impl<const VERSION: u16> KeyActor for Counter<VERSION> {
     type Request = ();
     type Reply = Count;
     type Memory = Count;
     const NAME: &'static str = "counter";
+    const VERSION: u16 = VERSION;
 
     fn message((): (), reply: RpcReplyPort<Count>) -> ToCounter {
         ToCounter::Count(reply)

@@ -111,7 +111,7 @@ impl Run {
         // Actors of keys live on without work.
         let tasks = |number: &usize| {
             let machine = &cluster.machines[*number];
-            (machine.name.clone(), machine.tasks().saturating_sub(self.requests.counters.actors_at(*number)))
+            (machine.name.clone(), machine.tasks().saturating_sub(self.requests.counters.tasks_at(*number)))
         };
         CoreSeen {
             names: machines().map(|machine| machine.name.clone()).collect(),

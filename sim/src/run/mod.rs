@@ -269,7 +269,8 @@ impl Run {
         requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
-        let program = if has_program { requests.counters.program() } else { options.own.program.clone() };
+        let program =
+            if has_program { requests.counters.program(&script, options.seed) } else { options.own.program.clone() };
         options.anew.iter().for_each(|anew| script.plan_until(anew.at, anew.heals));
         let keys = data.keys();
         // The address after the machines' is a stranger's.

@@ -5,6 +5,7 @@
 //! time: one that is over before any node notices tests nothing. And now and then there is no fault
 //! for a while, because some properties can only be demanded of a calm cluster.
 
+mod actors;
 mod episodes;
 mod etcd;
 mod faults;
@@ -27,6 +28,7 @@ use datad_gossip::config::LastCopies;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 pub use self::{
+    actors::draw_actors,
     parts::{Shape, expand, value, value_of},
     zones::add_zones,
 };

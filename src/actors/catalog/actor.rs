@@ -288,7 +288,8 @@ impl State {
         self.tell(news);
         for Record { key, stamp, intent } in news {
             debug!(%key, ?intent, by = %stamp.node, "intent");
-            if matches!(intent, Intent::Pin { .. }) {
+            // Both end a cached "not found" and any other backoff.
+            if matches!(intent, Intent::Pin { .. } | Intent::Forget) {
                 self.parts.updater.pinned(key.clone());
             }
             if is_pattern(key) {

@@ -10,11 +10,15 @@ impl Capability<'static> {
     /// Reads small keys that are stored as one file each.
     pub(crate) const RECORDS: Self = Self("records");
     pub(crate) const LOOP_CHECKS: Self = Self("loop-checks");
+    /// Announces its actor types and caches as further capabilities, such as `cache/users/1`.
+    pub(crate) const SERVICES: Self = Self("services");
+    /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
+    pub(crate) const NO_DATA: Self = Self("no-data");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
+    pub(super) const OWN: &[Self] = &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.

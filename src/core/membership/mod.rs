@@ -22,6 +22,7 @@ mod removals;
 mod roster;
 mod seeds;
 mod serves;
+mod services;
 mod settings;
 mod view;
 
@@ -36,6 +37,7 @@ pub(crate) use self::{
     roster::{GONE_GRACE, Roster},
     seeds::{Joining, Unanswered},
     serves::Serves,
+    services::{ServiceId, Services},
     settings::SharedSettings,
 };
 pub use self::{

@@ -96,16 +96,16 @@ impl NodeInfo {
             ("ledger", format!("{}:{:016x}", self.ledger.version, self.ledger.digest)),
         ];
         let hot: Vec<String> = self.hot.iter().map(|(key, extra)| format!("{extra} {key}")).collect();
-        // The zone goes before the required pairs, so that a truncated delta never shows the member without it.
+        // The zone and settings precede the required pairs, so that a truncated delta never shows the member without them.
         let zone = self.zone.as_ref().map(|zone| ("zone", zone.to_string()));
         zone.into_iter()
+            .chain([("settings", self.settings.to_text())])
             .chain(pairs)
             .chain(catalog)
             .chain(gone)
             .chain(clock)
             .chain(load)
             .chain(serves)
-            .chain([("settings", self.settings.to_text())])
             .chain(self.version.clone().map(|version| ("version", version)))
             .chain([("origins", OriginProblem::encode(&self.origin_problems))])
             .chain([("hot", hot.join("\n"))])

@@ -62,6 +62,12 @@ impl SharedSettings {
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
+    /// Adds capabilities that depend on the node.
+    pub(crate) fn with_capabilities(mut self, more: impl Iterator<Item = String>) -> Self {
+        self.0.entry(CAPABILITIES.to_owned()).or_default().extend(more.map(|name| format!(",{name}")));
+        self
+    }
+
     pub(crate) fn capabilities(&self) -> Capabilities {
         let announced = self.0.get(CAPABILITIES).cloned().map(Capabilities);
         announced.unwrap_or_else(|| Capabilities::of(if self.0.contains_key(BLOCKS) { Capability::V0_3 } else { &[] }))

@@ -64,6 +64,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns whether it has no provider, and is on the ring only for its actors or caches.
+    pub(crate) fn has_no_data(&self) -> bool {
+        self.capabilities.has(Capability::NO_DATA)
+    }
+
     /// Returns whether it may own keys, if it is alive.
     pub(crate) fn is_eligible(&self) -> bool {
         self.weight > 0 && !self.observer && !self.serves_other
@@ -120,7 +125,8 @@ impl View {
     /// Creates a view. `since` is the uptime at which the live storage members, the ring or its full nodes last
     /// changed.
     pub(crate) fn new(me: NodeName, members: BTreeMap<NodeName, Member>, ring: Arc<Ring>, since: Duration) -> Self {
-        let is_full = |name: &NodeName| members.get(name).is_some_and(|member| !member.accepting);
+        let is_full =
+            |name: &NodeName| members.get(name).is_some_and(|member| !member.accepting || member.has_no_data());
         let some_full = ring.nodes().iter().any(is_full);
         Self {
             me,
@@ -277,7 +283,7 @@ impl View {
     /// Returns whether a key may have other owners than in `other`, for the same claims and intents.
     pub(crate) fn may_own_otherwise(&self, other: &Self) -> bool {
         let full = |view: &Self| -> Vec<NodeName> {
-            view.ring.nodes().iter().filter(|name| view.is_full(name)).cloned().collect()
+            view.ring.nodes().iter().filter(|name| !view.has_space(name)).cloned().collect()
         };
         !Arc::ptr_eq(&self.ring, &other.ring)
             || self.extra_replicas != other.extra_replicas
@@ -308,13 +314,13 @@ impl View {
 
     /// Returns live members on the ring that accept new keys.
     pub(crate) fn accepting(&self) -> impl Iterator<Item = &NodeName> {
-        self.ring.nodes().iter().filter(|name| self.is_staying(name) && !self.is_full(name))
+        self.ring.nodes().iter().filter(|name| self.is_staying(name) && self.has_space(name))
     }
 
     /// Returns whether no member on the ring accepts new keys by its last announcement, including members that are away
     /// or died recently.
     pub(crate) fn are_all_full(&self) -> bool {
-        self.ring.nodes().iter().all(|name| self.is_full(name))
+        self.ring.nodes().iter().all(|name| !self.has_space(name))
     }
 
     fn eligible<'a>(
@@ -327,7 +333,7 @@ impl View {
 
     /// Returns whether a member on the ring accepts new keys.
     pub(crate) fn has_space(&self, name: &NodeName) -> bool {
-        !self.some_full || !self.is_full(name)
+        !self.some_full || self.member(name).is_none_or(|member| member.accepting && !member.has_no_data())
     }
 }
 

@@ -204,6 +204,9 @@ const COUNTERS: &[Metric] = &[
         "Bytes of data received from peers, by zone pair and kind (read or copy); needs --zone",
         of_zones,
     ),
+    ("actor_state_losses", "Times that key actors lost their state; the log has the reasons", |now| {
+        one(now.node.actor_state_losses as usize)
+    }),
     ("actor_restarts", "Restarts of failed actors", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.restarts as f64)))
     }),

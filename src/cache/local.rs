@@ -1,0 +1,143 @@
+//! The state of a cache on one running node.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use arc_swap::ArcSwapOption;
+use rand::RngExt;
+use siphasher::sip::SipHasher13;
+use tokio::{sync::oneshot, time::Instant};
+use tracing::debug;
+
+use super::{
+    error::CacheError,
+    settings::{Cacheable, Loader, Settings},
+    store::{Entry, Store},
+};
+use crate::{
+    core::{
+        membership::View,
+        services::{Coherence, Group, Participant},
+    },
+    key::Key,
+    runtime::Shared,
+    services::{
+        CurrentGroup, Home,
+        calls::{self, Address, Call, WhenFull},
+        deadlock,
+    },
+    util::single_flight::SingleFlight,
+};
+
+pub(super) type Loaded<V> = Result<Entry<V>, CacheError>;
+
+pub(super) struct Local<V> {
+    pub(super) home: Home,
+    pub(super) settings: Settings,
+    pub(super) loader: Loader<V>,
+    pub(super) store: Store<V>,
+    /// The misses in progress, by the serial of their ticket.
+    pub(super) flights: SingleFlight<(u64, Stage), Loaded<V>>,
+    pub(super) lease: ArcSwapOption<Lease>,
+    pub(super) standing: Mutex<Standing>,
+    group: CurrentGroup,
+}
+
+/// The stages of a miss. Each waits only for later ones, so nodes that take each other for the leader do not deadlock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Fetch,
+    /// A fetch for a loader or an actor, which must not wait for a stream that its own caller may hold.
+    NestedFetch,
+    Lead,
+    Load,
+    /// A load on a node without a lease.
+    Bypass,
+}
+
+/// The permission to serve local values, for one view and a short time.
+pub(super) struct Lease {
+    pub(super) view: Arc<View>,
+    pub(super) until: Instant,
+}
+
+/// What a lease is based on.
+pub(super) struct Standing {
+    pub(super) coherence: Coherence,
+    /// When the process was last known to run.
+    pub(super) checked: Instant,
+    /// Since when the node has had no lease.
+    pub(super) in_doubt_since: Option<Instant>,
+}
+
+impl<V: Cacheable> Local<V> {
+    pub(super) fn new(home: Home, settings: Settings, loader: Loader<V>) -> Self {
+        let standing = Standing { coherence: Coherence::default(), checked: Instant::now(), in_doubt_since: None };
+        Self {
+            store: Store::new(settings.max_bytes, home.shared.context.rng().random()),
+            group: CurrentGroup::new(&home.shared, settings.id()),
+            flights: SingleFlight::default(),
+            lease: ArcSwapOption::empty(),
+            standing: Mutex::new(standing),
+            home,
+            settings,
+            loader,
+        }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.home.shared
+    }
+
+    pub(super) fn group(&self) -> Arc<Group> {
+        self.group.load(self.shared())
+    }
+
+    pub(super) fn is_fresh(&self, entry: &Entry<V>, now: Instant) -> bool {
+        entry.age(now) < self.ttl(entry)
+    }
+
+    /// Returns whether `entry` may be served if the loader fails.
+    pub(super) fn is_usable(&self, entry: &Entry<V>) -> bool {
+        entry.age(Instant::now()) < self.ttl(entry).saturating_add(self.settings.stale_if_error)
+    }
+
+    fn ttl(&self, entry: &Entry<V>) -> Duration {
+        self.settings.absence_ttl.filter(|_| entry.value.is_none()).unwrap_or(self.settings.ttl)
+    }
+
+    /// Sends a call about the key `id`. Returns `None` if it gets no reply.
+    pub(super) async fn call<C: Call>(
+        &self,
+        to: &Participant,
+        id: &[u8],
+        call: &C,
+        timeout: Duration,
+    ) -> Option<C::Reply> {
+        let to = Address { node: &to.node, service: &self.settings.id().name, version: to.version };
+        let when_full = if deadlock::is_in_task() { WhenFull::Fail } else { WhenFull::Wait };
+        let reply = calls::send(self.shared(), to, &ring_key(id), call, timeout, when_full).await;
+        reply.inspect_err(|error| debug!(?to, call = C::METHOD, %error, "no reply")).ok()
+    }
+
+    /// Runs `work` to its end, even if the caller is cancelled.
+    pub(super) async fn detached<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, CacheError>> + Send + 'static,
+    ) -> Result<T, CacheError> {
+        let (sender, result) = oneshot::channel();
+        self.shared().context.spawn(async move { drop(sender.send(work.await)) });
+        result.await.unwrap_or_else(|_| Err(self.not_running()))
+    }
+
+    pub(super) fn not_running(&self) -> CacheError {
+        CacheError::NotRunning(self.settings.name.clone())
+    }
+}
+
+/// Returns the key that places `id` on the ring.
+pub(super) fn ring_key(id: &[u8]) -> Key {
+    Key::new(format!("{:016x}", SipHasher13::new().hash(id))).expect("hex digits are a valid key")
+}

@@ -1,0 +1,81 @@
+//! Registers a cache with a node, and runs its background work.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
+use super::{
+    local::Local,
+    settings::{Cacheable, Loader, Settings},
+};
+use crate::{
+    core::membership::ServiceId,
+    provider::Handlers,
+    services::{
+        Home, Service,
+        calls::{Link, serve},
+    },
+};
+
+/// What all handles of a cache share.
+pub(super) struct Definition<V> {
+    pub(super) settings: Settings,
+    /// The cache on each node of this process that has it.
+    pub(super) nodes: ArcSwap<Vec<Arc<Local<V>>>>,
+    loader: Loader<V>,
+}
+
+impl<V> Definition<V> {
+    pub(super) fn new(settings: Settings, loader: Loader<V>) -> Self {
+        Self { settings, nodes: ArcSwap::default(), loader }
+    }
+}
+
+/// Connects a cache to one node. Dropping it frees that node's values.
+pub(super) struct Registration<V> {
+    definition: Arc<Definition<V>>,
+    link: Link<Local<V>>,
+}
+
+impl<V> Registration<V> {
+    pub(super) fn new(definition: Arc<Definition<V>>) -> Self {
+        Self { definition, link: Link::default() }
+    }
+}
+
+impl<V: Cacheable> Service for Registration<V> {
+    fn id(&self) -> ServiceId {
+        self.definition.settings.id()
+    }
+
+    fn register(&self, handlers: Handlers) -> Handlers {
+        let id = self.id();
+        let service = (id.name.as_str(), id.version);
+        let handlers = serve(handlers, service, &self.link, Local::on_get);
+        let handlers = serve(handlers, service, &self.link, Local::on_peek);
+        let handlers = serve(handlers, service, &self.link, Local::on_replicate);
+        let handlers = serve(handlers, service, &self.link, Local::on_invalidate);
+        serve(handlers, service, &self.link, Local::on_compare)
+    }
+
+    fn start(self: Box<Self>, home: Home) {
+        let context = home.shared.context.clone();
+        let local = Arc::new(Local::new(home, self.definition.settings.clone(), self.definition.loader.clone()));
+        let _ = self.link.set(Arc::downgrade(&local));
+        self.definition.nodes.rcu(|nodes| nodes.iter().chain([&local]).cloned().collect::<Vec<_>>());
+        let holder = local.clone();
+        context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
+        context.spawn(async move {
+            let _registered = self;
+            futures::future::join(local.keep_lease(), local.verify_peers()).await;
+        });
+    }
+}
+
+impl<V> Drop for Registration<V> {
+    fn drop(&mut self) {
+        let Some(own) = self.link.get() else { return };
+        let is_other = |local: &&Arc<Local<V>>| Arc::as_ptr(local) != own.as_ptr();
+        self.definition.nodes.rcu(|nodes| nodes.iter().filter(is_other).cloned().collect::<Vec<_>>());
+    }
+}

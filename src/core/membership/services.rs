@@ -1,0 +1,47 @@
+//! The actor types and caches of a member, which it announces among its capabilities (pure).
+
+use std::{collections::BTreeSet, fmt};
+
+use super::{capabilities::Capability, view::Member};
+
+/// One version of an actor type or a cache.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ServiceId {
+    /// The kind and the application's name for it, such as `actor/counter`.
+    pub(crate) name: String,
+    pub(crate) version: u16,
+}
+
+impl fmt::Display for ServiceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.name, self.version)
+    }
+}
+
+/// The services of this node. They do not change while it runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Services {
+    pub(crate) ids: BTreeSet<ServiceId>,
+    /// See [`Capability::NO_DATA`].
+    pub(crate) has_no_data: bool,
+}
+
+impl Services {
+    /// Lists the capabilities that announce them.
+    pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
+        self.ids.iter().map(ServiceId::to_string).chain(self.has_no_data.then(|| Capability::NO_DATA.0.to_owned()))
+    }
+}
+
+impl Member {
+    /// Lists the names and versions of its services.
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&str, u16)> {
+        let ids = self.capabilities.0.split(',').filter_map(|capability| capability.rsplit_once('/'));
+        ids.filter_map(|(name, version)| Some((name, version.parse().ok()?)))
+    }
+
+    /// Returns whether it has release 0.3.0 or earlier, and so may host any actor type without announcing it.
+    pub(crate) fn is_legacy_host(&self) -> bool {
+        self.is_eligible() && !self.capabilities.has(Capability::SERVICES)
+    }
+}

@@ -1,0 +1,226 @@
+//! The protocol that gives a key one actor at a time, and moves its state (pure).
+//!
+//! ```text
+//!   old host                      new host                  every other participant
+//!   stops the instance,
+//!   parks its state
+//!      | ------- Offer --------->    |
+//!      | <------ Claim ----------    | ------- Claim ------->   |
+//!      | ------- Parked(state) ->    | <------ Vacant -------   |
+//!      | <------ Release --------    |
+//!   drops its copy                starts the instance
+//! ```
+//!
+//! An instance starts only after a claim that every live participant has granted. A participant refuses while it runs
+//! the actor or claims it too, so two claims cannot both succeed. This is permission-based mutual exclusion (Ricart
+//! and Agrawala, 1981), with retries in place of deferred replies. The ring only says who should claim, so nodes that
+//! disagree about it cause a delay and nothing worse.
+//!
+//! A claim copies the state and only a release deletes it, so every message may be lost or repeated. No timeout counts
+//! as a reply: a silent participant is asked until membership declares it dead. If it was only cut off, two instances
+//! meet afterwards, and the one with the higher fence survives.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::key::NodeName;
+
+/// Where an actor belongs, according to this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Place {
+    Here,
+    /// On another node, with this version of the actor type.
+    At(NodeName, u16),
+    /// No node can host it now, but one may soon.
+    Undecided,
+    /// This node is stopping, and has no successor.
+    Nowhere,
+}
+
+/// What a stopped instance leaves to its successor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Handoff {
+    pub(crate) fence: u64,
+    /// The version of the actor type that wrote `memory`.
+    pub(crate) version: u16,
+    pub(crate) memory: Option<Bytes>,
+}
+
+/// A participant's reply to a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Vote {
+    /// Granted: it has neither an instance nor state.
+    Vacant,
+    /// Granted, with the state of an instance that has stopped.
+    Parked(Handoff),
+    /// Refused for now.
+    Busy,
+    /// Refused, because the actor stays with another version of its type.
+    OtherVersion,
+}
+
+/// The host's reply to an offer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    /// Keep the state until it is released.
+    Keep,
+    /// The running instance has continued from this state.
+    Taken,
+    /// An unrelated instance with a higher fence is running, so the state is lost.
+    Superseded,
+}
+
+/// What a node does next for a key that has no local instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Collect the votes, and call [`Slot::claimed`].
+    Claim,
+    /// Ask this node and version to claim the parked state.
+    Offer(NodeName, u16, Handoff),
+    /// Keep the parked state until something changes.
+    Wait,
+    /// Report the state as lost.
+    Abandon(Handoff),
+    /// Forget the key.
+    Done,
+}
+
+/// The permission to start an instance, once the other copies of its state are released.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) fence: u64,
+    pub(crate) predecessor: Option<Handoff>,
+    /// Local state that has lost against a higher fence.
+    pub(crate) superseded: Option<Handoff>,
+}
+
+/// One node's part in the protocol for one key.
+#[derive(Debug, Default)]
+pub(crate) struct Slot {
+    phase: Phase,
+    parked: Option<Handoff>,
+    /// Whether another node has state for this one to claim.
+    is_offered: bool,
+    /// Whether the last start failed. Only a caller or an offer causes another attempt.
+    has_failed: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Inactive,
+    Claiming,
+    /// From the grant until the instance has stopped completely.
+    Active {
+        fence: u64,
+        predecessor: Option<u64>,
+    },
+}
+
+impl Slot {
+    /// Decides the next step.
+    pub(crate) fn next(&mut self, place: &Place, has_callers: bool) -> Step {
+        assert_eq!(self.phase, Phase::Inactive, "a key takes one step at a time");
+        let is_wanted = std::mem::take(&mut self.is_offered) || has_callers;
+        match (place, &self.parked) {
+            (Place::Here, parked) if is_wanted || (parked.is_some() && !self.has_failed) => {
+                self.phase = Phase::Claiming;
+                Step::Claim
+            }
+            (_, None) => Step::Done,
+            (Place::At(node, version), Some(parked)) => Step::Offer(node.clone(), *version, parked.clone()),
+            (Place::Here | Place::Undecided, Some(_)) => Step::Wait,
+            (Place::Nowhere, Some(_)) => self.take().map_or(Step::Done, Step::Abandon),
+        }
+    }
+
+    /// Answers another node's claim. `keeps_version`: the claimant has another version, and this one still has a host.
+    pub(crate) fn vote(&self, keeps_version: bool) -> Vote {
+        match (&self.phase, &self.parked) {
+            (Phase::Inactive, None) => Vote::Vacant,
+            (Phase::Active { .. }, _) | (_, Some(_)) if keeps_version => Vote::OtherVersion,
+            (Phase::Inactive, Some(parked)) => Vote::Parked(parked.clone()),
+            (Phase::Claiming | Phase::Active { .. }, _) => Vote::Busy,
+        }
+    }
+
+    /// Ends a claim with the votes of all other participants. The new fence is above the predecessor's and above those
+    /// of earlier milliseconds; `random` separates starts on both sides of a partition.
+    pub(crate) fn claimed(&mut self, votes: &[Vote], unix_ms: u64, random: u16) -> Option<Grant> {
+        self.phase = Phase::Inactive;
+        let mut states: Vec<&Handoff> = self.parked.iter().collect();
+        for vote in votes {
+            match vote {
+                Vote::Vacant => {}
+                Vote::Parked(handoff) => states.push(handoff),
+                Vote::Busy | Vote::OtherVersion => return None,
+            }
+        }
+        let predecessor = states.into_iter().max_by_key(|handoff| handoff.fence).cloned();
+        let before = predecessor.as_ref().map(|handoff| handoff.fence);
+        let fence = unix_ms.max((before.unwrap_or(0) >> 16) + 1) << 16 | u64::from(random);
+        let superseded = self.parked.take().filter(|own| Some(own.fence) != before);
+        *self = Self { phase: Phase::Active { fence, predecessor: before }, ..Self::default() };
+        Some(Grant { fence, predecessor, superseded })
+    }
+
+    /// Answers an offer of the state with this fence.
+    pub(crate) fn offered(&mut self, offered: u64) -> Verdict {
+        match self.phase {
+            Phase::Active { predecessor, .. } if predecessor == Some(offered) => Verdict::Taken,
+            Phase::Active { fence, .. } if fence > offered => Verdict::Superseded,
+            _ => {
+                self.is_offered = true;
+                Verdict::Keep
+            }
+        }
+    }
+
+    /// Returns whether the running instance has to stop: it belongs elsewhere, or a higher fence was offered.
+    pub(crate) fn must_stop(&self, place: &Place) -> bool {
+        *place != Place::Here || self.is_offered
+    }
+
+    /// Records that the instance has stopped. Returns state that has lost against a higher fence.
+    pub(crate) fn stopped(&mut self, handoff: Option<Handoff>) -> Option<Handoff> {
+        self.phase = Phase::Inactive;
+        self.park(handoff?)
+    }
+
+    /// Records that the instance did not start, and keeps its predecessor's state. The state gets the new fence, so that
+    /// a late release cannot delete it.
+    pub(crate) fn start_failed(&mut self, grant: Grant) -> Option<Handoff> {
+        self.has_failed = true;
+        self.stopped(grant.predecessor.map(|handoff| Handoff { fence: grant.fence, ..handoff }))
+    }
+
+    /// Accepts state that a legacy member has pushed. Returns state that has lost against a higher fence.
+    pub(crate) fn receive(&mut self, handoff: Handoff) -> Option<Handoff> {
+        match self.offered(handoff.fence) {
+            Verdict::Keep => self.park(handoff),
+            Verdict::Taken => None,
+            Verdict::Superseded => Some(handoff),
+        }
+    }
+
+    /// Removes the parked state if it has this fence.
+    pub(crate) fn release(&mut self, fence: u64) -> Option<Handoff> {
+        self.parked.take_if(|parked| parked.fence == fence)
+    }
+
+    /// Removes the parked state.
+    pub(crate) fn take(&mut self) -> Option<Handoff> {
+        self.parked.take()
+    }
+
+    fn park(&mut self, handoff: Handoff) -> Option<Handoff> {
+        match &self.parked {
+            Some(parked) if parked.fence == handoff.fence => None,
+            Some(parked) if parked.fence > handoff.fence => Some(handoff),
+            _ => self.parked.replace(handoff),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The protocols of an application's services: its key actors and caches.
+//!
+//! | file | what it decides |
+//! | --- | --- |
+//! | `group` | which members run a service, and which of them is responsible for a key |
+//! | `handoff` | when an actor may start, and with which state |
+//! | `coherence` | whether a member has missed an invalidation of a cache |
+
+mod coherence;
+mod group;
+pub(crate) mod handoff;
+
+pub(crate) use self::{
+    coherence::Coherence,
+    group::{Group, Participant},
+};

@@ -1,0 +1,104 @@
+//! The trait that an application implements for its key actors.
+
+use std::{panic::AssertUnwindSafe, time::Duration};
+
+use ractor::{Actor, RpcReplyPort};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{client::Client, core::membership::ServiceId, key::Key, services::deadlock::TaskId};
+
+/// A [ractor] actor with one instance per key in the cluster, such as a session or a quota.
+///
+/// Register it with [`NodeBuilder::actor`](crate::NodeBuilder::actor) and call it through
+/// [`Client::actor`]. One of the nodes that have the type starts the instance on the first request, and stops it after
+/// [`KeyActor::IDLE`]. The key does not need to have data.
+///
+/// **Guarantees.** Without a crash, pause or partition, a key has one instance at a time. When nodes join or leave, the
+/// instance stops completely, and then its successor starts with the state that it [handed over](KeyActor::hand_over).
+/// Calls wait meanwhile. If the node dies, that state is lost; losses are logged and
+/// [counted](Client::actor_state_losses). During a partition, each side may run an instance. If that is unsafe, write to
+/// a store that rejects an [`Activation::fence`] lower than one it has seen.
+pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
+    /// The request type. At most 256 KiB as JSON.
+    type Request: Serialize + DeserializeOwned + Send + 'static;
+    /// The reply type. At most 4 MiB as JSON.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// The state that is passed to the next instance. At most 16 MiB as CBOR.
+    type Memory: Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// The actor type's name on all nodes: letters, digits, `.`, `-` and `_`. Must differ from all
+    /// [message](crate::provider::Message) names.
+    const NAME: &'static str;
+    /// Increase this with every incompatible change. A running actor keeps its version while any node has that version,
+    /// and calls from other versions fail meanwhile. After that, the state passes to another version if it decodes there.
+    const VERSION: u16 = 1;
+    /// Whether requests are idempotent. If so, they are retried when an instance is lost before replying.
+    const REPEATABLE: bool = false;
+    /// The idle timeout. An idle instance stops without a handoff, so persist any state by [`Actor::post_stop`] at the
+    /// latest.
+    const IDLE: Duration = Duration::from_secs(600);
+
+    /// Wraps `request` in an actor message.
+    fn message(request: Self::Request, reply: RpcReplyPort<Self::Reply>) -> Self::Msg;
+
+    /// Returns the message that asks the actor for its state. It is the last message that the instance receives. The
+    /// default, `None`, passes on no state.
+    fn hand_over(reply: RpcReplyPort<Self::Memory>) -> Option<Self::Msg> {
+        let _ = reply;
+        None
+    }
+}
+
+/// The start arguments of an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Activation<M> {
+    /// The instance's key.
+    pub key: Key,
+    /// A fencing token: unique, and greater than the predecessor's after a handoff. After a crash it is also greater,
+    /// unless the clock skew between the two nodes exceeds the time between the activations.
+    pub fence: u64,
+    /// The predecessor's state, or `None` if there was none or it was lost.
+    pub memory: Option<M>,
+    /// The [version](KeyActor::VERSION) that wrote `memory`.
+    pub memory_version: Option<u16>,
+    host: HostClient,
+}
+
+impl<M> Activation<M> {
+    pub(super) fn new(key: Key, fence: u64, memory: Option<(M, u16)>, client: Client) -> Self {
+        let (memory, memory_version) = memory.unzip();
+        Self { key, fence, memory, memory_version, host: HostClient(AssertUnwindSafe(client)) }
+    }
+
+    /// Returns the client of the instance's node, for calls to other actors and keys.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        self.host.0.0.clone()
+    }
+}
+
+/// Gives a client the traits that [`Activation`] promises. Comparisons ignore it.
+#[derive(Debug)]
+struct HostClient(AssertUnwindSafe<Client>);
+
+impl Clone for HostClient {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(self.0.0.clone()))
+    }
+}
+
+impl PartialEq for HostClient {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for HostClient {}
+
+pub(super) fn service_id<A: KeyActor>() -> ServiceId {
+    ServiceId { name: format!("actor/{}", A::NAME), version: A::VERSION }
+}
+
+pub(super) fn task_id<A: KeyActor>(key: &Key) -> TaskId {
+    TaskId { service: service_id::<A>().to_string(), key: key.clone() }
+}

@@ -1,0 +1,324 @@
+//! The task that carries out the [handoff protocol](crate::core::services::handoff) for one key: it claims the key, runs
+//! the instance, and offers its state to the next host.
+
+use std::sync::Arc;
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+use rand::RngExt;
+use tokio::{sync::Notify, task::JoinHandle, time::timeout};
+use tracing::{debug, error, warn};
+
+use super::{
+    actor::{Activation, KeyActor, service_id},
+    host::{Entry, Host, SUPERSEDED},
+    instance::Instance,
+    messages::{Claim, Offer, Release},
+};
+use crate::{
+    client::Client,
+    core::services::{
+        Participant,
+        handoff::{Grant, Handoff, Place, Step, Verdict, Vote},
+    },
+    key::{Key, NodeName},
+    provider::BoxError,
+    runtime::Shared,
+    services::{
+        Retry,
+        calls::{self, Address, Call, WhenFull},
+        isolated,
+    },
+    util::value,
+};
+
+const HAS_ENTRY: &str = "only its driver removes an entry";
+
+/// Why a running instance is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    Idle,
+    Move,
+}
+
+pub(super) struct Driver<A: KeyActor> {
+    host: Arc<Host<A>>,
+    key: Key,
+    changed: Arc<Notify>,
+}
+
+impl<A: KeyActor> Driver<A> {
+    pub(super) fn new(host: Arc<Host<A>>, key: Key, changed: Arc<Notify>) -> Self {
+        Self { host, key, changed }
+    }
+
+    /// Runs until the key needs nothing more from this node. A departing node allows one handoff timeout for the
+    /// instance to stop, and one for the transfer.
+    pub(super) fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let overdue = async {
+                self.shared().context.services.departing.cancelled().await;
+                tokio::time::sleep(self.host.home.handoff_timeout.saturating_mul(2)).await;
+            };
+            tokio::select! {
+                biased;
+                () = self.take_steps() => {}
+                () = overdue => {
+                    self.host.report_loss(&self.key, "no other node took it within the handoff timeout");
+                    // The entry stays, so that no successor starts beside an instance that is still stopping.
+                    self.entry(|entry| entry.answer_callers(&Ok(None)));
+                }
+            }
+        })
+    }
+
+    async fn take_steps(&self) {
+        let mut retry = Retry::default();
+        loop {
+            match self.next_step() {
+                Step::Claim => {
+                    if let Some(grant) = self.claim().boxed().await {
+                        self.activate(grant).await;
+                        retry = Retry::default();
+                        continue;
+                    }
+                }
+                Step::Offer(node, version, handoff) => self.offer(&node, version, handoff).boxed().await,
+                Step::Wait => {}
+                Step::Abandon(handoff) => {
+                    self.host.discard(&self.key, Some(handoff), "no other node hosts this actor type");
+                    continue;
+                }
+                Step::Done => return,
+            }
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => {}
+                () = retry.pause(self.shared()) => {}
+            }
+        }
+    }
+
+    fn next_step(&self) -> Step {
+        let (place, mut entries) = (self.host.place(&self.key), self.host.entries());
+        let entry = entries.get_mut(&self.key).expect(HAS_ENTRY);
+        // A caller that is dropped here looks for the host again.
+        entry.callers.retain(|caller| place == Place::Here && !caller.is_closed());
+        let step = entry.slot.next(&place, !entry.callers.is_empty());
+        if step == Step::Done {
+            entries.remove(&self.key);
+        }
+        step
+    }
+
+    /// Asks all other participants for permission to start, and takes over the state that one of them has.
+    async fn claim(&self) -> Option<Grant> {
+        let permit = self.host.claims.acquire().await;
+        let group = self.host.group();
+        let is_blind = self.shared().lifecycle.awaits_gossip(&group.view);
+        let legacy_vote = self.host.claim_from_legacy(&group, &self.key).await;
+        let rivals: Vec<&Participant> = group.rivals().collect();
+        let claim = Claim { group: group.digest, version: A::VERSION };
+        let votes = join_all(rivals.iter().map(|rival| self.call(&rival.node, rival.version, &claim))).await;
+        drop(permit);
+        let is_host = self.host.place(&self.key) == Place::Here && !is_blind;
+        let own_vote = if is_host { Vote::Vacant } else { Vote::Busy };
+        let votes = votes.into_iter().map(|vote| vote.unwrap_or(Vote::Busy));
+        let votes: Vec<Vote> = votes.chain([legacy_vote, own_vote]).collect();
+        if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
+            let (name, Participant { node, version, .. }) = (A::NAME, rival);
+            let reason = format!(
+                "the actor {name} of {} runs as version {version} on {node}; \
+                 it changes version when it is idle, or when no node has that version",
+                self.key
+            );
+            self.entry(|entry| entry.answer_callers(&Err(reason)));
+        }
+        let (now, random) = (self.shared().context.world.unix_ms(), self.shared().context.rng().random());
+        let mut grant = self.entry(|entry| entry.slot.claimed(&votes, now, random))?;
+        self.host.discard(&self.key, grant.superseded.take(), SUPERSEDED);
+        for (rival, vote) in rivals.iter().zip(&votes) {
+            if let (Vote::Parked(theirs), Some(taken)) = (vote, &grant.predecessor)
+                && theirs.fence == taken.fence
+            {
+                self.release(rival, taken.fence).await;
+            }
+        }
+        Some(grant)
+    }
+
+    /// Has `holder` delete its copy, so that it cannot come back as outdated state.
+    async fn release(&self, holder: &Participant, fence: u64) {
+        let mut retry = Retry::default();
+        while self.host.group().participants.contains(holder)
+            && self.call(&holder.node, holder.version, &Release { fence }).await.is_none()
+        {
+            retry.pause(self.shared()).await;
+        }
+    }
+
+    async fn offer(&self, node: &NodeName, version: u16, handoff: Handoff) {
+        let _permit = self.host.offers.acquire().await;
+        if self.entry(|entry| entry.slot.vote(false)) == Vote::Vacant {
+            return;
+        }
+        let verdict = if self.host.group().legacy.contains(node) {
+            self.host.push_to_legacy(node, &self.key, &handoff).await
+        } else {
+            self.call(node, version, &Offer { fence: handoff.fence }).await.unwrap_or(Verdict::Keep)
+        };
+        if verdict != Verdict::Keep {
+            let released = self.entry(|entry| entry.slot.release(handoff.fence));
+            self.host.discard(&self.key, released.filter(|_| verdict == Verdict::Superseded), SUPERSEDED);
+        }
+    }
+
+    /// Runs an instance until it has stopped.
+    async fn activate(&self, grant: Grant) {
+        let overdue = async {
+            self.must_stop().await;
+            tokio::time::sleep(self.host.home.handoff_timeout).await;
+        };
+        let started = tokio::select! {
+            biased;
+            started = isolated(self.start(&grant)).boxed() => started,
+            () = overdue => Err("pre_start exceeded the handoff timeout".to_owned()),
+        };
+        let superseded = match started {
+            Ok((instance, ended)) => {
+                let fence = grant.fence;
+                drop(grant);
+                let handoff = self.supervise(&instance, ended, fence).await;
+                self.entry(|entry| entry.slot.stopped(handoff))
+            }
+            Err(error) => {
+                error!(actor = A::NAME, key = %self.key, error, "an actor did not start");
+                self.entry(|entry| {
+                    entry.answer_callers(&Err(format!("the actor did not start: {error}")));
+                    entry.slot.start_failed(grant)
+                })
+            }
+        };
+        self.host.discard(&self.key, superseded, SUPERSEDED);
+    }
+
+    async fn start(&self, grant: &Grant) -> Result<(Arc<Instance<A>>, JoinHandle<()>), BoxError> {
+        let mut memory = None;
+        if let Some(Handoff { memory: Some(bytes), version, .. }) = &grant.predecessor {
+            match value::decode(bytes) {
+                Ok(decoded) => memory = Some((decoded, *version)),
+                // The state stays parked, so that rolling back the deploy recovers it.
+                Err(error) if *version == A::VERSION => {
+                    return Err(format!("cannot decode its state; roll back, or increase VERSION: {error}").into());
+                }
+                Err(error) => self.host.report_loss(&self.key, &format!("it comes from version {version}: {error}")),
+            }
+        }
+        let activation = Activation::new(self.key.clone(), grant.fence, memory, Client::new(self.shared().clone()));
+        Instance::start(&self.host.home, (self.host.make)(), activation).await
+    }
+
+    /// Admits callers until the instance ends or has to. Returns what it leaves to a successor.
+    async fn supervise(&self, instance: &Arc<Instance<A>>, mut ended: JoinHandle<()>, fence: u64) -> Option<Handoff> {
+        self.entry(|entry| {
+            entry.instance = Some(instance.clone());
+            entry.answer_callers(&Ok(Some(instance.clone())));
+        });
+        let stop = tokio::select! {
+            biased;
+            _ = &mut ended => None,
+            () = self.must_stop() => Some(Stop::Move),
+            () = instance.idle() => Some(Stop::Idle),
+        };
+        debug!(actor = A::NAME, key = %self.key, ?stop, "an actor stops");
+        instance.close();
+        let mut memory = None;
+        let is_clean = match stop {
+            Some(stop) => self.stop(instance, ended, stop, &mut memory).boxed().await,
+            None => true,
+        };
+        self.entry(|entry| entry.instance = None);
+        let failure = instance.failure();
+        if let Some(error) = &failure {
+            error!(actor = A::NAME, key = %self.key, error, "an actor failed");
+        }
+        let memory = match (memory, failure) {
+            (Some(memory), _) => value::encode(&memory).map_err(|error| format!("it cannot be encoded: {error}")),
+            (None, Some(error)) => Err(format!("the actor failed: {error}")),
+            (None, None) if !is_clean => Err("the actor exceeded the handoff timeout".to_owned()),
+            (None, None) if stop == Some(Stop::Move) => Err("the actor did not reply to hand_over".to_owned()),
+            (None, None) => return None,
+        };
+        let memory = memory.inspect_err(|reason| self.host.report_loss(&self.key, reason)).ok();
+        (stop == Some(Stop::Move)).then_some(Handoff { fence, version: A::VERSION, memory })
+    }
+
+    /// Stops a closed instance, and collects its state for a move. Returns false if it had to be killed.
+    async fn stop(
+        &self,
+        instance: &Instance<A>,
+        mut ended: JoinHandle<()>,
+        stop: Stop,
+        memory: &mut Option<A::Memory>,
+    ) -> bool {
+        let graceful = async {
+            if stop == Stop::Move {
+                *memory = instance.state().await;
+            }
+            if memory.is_none() {
+                instance.drain().await;
+            }
+            instance.actor().stop(None);
+            let _ = (&mut ended).await;
+        };
+        let limit = self.host.home.handoff_timeout;
+        let is_clean = timeout(limit, graceful).await.is_ok();
+        if !is_clean {
+            warn!(actor = A::NAME, key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
+            instance.actor().kill();
+            let _ = ended.await;
+        }
+        is_clean
+    }
+
+    /// Completes when the instance has to make way for another one.
+    async fn must_stop(&self) {
+        let mut views = self.shared().lookup.view.subscribe();
+        loop {
+            let place = self.host.place(&self.key);
+            if self.entry(|entry| entry.slot.must_stop(&place)) {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = self.shared().context.services.departing.cancelled() => return,
+                () = self.changed.notified() => {}
+                _ = views.changed() => {}
+            }
+        }
+    }
+
+    async fn call<C: Call>(&self, node: &NodeName, version: u16, call: &C) -> Option<C::Reply> {
+        let to = Address { node, service: &service_id::<A>().name, version };
+        let reply = calls::send(
+            self.shared(),
+            to,
+            &self.key,
+            call,
+            self.shared().context.config.request_patience,
+            WhenFull::Wait,
+        )
+        .await;
+        reply.inspect_err(|error| debug!(key = %self.key, %node, call = C::METHOD, %error, "no reply")).ok()
+    }
+
+    fn entry<T>(&self, change: impl FnOnce(&mut Entry<A>) -> T) -> T {
+        change(self.host.entries().get_mut(&self.key).expect(HAS_ENTRY))
+    }
+
+    fn shared(&self) -> &Arc<Shared> {
+        &self.host.home.shared
+    }
+}

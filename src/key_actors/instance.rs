@@ -1,0 +1,248 @@
+//! One running instance of a key actor.
+//!
+//! Requests enter ractor's unbounded mailbox one at a time, and the others wait outside it. So a move or a failure
+//! affects only the request in progress, and a request whose caller has given up is never processed.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tokio::{
+    sync::{oneshot, watch},
+    task::JoinHandle,
+    time::Instant,
+};
+
+use super::{
+    actor::{Activation, KeyActor, task_id},
+    messages::Outcome,
+};
+use crate::{
+    provider::BoxError,
+    services::{Home, deadlock::Task, isolated},
+};
+
+/// How often a stopping instance without a handoff message is checked for unfinished requests.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+/// The shortest pause between two checks for idleness.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A running instance.
+pub(super) struct Instance<A: KeyActor> {
+    actor: ActorRef<A::Msg>,
+    progress: watch::Sender<Progress>,
+    /// The queue of callers, first come first served.
+    turn: tokio::sync::Mutex<()>,
+    /// When the last request ended. Each request in progress holds a clone.
+    used: Arc<Mutex<Instant>>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The messages whose handlers have started and finished, including those that the actor sent itself.
+    started: u64,
+    finished: u64,
+    /// Whether a request was delivered since a handler last started.
+    is_pending: bool,
+    is_closed: bool,
+    has_ended: bool,
+    failure: Option<String>,
+}
+
+impl Progress {
+    fn is_ready(&self) -> bool {
+        !self.is_pending && self.started == self.finished
+    }
+}
+
+/// A request that is in the actor's mailbox.
+pub(super) struct Delivery<A: KeyActor> {
+    reply: oneshot::Receiver<A::Reply>,
+    progress: watch::Receiver<Progress>,
+    started_before: u64,
+    used: Arc<Mutex<Instant>>,
+}
+
+impl<A: KeyActor> Instance<A> {
+    /// Starts the actor. The handle completes when it has stopped.
+    pub(super) async fn start(
+        home: &Home,
+        actor: A,
+        activation: Activation<A::Memory>,
+    ) -> Result<(Arc<Self>, JoinHandle<()>), BoxError> {
+        let (progress, task) =
+            (watch::Sender::default(), Task::new(&home.shared, &home.waits, task_id::<A>(&activation.key)));
+        let observed = Observed { actor, task, progress: progress.clone() };
+        let (actor, ended) = match Actor::spawn_linked(None, observed, activation, home.supervisor.clone()).await {
+            Err(SpawnErr::StartupFailed(error)) => return Err(error),
+            spawned => spawned?,
+        };
+        let used = Arc::new(Mutex::new(Instant::now()));
+        Ok((Arc::new(Self { actor, progress, turn: tokio::sync::Mutex::default(), used }), ended))
+    }
+
+    /// Waits until the actor is free, and delivers `request`. Returns `None` if the instance stops first.
+    pub(super) async fn deliver(&self, request: A::Request) -> Option<Delivery<A>> {
+        let _turn = self.turn.lock().await;
+        let mut progress = self.progress.subscribe();
+        progress.wait_for(|progress| !progress.is_pending || progress.is_closed).await.ok()?;
+        // Not `is_ready`: an actor that keeps sending itself messages would starve its callers.
+        let running = progress.borrow().started;
+        progress.wait_for(|progress| progress.finished >= running || progress.is_closed).await.ok()?;
+        let (port, reply) = oneshot::channel();
+        let (message, mut started_before) = (A::message(request, port.into()), None);
+        // Send under the lock, so that no request can follow the handoff message.
+        self.progress.send_modify(|progress| {
+            if !progress.is_closed && self.actor.send_message(message).is_ok() {
+                (progress.is_pending, started_before) = (true, Some(progress.started));
+            }
+        });
+        Some(Delivery { reply, progress, started_before: started_before?, used: self.used.clone() })
+    }
+
+    /// Completes when the instance has had no request for [`KeyActor::IDLE`].
+    pub(super) async fn idle(&self) {
+        let mut remaining = A::IDLE;
+        loop {
+            tokio::time::sleep(remaining.max(IDLE_INTERVAL)).await;
+            let is_used = self.turn.try_lock().is_err() || self.has_requests();
+            remaining = A::IDLE.saturating_sub(self.used.lock().expect("no panic under this lock").elapsed());
+            if remaining.is_zero() && !is_used {
+                return;
+            }
+        }
+    }
+
+    /// Turns the waiting callers away.
+    pub(super) fn close(&self) {
+        self.progress.send_modify(|progress| progress.is_closed = true);
+    }
+
+    /// Asks a closed instance for its state. Returns `None` if it has none to hand over, or does not reply.
+    pub(super) async fn state(&self) -> Option<A::Memory> {
+        let (port, state) = oneshot::channel();
+        self.actor.send_message(A::hand_over(port.into())?).ok()?;
+        state.await.ok()
+    }
+
+    /// Waits until a closed instance has handled its requests, because ractor's stop signal overtakes the mailbox.
+    /// Replies that the actor has deferred are not awaited.
+    pub(super) async fn drain(&self) {
+        while self.has_requests() {
+            let before = self.progress.borrow().started;
+            tokio::time::sleep(DRAIN_INTERVAL).await;
+            let progress = self.progress.borrow();
+            if progress.has_ended || (progress.is_ready() && progress.started == before) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn actor(&self) -> &ActorRef<A::Msg> {
+        &self.actor
+    }
+
+    /// Returns the error or panic that ended the actor.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.progress.borrow().failure.clone()
+    }
+
+    /// Returns the failure of an actor that never handled a message, which a retry would only repeat.
+    pub(super) fn start_failure(&self) -> Option<String> {
+        self.failure().filter(|_| self.progress.borrow().started == 0)
+    }
+
+    fn has_requests(&self) -> bool {
+        Arc::strong_count(&self.used) > 1
+    }
+}
+
+impl<A: KeyActor> Delivery<A> {
+    /// Waits for the reply, or finds out why there is none.
+    pub(super) async fn outcome(mut self) -> Result<Outcome<A>, BoxError> {
+        if let Ok(reply) = (&mut self.reply).await {
+            return Ok(Outcome::Reply(reply));
+        }
+        // A failing handler drops the reply port before it returns its error.
+        let started = self.progress.borrow().started;
+        let progress = self.progress.wait_for(|progress| progress.finished >= started || progress.has_ended).await?;
+        let is_unseen = started == self.started_before;
+        match &progress.failure {
+            Some(failure) if !is_unseen || started == 0 => {
+                Err(format!("the actor ended before it replied: {failure}").into())
+            }
+            _ if is_unseen || (progress.is_closed && A::REPEATABLE) => Ok(Outcome::Elsewhere),
+            _ if progress.is_closed => Err("the actor ended before it replied".into()),
+            _ => Err("the actor's handler ended without a reply".into()),
+        }
+    }
+}
+
+impl<A: KeyActor> Drop for Delivery<A> {
+    fn drop(&mut self) {
+        *self.used.lock().expect("no panic under this lock") = Instant::now();
+    }
+}
+
+/// Wraps the application's actor to record its progress, its failure and what it waits for.
+struct Observed<A> {
+    actor: A,
+    task: Arc<Task>,
+    progress: watch::Sender<Progress>,
+}
+
+impl<A> Observed<A> {
+    async fn run<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
+        self.task.run(isolated(work)).await.map_err(|failure| {
+            self.progress
+                .send_modify(|progress| (progress.is_closed, progress.failure) = (true, Some(failure.clone())));
+            failure.into()
+        })
+    }
+}
+
+impl<A> Drop for Observed<A> {
+    fn drop(&mut self) {
+        self.progress.send_modify(|progress| (progress.is_closed, progress.has_ended) = (true, true));
+    }
+}
+
+const HAS_STATE: &str = "only post_stop takes the state";
+
+impl<A: KeyActor> Actor for Observed<A> {
+    type Msg = A::Msg;
+    /// Dropped in `post_stop`. ractor would pass it to the supervisor, where it might outlive the successor's start.
+    type State = Option<A::State>;
+    type Arguments = A::Arguments;
+
+    async fn pre_start(&self, me: ActorRef<A::Msg>, arguments: A::Arguments) -> Result<Self::State, BoxError> {
+        self.run(self.actor.pre_start(me, arguments)).await.map(Some)
+    }
+
+    async fn post_start(&self, me: ActorRef<A::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
+        self.run(self.actor.post_start(me, state.as_mut().expect(HAS_STATE))).await
+    }
+
+    async fn handle(&self, me: ActorRef<A::Msg>, message: A::Msg, state: &mut Self::State) -> Result<(), BoxError> {
+        self.progress.send_modify(|progress| (progress.is_pending, progress.started) = (false, progress.started + 1));
+        self.run(self.actor.handle(me, message, state.as_mut().expect(HAS_STATE))).await?;
+        self.progress.send_modify(|progress| progress.finished += 1);
+        Ok(())
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        me: ActorRef<A::Msg>,
+        event: SupervisionEvent,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        self.run(self.actor.handle_supervisor_evt(me, event, state.as_mut().expect(HAS_STATE))).await
+    }
+
+    async fn post_stop(&self, me: ActorRef<A::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
+        self.progress.send_modify(|progress| progress.is_closed = true);
+        self.run(self.actor.post_stop(me, &mut state.take().expect(HAS_STATE))).await
+    }
+}

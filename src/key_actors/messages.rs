@@ -1,0 +1,107 @@
+//! The messages to an actor's host: requests from callers, and the calls of the handoff protocol.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::actor::KeyActor;
+use crate::{
+    core::services::handoff::{Verdict, Vote},
+    key::NodeName,
+    provider::Message,
+    services::calls::Call,
+};
+
+/// A JSON message under the actor type's own name. Release 0.3.0 knows all variants but `Deliver`.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(super) enum Order<A: KeyActor> {
+    /// A request for the instance.
+    Ask(A::Request),
+    /// The named node is starting an instance: stop the local one and return its state.
+    GiveUp(NodeName),
+    /// The previous host has stopped its instance and sends the state.
+    TakeOver(JsonHandoff),
+    /// Like `Ask`, but [`Outcome::Delivered`] precedes a reply that takes a while.
+    Deliver(A::Request),
+}
+
+/// An actor's state as release 0.3.0 passes it on.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct JsonHandoff {
+    pub(super) fence: u64,
+    pub(super) memory: Option<Value>,
+}
+
+/// The reply to an [`Order`].
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(super) enum Outcome<A: KeyActor> {
+    /// The instance's reply.
+    Reply(A::Reply),
+    /// The instance is not here, and the request can be sent again.
+    Elsewhere,
+    /// To `GiveUp`: the state, if there was an instance.
+    GaveUp(Option<JsonHandoff>),
+    /// To `TakeOver`.
+    TakenOver,
+    /// The request has left the queue. Another outcome follows.
+    Delivered,
+}
+
+impl<A: KeyActor> Message for Order<A> {
+    type Reply = Outcome<A>;
+    const NAME: &'static str = A::NAME;
+    const VERSION: u16 = A::VERSION;
+    const REPEATABLE: bool = A::REPEATABLE;
+}
+
+/// Asks for permission to start an instance.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Claim {
+    /// The digest of the claimant's group. If it differs, the claimant may not be asking the node that has the state.
+    pub(super) group: u64,
+    pub(super) version: u16,
+}
+
+impl Call for Claim {
+    type Reply = Vote;
+    const METHOD: &'static str = "claim";
+}
+
+/// Asks the host to claim parked state.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) fence: u64,
+}
+
+impl Call for Offer {
+    type Reply = Verdict;
+    const METHOD: &'static str = "offer";
+}
+
+/// Confirms that the sender has taken over parked state.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Release {
+    pub(super) fence: u64,
+}
+
+impl Call for Release {
+    type Reply = ();
+    const METHOD: &'static str = "release";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{core::services::handoff::Handoff, services::calls::encode};
+
+    #[test]
+    fn the_wire_form_is_pinned() {
+        assert_eq!(encode(&Claim { group: 7, version: 1 }), &b"\xa2egroup\x07gversion\x01"[..]);
+        assert_eq!(encode(&(Offer { fence: 7 }, Release { fence: 7 })), &b"\x82\xa1efence\x07\xa1efence\x07"[..]);
+        let parked = Vote::Parked(Handoff { fence: 7, version: 1, memory: Some("x".into()) });
+        assert_eq!(encode(&parked), &b"\xa1fParked\xa3efence\x07gversion\x01fmemoryAx"[..]);
+        assert_eq!(encode(&[Vote::Vacant, Vote::Busy, Vote::OtherVersion]), &b"\x83fVacantdBusylOtherVersion"[..]);
+        assert_eq!(encode(&[Verdict::Keep, Verdict::Taken, Verdict::Superseded]), &b"\x83dKeepeTakenjSuperseded"[..]);
+    }
+}

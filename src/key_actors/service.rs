@@ -1,0 +1,137 @@
+//! Registers an actor type with its node, and handles the messages of callers and other hosts.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
+use tokio::sync::oneshot;
+
+use super::{
+    actor::{KeyActor, service_id},
+    driver::Driver,
+    host::{Host, Make},
+    instance::Delivery,
+    messages::{Claim, Offer, Order, Outcome, Release},
+};
+use crate::{
+    core::{
+        membership::ServiceId,
+        services::handoff::{Place, Verdict, Vote},
+    },
+    key::Key,
+    provider::{BoxError, Handlers},
+    services::{
+        Home, Service,
+        calls::{Link, linked, serve},
+    },
+};
+
+/// A reply that takes longer is preceded by [`Outcome::Delivered`].
+const QUICK_REPLY: Duration = Duration::from_millis(5);
+
+/// An actor type before its node starts.
+pub(crate) struct ActorType<A: KeyActor> {
+    make: Make<A>,
+    link: Link<Host<A>>,
+}
+
+impl<A: KeyActor> ActorType<A> {
+    pub(crate) fn new(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
+        Self { make: Box::new(make), link: Link::default() }
+    }
+}
+
+impl<A: KeyActor> Service for ActorType<A> {
+    fn id(&self) -> ServiceId {
+        service_id::<A>()
+    }
+
+    fn register(&self, handlers: Handlers) -> Handlers {
+        let (name, link) = (self.id().name, self.link.clone());
+        let handlers = handlers.on_any_key(move |key, order: Order<A>| match linked(&link) {
+            Ok(host) => host.on_order(key, order),
+            Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),
+        });
+        let handlers = serve(handlers, (&name, A::VERSION), &self.link, Host::on_claim);
+        let handlers = serve(handlers, (&name, A::VERSION), &self.link, Host::on_offer);
+        serve(handlers, (&name, A::VERSION), &self.link, Host::on_release)
+    }
+
+    fn start(self: Box<Self>, home: Home) {
+        let host = Arc::new(Host::new(home, self.make, |host, key, changed| Driver::new(host, key, changed).run()));
+        let _ = self.link.set(Arc::downgrade(&host));
+        host.home.shared.context.spawn(host.clone().report_deaths());
+    }
+}
+
+impl<A: KeyActor> Host<A> {
+    fn on_order(self: Arc<Self>, key: Key, order: Order<A>) -> BoxStream<'static, Result<Outcome<A>, BoxError>> {
+        let only = |outcome| stream::iter([outcome]).boxed();
+        let outcomes = async move {
+            let (request, confirms) = match order {
+                Order::Ask(request) => (request, false),
+                Order::Deliver(request) => (request, true),
+                Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).await)),
+                Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
+            };
+            let mut outcome = match self.deliver(&key, request).await {
+                Ok(Some(delivery)) => delivery.outcome().boxed(),
+                Ok(None) => return only(Ok(Outcome::Elsewhere)),
+                Err(error) => return only(Err(error.into())),
+            };
+            if !confirms {
+                return only(outcome.await);
+            }
+            match tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
+                Ok(outcome) => only(outcome),
+                Err(_) => only(Ok(Outcome::Delivered)).chain(outcome.into_stream()).boxed(),
+            }
+        };
+        outcomes.flatten_stream().boxed()
+    }
+
+    /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.
+    async fn deliver(self: &Arc<Self>, key: &Key, request: A::Request) -> Result<Option<Delivery<A>>, String> {
+        let (caller, located) = oneshot::channel();
+        self.with_entry(key, |entry| match &entry.instance {
+            Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
+            None => {
+                entry.callers.retain(|caller| !caller.is_closed());
+                if entry.callers.is_empty() {
+                    entry.changed.notify_one();
+                }
+                entry.callers.push(caller);
+            }
+        });
+        let Some(instance) = located.await.unwrap_or(Ok(None))? else { return Ok(None) };
+        match instance.deliver(request).await {
+            None => instance.start_failure().map_or(Ok(None), |error| Err(format!("the actor did not start: {error}"))),
+            delivery => Ok(delivery),
+        }
+    }
+
+    async fn on_claim(self: Arc<Self>, key: Key, claim: Claim) -> Vote {
+        if claim.group != self.group().digest {
+            return Vote::Busy;
+        }
+        let keeps_version =
+            claim.version != A::VERSION && !matches!(self.place(&key), Place::At(_, version) if version != A::VERSION);
+        self.entries().get(&key).map_or(Vote::Vacant, |entry| entry.slot.vote(keeps_version))
+    }
+
+    async fn on_offer(self: Arc<Self>, key: Key, offer: Offer) -> Verdict {
+        self.with_entry(&key, |entry| {
+            entry.changed.notify_one();
+            entry.slot.offered(offer.fence)
+        })
+    }
+
+    async fn on_release(self: Arc<Self>, key: Key, release: Release) {
+        if let Some(entry) = self.entries().get_mut(&key) {
+            entry.slot.release(release.fence);
+            entry.changed.notify_one();
+        }
+    }
+}

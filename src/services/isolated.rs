@@ -1,0 +1,23 @@
+//! Turns the failures of application code into text that can cross nodes.
+
+use std::{any::Any, error::Error, panic::AssertUnwindSafe};
+
+use futures::FutureExt;
+
+use crate::provider::BoxError;
+
+/// Runs application code, and returns its panic or its error with all causes as text.
+pub(crate) async fn isolated<T>(work: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+    let error = match AssertUnwindSafe(work).catch_unwind().await {
+        Ok(Ok(value)) => return Ok(value),
+        Ok(Err(error)) => error,
+        Err(panic) => return Err(format!("panicked: {}", panic_message(&*panic))),
+    };
+    let causes = std::iter::successors(Some(&*error as &(dyn Error + 'static)), |error| (*error).source());
+    Err(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
+}

@@ -1,0 +1,22 @@
+//! What key actors and caches have in common. Both are *services*: a member announces them, and the members with the
+//! same service form a [group](crate::core::services::Group).
+//!
+//! | file | concern |
+//! | --- | --- |
+//! | `service` | how a node starts one |
+//! | `isolated` | errors and panics of application code |
+//! | `calls` | typed calls between the participants, on the request path |
+//! | `deadlock` | finds actors and loaders that wait for each other |
+//! | `retry` | the pause between two attempts |
+
+pub(crate) mod calls;
+pub(crate) mod deadlock;
+mod isolated;
+mod retry;
+mod service;
+
+pub(crate) use self::{
+    isolated::isolated,
+    retry::Retry,
+    service::{CurrentGroup, Home, Service},
+};

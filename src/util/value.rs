@@ -1,0 +1,88 @@
+//! A self-describing encoding of an application's values, so that their types can change during a deploy.
+//!
+//! Values are CBOR, which unlike JSON carries any map key, byte strings and non-finite floats. Some types only work in a
+//! human-readable format, such as an IP address in an untagged enum. Those fall back to JSON. The first byte names the
+//! format.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The size limit of an encoded value. Nodes buffer it whole.
+pub(crate) const BYTES_MAX: usize = 16 << 20;
+
+/// The format of an encoded value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Cbor = 0,
+    Json = 1,
+}
+
+impl Format {
+    pub(crate) fn of(encoded: &[u8]) -> Option<Self> {
+        [Self::Cbor, Self::Json].into_iter().find(|format| encoded.first() == Some(&(*format as u8)))
+    }
+
+    /// Encodes `value` without checking that it can be decoded.
+    pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes, String> {
+        let mut bytes = vec![self as u8];
+        without_panic(|| match self {
+            Self::Cbor => ciborium::into_writer(value, &mut bytes).map_err(|error| error.to_string()),
+            Self::Json => serde_json::to_writer(&mut bytes, value).map_err(|error| error.to_string()),
+        })?;
+        if bytes.len() > BYTES_MAX {
+            return Err(format!("it has {} bytes, but the limit is {BYTES_MAX}", bytes.len()));
+        }
+        Ok(bytes.into())
+    }
+}
+
+/// Encodes `value` in the first format from which it can be decoded again.
+pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
+    let checked = |format: Format| format.encode(value).and_then(|bytes| decode::<T>(&bytes).map(|_| bytes));
+    checked(Format::Cbor).or_else(|error| checked(Format::Json).map_err(|_| error))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
+    without_panic(|| match Format::of(encoded) {
+        Some(Format::Cbor) => ciborium::from_reader(&encoded[1..]).map_err(|error| error.to_string()),
+        Some(Format::Json) => serde_json::from_slice(&encoded[1..]).map_err(|error| error.to_string()),
+        None => Err("its format is unknown".to_owned()),
+    })
+}
+
+/// Turns a panic in the application's serde code into an error.
+fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err("its serde implementation panicked".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, net::IpAddr};
+
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[test]
+    fn values_that_only_one_format_carries_survive() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Host {
+            Address(IpAddr),
+        }
+        let map = BTreeMap::from([((1, 2), f64::INFINITY)]);
+        assert_eq!(decode(&encode(&map).unwrap()), Ok(map));
+        let host = Host::Address([10, 0, 0, 1].into());
+        assert_eq!(decode(&encode(&host).unwrap()), Ok(host));
+    }
+
+    #[test]
+    fn the_bytes_are_pinned_and_bad_ones_are_errors() {
+        assert_eq!(encode(&(1, "a".to_owned())).unwrap(), &b"\x00\x82\x01\x61a"[..]);
+        for bad in [&b""[..], b"\x00", b"\x01{", b"\x09"] {
+            assert!(decode::<u8>(bad).is_err());
+        }
+    }
+}
