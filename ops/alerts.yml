@@ -39,25 +39,17 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "more than 1% of data requests fail"
-          action: "The response bodies give the reason. Usually an origin is down and the keys are not cached."
+          action: "`datad-gossip doctor` names the source and the cause. Usually an origin is down and the keys are not cached."
 
-      - alert: DatadDiskFull
-        expr: datad_full > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} is not accepting keys because its disk is full"
-          action: "It evicts replicas that other nodes also hold. Add disk space or nodes; `datad-gossip plan --with NODE=100` shows what a new one would take over."
-
-      - alert: DatadDiskFillsUp
+      - alert: DatadSlowRequests
         expr: |
-          predict_linear(datad_disk_used_bytes[6h], 24 * 3600) > datad_disk_total_bytes
-            and datad_disk_used_bytes > 0.7 * datad_disk_total_bytes
-        for: 1h
+          sum by (job, source) (rate(datad_source_slow_total[5m]))
+            > 0.1 * sum by (job, source) (rate(datad_source_requests_total[5m]))
+        for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "the disk of {{ $labels.instance }} will be full within a day at the current rate"
-          action: "Add disk space or nodes."
+          summary: "more than 10% of the requests for {{ $labels.source }} wait for over 2 s"
+          action: "`datad-gossip doctor` shows what they wait for."
 
       - alert: DatadDamagedData
         expr: increase(datad_damage_found_total[1h]) > 0
@@ -75,12 +67,12 @@ groups:
           action: "`datad-gossip doctor` shows the cause. The node recovers by itself once that is fixed."
 
       - alert: DatadOriginProblem
-        expr: datad_origin_problems > 0
+        expr: count by (job, kind) (datad_origin_problems > 0)
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use an origin: {{ $labels.kind }}"
-          action: "`datad-gossip doctor` names the origin. If it is `unreachable`, other nodes reach it: check the network of this node."
+          summary: "{{ $value }} nodes cannot use an origin: {{ $labels.kind }}"
+          action: "`datad-gossip doctor` names the origin. If it is `unreachable`, other nodes reach it: check the network of the node that it names."
 
       - alert: DatadPeerUnreachable
         expr: datad_peers_unreachable > 0

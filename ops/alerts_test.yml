@@ -38,21 +38,20 @@ tests:
       - { expr: 'ALERTS{alertname="DatadErrors"}', eval_time: 55m }
   - interval: 1m
     input_series:
-      - { series: 'datad_full{job="datad",instance="a"}', values: '0 1x10 0x10' }
+      - { series: 'datad_full{job="datad",instance="a"}', values: '1x200' }
+      - { series: 'datad_disk_used_bytes{job="datad",instance="a"}', values: '700+1x200' }
+      - { series: 'datad_disk_total_bytes{job="datad",instance="a"}', values: '1000x200' }
     promql_expr_test:
-      - expr: count(ALERTS{alertname="DatadDiskFull", alertstate="firing"})
-        eval_time: 8m
-        exp_samples: [{ labels: "{}", value: 1 }]
-      - { expr: 'ALERTS{alertname="DatadDiskFull"}', eval_time: 18m }
+      - { expr: ALERTS, eval_time: 3h }
   - interval: 1m
     input_series:
-      - { series: 'datad_disk_used_bytes{job="datad",instance="a"}', values: '700+1x200 0x400' }
-      - { series: 'datad_disk_total_bytes{job="datad",instance="a"}', values: '1000x600' }
+      - { series: 'datad_source_requests_total{job="datad",instance="a",source="npm"}', values: '0+100x60' }
+      - { series: 'datad_source_slow_total{job="datad",instance="a",source="npm"}', values: '0+20x30 600x30' }
     promql_expr_test:
-      - expr: count(ALERTS{alertname="DatadDiskFillsUp", alertstate="firing"})
-        eval_time: 3h
+      - expr: count(ALERTS{alertname="DatadSlowRequests", alertstate="firing"})
+        eval_time: 20m
         exp_samples: [{ labels: "{}", value: 1 }]
-      - { expr: 'ALERTS{alertname="DatadDiskFillsUp"}', eval_time: 9h }
+      - { expr: 'ALERTS{alertname="DatadSlowRequests"}', eval_time: 55m }
   - interval: 1m
     input_series:
       - { series: 'datad_damage_found_total{job="datad",instance="a"}', values: '0x5 1x200' }

@@ -159,16 +159,15 @@ pub struct NodeConfig {
     /// over nothing.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
-    /// The high watermark: the disk usage above which a node rejects new keys and evicts copies that other nodes also
-    /// hold. More than `disk_low` and at most 1; default 0.90. Leave space for `updaters` times the largest key.
+    /// The high watermark: the disk usage above which a node stores no new keys. In a full cluster, eviction keeps the usage
+    /// halfway between the watermarks. More than `disk_low` and at most 1; default 0.90.
     pub disk_high: f64,
-    /// The low watermark: the disk usage below which a full node accepts keys again. More than 0; default 0.80. Above
-    /// it, the node takes no copies just for rebalancing. A wider gap to `disk_high` makes evictions larger and rarer.
+    /// The low watermark: the disk usage above which a node is short of space, and takes no copies just for rebalancing.
+    /// Keys leave the cache only once all nodes are above it. More than 0; default 0.80.
     pub disk_low: f64,
-    /// What to do when all nodes are full and only last copies of unpinned keys could be removed. `evict`, the default,
-    /// removes the least recently used one after its origin confirms that it still has the key. `keep` rejects new keys
-    /// until an operator frees space. `drop` is for pure caches: each full node removes its least recently used
-    /// unpinned keys without asking the origin. It must be the same on all nodes.
+    /// When the last copy of an unpinned key may be evicted. `evict` requires its origin to confirm that it still has the
+    /// key. `auto`, the default, skips that for mirrors of web origins, unless the origin is failing. `keep` never evicts it,
+    /// and `drop` always may. It must be the same on all nodes.
     pub last_copies: LastCopies,
     /// The most bytes that this node's keys may take, so that it can share a disk. The watermarks then apply to this
     /// size. Each key counts with its [described](crate::provider::Provider::describe) size plus 512 bytes, rounded up
@@ -226,7 +225,7 @@ impl Default for NodeConfig {
             drain_timeout: Duration::from_secs(10),
             disk_high: 0.90,
             disk_low: 0.80,
-            last_copies: LastCopies::Evict,
+            last_copies: LastCopies::Auto,
             cache_size: 0,
             hot_rate: 100,
             hot_replicas: 2,
@@ -248,6 +247,9 @@ pub enum LastCopies {
     Keep,
     /// The copy is removed as soon as its own node is full, even if the origin is down or has deleted the key.
     Drop,
+    /// The copy is removed if its origin has the key. For a [disposable](crate::provider::Provider::is_disposable) key,
+    /// such as one of a package mirror, it is enough that the origin is not known to be failing.
+    Auto,
 }
 
 /// A setting that is out of range.

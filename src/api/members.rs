@@ -130,12 +130,18 @@ pub struct Drained {
     /// The number of keys that another node claims, but that no owner has confirmed yet.
     #[serde(default)]
     pub unchecked: u64,
+    /// Keys that only this node held, and that another node has taken.
+    #[serde(default)]
+    pub handed_off: u64,
+    /// Keys that fit on no other node and may be evicted. They leave the cache with the node.
+    #[serde(default)]
+    pub evicted: u64,
 }
 
 impl From<crate::operations::drain::Drained> for Drained {
     fn from(drained: crate::operations::drain::Drained) -> Self {
-        let crate::operations::drain::Drained { node, left, remaining, keys, unchecked } = drained;
-        Self { node, left, remaining, keys, unchecked }
+        let crate::operations::drain::Drained { node, left, remaining, keys, unchecked, handed_off, evicted } = drained;
+        Self { node, left, remaining, keys, unchecked, handed_off, evicted }
     }
 }
 

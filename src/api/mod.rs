@@ -49,7 +49,7 @@ pub use self::{
     status::{
         Avoided, Clock, Disk, Draining, Finding, Lane, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status,
     },
-    usage::{OriginState, SourceUsage, Usage, UsageCounts, UsageMinute},
+    usage::{Latency, OriginState, SourceUsage, Usage, UsageCounts, UsageMinute},
 };
 pub use crate::provider::problem::{Attempt, Problem};
 // Shared with the command line; not part of the API.

@@ -454,15 +454,7 @@ impl From<membership::OriginProblem> for OriginProblem {
 
 impl std::fmt::Display for OriginProblem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { node, keys, example, reason, .. } = self;
-        let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
-        let origin = format!("the origin {}", self.origin);
-        match &*self.kind {
-            "unreachable" => write!(f, "{node} cannot reach {}, although other nodes can: {reason}", origin.trim_end()),
-            "unavailable" => {
-                write!(f, "{} is unavailable; {node} cannot fetch {example}{more}: {reason}", origin.trim_end())
-            }
-            _ => write!(f, "{node} cannot fetch {example}{more}: {reason}"),
-        }
+        let Self { kind, node, origin, keys, example, reason, .. } = self;
+        f.write_str(&crate::core::membership::origin_problem::describe(kind, node, origin, (example, *keys), reason))
     }
 }

@@ -169,8 +169,13 @@ fn a_removal_and_a_drain_report_what_only_that_member_has() {
         remaining: 1,
         keys: vec![key("a")],
         unchecked: 2,
+        handed_off: 3,
+        evicted: 4,
     };
-    is_written::<_, Drained>(drained, r#"{"node":"n1","left":true,"remaining":1,"keys":["a"],"unchecked":2}"#);
+    is_written::<_, Drained>(
+        drained,
+        r#"{"node":"n1","left":true,"remaining":1,"keys":["a"],"unchecked":2,"handed_off":3,"evicted":4}"#,
+    );
 }
 
 #[test]

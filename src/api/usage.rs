@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Text, keys::Unanswered};
 use crate::{
-    core::usage::{Counts, MINUTE_MS, MINUTES, SourceReport},
+    core::{
+        served::{Latencies, ServiceReport},
+        usage::{Counts, MINUTE_MS, MINUTES, SourceReport},
+    },
     operations::usage::Collected,
 };
 
@@ -19,13 +22,17 @@ pub struct Usage {
     pub sources: Vec<SourceUsage>,
     /// Members whose traffic is not included.
     pub missing: Vec<Unanswered>,
+    /// How long unused data stays before it is evicted, on the member where that is shortest. Absent while nothing is evicted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_seconds: Option<u64>,
 }
 
 impl From<Collected> for Usage {
-    fn from(Collected { sum, missing }: Collected) -> Self {
+    fn from(Collected { sum, service, missing }: Collected) -> Self {
         Self {
             start_ms: (sum.now_ms / MINUTE_MS + 1).saturating_sub(MINUTES) * MINUTE_MS,
-            sources: sum.sources.into_iter().map(|(name, report)| SourceUsage::new(name, report)).collect(),
+            sources: sum.sources.into_iter().map(|(name, report)| SourceUsage::new(name, report, &service)).collect(),
+            retention_seconds: service.retention_seconds,
             missing: missing.into_iter().map(|(node, reason)| Unanswered { node, reason: reason.into() }).collect(),
         }
     }
@@ -44,13 +51,44 @@ pub struct SourceUsage {
     pub minutes: Vec<UsageMinute>,
     /// The origins of this source that some member currently has a problem with.
     pub origin_problems: Vec<OriginState>,
+    /// The latency of hits, if there were any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hit_latency: Option<Latency>,
+    /// The latency of misses, if there were any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub miss_latency: Option<Latency>,
 }
 
 impl SourceUsage {
-    fn new(name: String, SourceReport { series, problems }: SourceReport) -> Self {
+    fn new(name: String, SourceReport { series, problems }: SourceReport, service: &ServiceReport) -> Self {
+        let served = service.sources.get(&name).copied().unwrap_or_default();
         let minutes = series.minutes().map(|(start_ms, counts)| UsageMinute { start_ms, counts: counts.into() });
         let problems = problems.into_iter().map(|(origin, kind)| OriginState { origin, kind: kind.into() });
-        Self { name, total: series.total().into(), minutes: minutes.collect(), origin_problems: problems.collect() }
+        Self {
+            name,
+            total: series.total().into(),
+            minutes: minutes.collect(),
+            origin_problems: problems.collect(),
+            hit_latency: Latency::of(&served.hits),
+            miss_latency: Latency::of(&served.misses),
+        }
+    }
+}
+
+/// The time to the response headers, estimated from a histogram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Latency {
+    /// The median, in microseconds.
+    pub p50_us: u64,
+    /// The 99th percentile, in microseconds.
+    pub p99_us: u64,
+}
+
+impl Latency {
+    fn of(latencies: &Latencies) -> Option<Self> {
+        Some(Self { p50_us: latencies.quantile_us(0.5)?, p99_us: latencies.quantile_us(0.99)? })
     }
 }
 

@@ -18,6 +18,9 @@ use super::{
     status::draining_text,
 };
 
+/// Keys that the summary names. `--json` lists more.
+const KEYS_SHOWN: usize = 3;
+
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -26,7 +29,8 @@ Examples:
   datad-gossip drain node-2 --timeout 10m
 
 A drained node has left the cluster. Stop it, or restart it to rejoin.
-If it is still the last live holder of some keys, the command lists them and exits with 1; the node keeps draining.")]
+In a full cache, the least valuable keys are evicted as far as --last-copies allows.
+If the node is still the last live holder of other keys, the command exits with 1, and the node keeps draining.")]
 pub(crate) struct Drain {
     /// The node to drain [default: the node at --at]
     #[arg(value_name = "NODE")]
@@ -67,18 +71,22 @@ pub(super) async fn drain(drain: &Drain) -> Result<(), Failure> {
     let path = format!("members/{node}/drain");
     let change = drain.ask.endpoint.change(Method::POST, &path, &query);
     let document = with_progress(change, async || progress(&drain.ask.endpoint, &node).await).await?;
-    print(document, drain.ask.json, |drained: &Drained| match drained.remaining {
-        0 if drained.unchecked > 0 => {
-            format!(
-                "{} drained; {} a replica on another node that was not checked",
-                drained.node,
-                counted(drained.unchecked, "key has", "keys have")
-            )
-        }
-        0 => format!("{} drained; every key has a replica on another node", drained.node),
-        keys => {
-            let some = drained.keys.iter().map(Key::as_str).collect::<Vec<_>>().join(" ");
-            format!("{} drained; {} no replica left: {some}", drained.node, counted(keys, "key has", "keys have"))
-        }
-    })
+    print(document, drain.ask.json, summary)
+}
+
+fn summary(Drained { node, remaining, keys, unchecked, handed_off, evicted, .. }: &Drained) -> String {
+    let mut parts = vec![format!("{node} drained")];
+    if *remaining > 0 {
+        let some = keys.iter().take(KEYS_SHOWN).map(Key::as_str).collect::<Vec<_>>().join(" ");
+        let more = if *remaining > KEYS_SHOWN as u64 { " ..." } else { "" };
+        parts.push(format!("{} no replica left: {some}{more}", counted(*remaining, "key has", "keys have")));
+    } else if *unchecked > 0 {
+        parts.push(counted(*unchecked, "key has", "keys have") + " a replica on another node that was not checked");
+    } else if *evicted == 0 {
+        parts.push("every key has a replica on another node".to_owned());
+    }
+    if handed_off + evicted > 0 {
+        parts.push(format!("{} handed off, {evicted} evicted", counted(*handed_off, "key", "keys")));
+    }
+    parts.join("; ")
 }

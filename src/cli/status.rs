@@ -29,6 +29,12 @@ pub(super) fn why(shortage: &Shortage) -> String {
     shortage.reason.clone().unwrap_or_else(|| format!("reason unknown; run locate {} --explain", shortage.key))
 }
 
+/// Describes the origin problems, unless they are among the findings. Release 0.3.0 does not list them there.
+pub(super) fn other_origin_problems(status: &Status) -> impl Iterator<Item = String> {
+    let are_findings = status.findings.iter().flatten().any(|finding| finding.kind == "origin");
+    status.origin_problems.iter().filter(move |_| !are_findings).map(ToString::to_string)
+}
+
 fn shortage_text(shortage: &Shortage) -> String {
     let Shortage { key, ready, replicas, .. } = shortage;
     format!("{key}: {ready} of {replicas} for {}: {}", age(shortage), why(shortage))
@@ -125,7 +131,11 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(status.lanes.iter().filter(|lane| lane.started > 0).map(|lane| ("lane", lane_text(lane))));
         pairs.extend(status.updates.iter().take(UPDATES_SHOWN).map(|update| ("fetches", update_text(update))));
         pairs.extend(status.draining.as_ref().map(|draining| ("draining", draining_text(draining))));
-        pairs.extend(status.lacking.iter().map(|shortage| ("lacks replicas", shortage_text(shortage))));
+        // Without a finding, they lack replicas only because the cache is full.
+        let are_normal = status.findings.as_ref().is_some_and(Vec::is_empty);
+        pairs.extend(
+            status.lacking.iter().filter(|_| !are_normal).map(|shortage| ("lacks replicas", shortage_text(shortage))),
+        );
         pairs.extend((status.stale > 0).then(|| ("stale", counted(status.stale, "key", "keys"))));
         pairs.extend(
             (status.damaged > 0)
@@ -147,7 +157,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(seed_lines(&status.seeds));
         pairs.extend(status.clocks_apart.iter().map(|clock| ("clock", clock_text(clock))));
         pairs.extend(status.settings_differ.iter().map(|setting| ("setting", setting_text(setting))));
-        pairs.extend(status.origin_problems.iter().map(|problem| ("origin", problem.to_string())));
+        pairs.extend(other_origin_problems(status).map(|problem| ("origin", problem)));
         pairs.extend(status.avoided.iter().map(|peer| ("avoided", avoided_text(peer))));
         pairs.extend(status.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         pairs.extend(status.trouble.clone().map(|trouble| ("trouble", trouble)));

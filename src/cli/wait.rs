@@ -13,7 +13,7 @@ use super::{
     ask::{Ask, print, typed},
     failure::Failure,
     output,
-    status::{CHECK, why},
+    status::{CHECK, other_origin_problems, why},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,12 +76,14 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
 fn summary(status: &Status) -> String {
     let findings = status.findings.iter().flatten();
     let keys = counted(status.keys, "key", "keys");
-    let first = if findings.clone().any(|one| one.kind == "cache_full" || one.kind == "pin_not_found") {
+    let first = if findings.clone().any(|one| one.kind == "pin_not_found") {
         format!("{keys}; {} under-replicated that the cluster cannot repair", status.under_replicated)
+    } else if status.under_replicated > 0 {
+        format!("{keys}; the cache has no space for all replicas of {} of them", status.under_replicated)
     } else {
         format!("{keys} fully replicated")
     };
-    let rest = findings.map(|one| one.message.clone()).chain(status.origin_problems.iter().map(ToString::to_string));
+    let rest = findings.map(|one| one.message.clone()).chain(other_origin_problems(status));
     rest.fold(first, |text, line| format!("{text}\n- {line}"))
 }
 

@@ -49,6 +49,9 @@ pub(crate) struct Measured {
     pub(crate) mounts: Vec<Mount>,
     /// By source.
     pub(crate) usage: BTreeMap<String, Counts>,
+    /// Successful requests that took over two seconds, by source.
+    pub(crate) slow: BTreeMap<String, u64>,
+    pub(crate) retention: Option<Duration>,
     /// By source; absent if there are none.
     pub(crate) origin_problems: BTreeMap<String, usize>,
 }
@@ -103,6 +106,14 @@ impl Client {
                 actor("router", ActorKind::Router, ports.router.waiting()),
                 actor("refresher", ActorKind::Refresher, ports.refresher.waiting()),
             ],
+            slow: shared
+                .traffic
+                .usage
+                .served()
+                .into_iter()
+                .map(|(name, all)| (name, all.hits.slow() + all.misses.slow()))
+                .collect(),
+            retention: shared.disk.retention(),
             usage: shared.traffic.usage.totals(),
             origin_problems: usage::origin_problems(shared).into_iter().map(|(name, all)| (name, all.len())).collect(),
             mounts: shared.context.provider.iter().flat_map(|provider| provider.mounts()).collect(),

@@ -364,7 +364,15 @@ impl Client {
         let unknown = || DrainError::NotAlive(node.clone());
         let state = self.shared.lookup.view.load().member(node).map(|member| member.state).ok_or_else(unknown)?;
         if state == MemberState::Left {
-            return Ok(Drained { node: node.clone(), left: true, remaining: 0, keys: Vec::new(), unchecked: 0 });
+            return Ok(Drained {
+                node: node.clone(),
+                left: true,
+                remaining: 0,
+                keys: Vec::new(),
+                unchecked: 0,
+                handed_off: 0,
+                evicted: 0,
+            });
         }
         state.is_alive().then_some(()).ok_or_else(unknown)?;
         let drained = drain::at_peer(&self.shared, node, force, timeout).await;

@@ -12,7 +12,7 @@ use crate::{
     core::{
         balancer::{DiskPressure, Short},
         health::Finding,
-        membership::{MassFailure, Member, MemberState, OriginProblem, OriginProblemKind},
+        membership::{MassFailure, Member, MemberState, OriginProblemKind},
         registry::HolderState,
     },
     key::{Key, NodeName},
@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
-    /// seconds if some do not respond. Problems with origins are in [`Status::origin_problems`].
+    /// seconds if some do not respond.
     pub async fn check(&self) -> Vec<Finding> {
         let (mut findings, queued) = tokio::join!(biased; health::check(&self.shared), queues::check(&self.shared));
         findings.extend(queued);
@@ -59,7 +59,7 @@ impl Client {
         // A refresh can fetch a failed key without a `Fetching` claim.
         let is_held = |key: &Key| self.shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
         let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
-        let origin_problems = self.origin_problems();
+        let origin_problems = health::origin_problems(&self.shared);
         let is_denied = origin_problems.iter().any(|one| one.kind == OriginProblemKind::Denied && one.held > 0);
         Status {
             node: self.shared.context.name.clone(),
@@ -100,16 +100,6 @@ impl Client {
             disk: self.shared.disk.watermarks().capacity(),
             trouble,
         }
-    }
-
-    /// Returns the origin problems of all live members, ordered by member.
-    fn origin_problems(&self) -> Vec<OriginProblem> {
-        let (gossip, view) = (&self.shared.gossip, self.shared.lookup.view.load());
-        let mut problems = gossip.origin_problems.snapshot().to_vec();
-        problems.retain(|problem| view.is_alive(&problem.node));
-        problems.extend_from_slice(&gossip.own_origin_problems.snapshot());
-        problems.sort_by(|a, b| a.node.cmp(&b.node));
-        problems
     }
 
     fn updates(&self) -> Vec<RunningUpdate> {

@@ -29,6 +29,7 @@ pub(crate) mod refresh;
 pub mod registry;
 pub(crate) mod router;
 pub(crate) mod scrub;
+pub(crate) mod served;
 pub(crate) mod services;
 pub(crate) mod updater;
 pub(crate) mod usage;

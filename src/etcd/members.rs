@@ -30,7 +30,9 @@ use crate::{
         AdvertisedState, Clocks, GoneMembers, MemberState, NodeInfo, Observation, RemoveError, Roster, clocks,
     },
     key::NodeName,
-    operations::publish::{load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings},
+    operations::publish::{
+        load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings, with_crowding,
+    },
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, receives},
@@ -224,7 +226,8 @@ impl State {
         let (settings, degraded) = (self.parts.context.shared_settings(), self.parts.disk.degraded());
         let origin_problems = self.parts.gossip.own_origin_problems.snapshot().to_vec();
         self.facts.send_if_modified(|facts| {
-            let fresh = NodeInfo { accepting, degraded, hot, settings, origin_problems, ..facts.clone() };
+            let load = with_crowding(facts.load, &self.parts.disk);
+            let fresh = NodeInfo { accepting, degraded, hot, load, settings, origin_problems, ..facts.clone() };
             std::mem::replace(facts, fresh) != *facts
         });
     }

@@ -176,6 +176,7 @@ async fn forward(
     key: Key,
     mut request: Request<provider::Body>,
 ) -> Result<Response, Problem> {
+    let began = tokio::time::Instant::now();
     let entry = state.request_feed.begin(&key);
     let refusal: Option<QuotaRefusal> = request.extensions_mut().remove();
     let response = state.transport.send(&key, request).await.map_err(|error| {
@@ -183,7 +184,7 @@ async fn forward(
         Problem::from(wait.map_or(error, MountError::Quota))
     });
     let response = response.map(for_client);
-    let response = metered(state.client.shared().traffic.usage.meter(&key), response);
+    let response = metered(state.client.shared().traffic.usage.meter(&key), began.elapsed(), response);
     if let Some(entry) = entry {
         match &response {
             Ok(response) => entry.finish(response.status(), Some(response.headers())),

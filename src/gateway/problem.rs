@@ -96,7 +96,7 @@ impl Problem {
 
     /// Reports a drain that cannot finish, because the node has the last replica of some keys.
     pub(crate) fn last_holder(drained: &Drained) -> Self {
-        let keys: Vec<&str> = drained.keys.iter().map(Key::as_str).collect();
+        let keys: Vec<&str> = drained.keys.iter().take(3).map(Key::as_str).collect();
         let more = drained.remaining.saturating_sub(keys.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let unchecked =
@@ -114,6 +114,10 @@ impl Problem {
             "The drain has not finished"
         };
         Self::new(StatusCode::CONFLICT, "last-holder", title, format!("{} is still draining: {reason}", drained.node))
+    }
+
+    pub(crate) fn detail(&self) -> &str {
+        &self.0.document.detail
     }
 
     pub(crate) fn with_retry_after(mut self, after: Duration) -> Self {

@@ -1,7 +1,7 @@
 //! Takes a node out of service without affecting clients.
 //!
 //! **Permanently** (`drain`): the node announces the drain, which takes it off the ring. The new owners copy its keys,
-//! and it leaves once every key has another replica.
+//! and it leaves once every key has another replica. In a full cache, the [`Handoff`] may release keys instead.
 //!
 //! ```text
 //!   announce Draining -> members settle -> what does only this node hold? --nothing--> announce Left
@@ -13,7 +13,8 @@
 //! another live replica are copied.
 //!
 //! Invariants: a draining node neither accepts nor drops keys, and never leaves as a key's last live holder unless
-//! forced. Another owner must vouch for each key first. Draining nodes never vouch, so two concurrent drains cannot
+//! forced, or the key fits nowhere and may be evicted.
+//! Another owner must vouch for each key first. Draining nodes never vouch, so two concurrent drains cannot
 //! rely on each other. A node that refuses to leave keeps draining and serving until it restarts.
 
 use std::{
@@ -28,15 +29,18 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{pages::pages, vouch::ask_to_vouch};
+use super::{
+    disk_watch::members_with_space,
+    handoff::{Handoff, copy_to, sort_by_value},
+    last_copy::LastCopyGuard,
+    pages::pages,
+    vouch::ask_to_vouch,
+};
 use crate::{
-    core::{membership::AdvertisedState, registry::HolderState},
+    core::{balancer::LastCopyRule, membership::AdvertisedState, registry::HolderState},
     key::{Key, NodeName},
     net::CallError,
-    net::wire::{
-        Ensured,
-        calls::{self, DrainTimeout, KeepCopy},
-    },
+    net::wire::calls::{self, DrainCounts, DrainTimeout},
     runtime::{Handover, Shared},
 };
 
@@ -68,6 +72,11 @@ pub struct Drained {
     pub keys: Vec<Key>,
     /// Keys that another node claims, but that no owner has confirmed yet.
     pub unchecked: u64,
+    /// Keys that only this node held when the call began, and that another node holds now.
+    pub handed_off: u64,
+    /// Keys that fit on no other node, and that [`last_copies`](crate::config::NodeConfig::last_copies) allows to evict.
+    /// They leave the cache with the node, and are not among the remaining ones.
+    pub evicted: u64,
 }
 
 /// The progress of a drain.
@@ -149,9 +158,17 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeo
     }
     // A node that is being restored announces its state by itself.
     let _ = shared.ports.membership.announce(AdvertisedState::Draining);
+    let (sole, _) = keys_only_here(shared).await;
     settled(shared, deadline.at).await;
     deadline.extend();
-    let at_risk = wait_for_replicas(shared, deadline).await;
+    let handoff = Handoff::new(shared);
+    let at_risk = tokio::select! {
+        biased;
+        never = handoff.run() => match never {},
+        at_risk = wait_for_replicas(shared, &handoff, deadline) => at_risk,
+    };
+    let handed_off = sole.iter().filter(|key| is_here(shared, key) && !is_only_here(shared, key)).count() as u64;
+    let evicted = handoff.released_keys().iter().filter(|key| is_only_here(shared, key)).count() as u64;
     let left = at_risk.is_clear() || force;
     if left {
         leave(shared).await;
@@ -162,16 +179,24 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeo
     }
     let remaining = keys.len() as u64;
     keys.truncate(NAMED_MAX);
-    Drained { node: shared.context.name.clone(), left, remaining, keys, unchecked: unchecked as u64 }
+    Drained {
+        node: shared.context.name.clone(),
+        left,
+        remaining,
+        keys,
+        unchecked: unchecked as u64,
+        handed_off,
+        evicted,
+    }
 }
 
 /// Waits until other owners vouch for all keys, and publishes the progress. Returns what is left.
-async fn wait_for_replicas(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRisk {
+async fn wait_for_replicas(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut deadline: Deadline) -> AtRisk {
     let activity = || (shared.traffic.copied.load(Ordering::Relaxed), shared.disk.scan_found.load(Ordering::Acquire));
     let (began, mut last_activity) = (shared.context.uptime(), activity());
     let mut handover = Handover { began, keys: 0, remaining: 0, unchecked: 0, copied_before: last_activity.0 };
     let (mut best, mut improved) = ((true, usize::MAX, usize::MAX), Instant::now());
-    let mut at_risk = keys_at_risk(shared, deadline).await;
+    let mut at_risk = keys_at_risk(shared, handoff, deadline).await;
     loop {
         (handover.remaining, handover.unchecked) = (at_risk.only_here.len() as u64, at_risk.unchecked as u64);
         handover.keys = handover.keys.max(handover.remaining);
@@ -184,15 +209,17 @@ async fn wait_for_replicas(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRi
         } else if is_active && improved.elapsed() < COPY_MAX {
             deadline.extend();
         }
-        let is_stuck = !at_risk.only_here.is_empty() && !a_node_may_take_them(shared);
+        let is_stuck = handoff.has_offered_all()
+            && !a_node_may_take_them(shared)
+            && at_risk.only_here.iter().any(|key| !handoff.is_released(key));
         if at_risk.is_clear() || is_stuck || deadline.has_passed() {
             return at_risk;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
-        at_risk.only_here.retain(|key| is_only_here(shared, key));
+        at_risk.only_here.retain(|key| is_only_here(shared, key) && !handoff.is_released(key));
         if at_risk.only_here.is_empty() {
             // This also finds the keys that were fetched meanwhile.
-            at_risk = keys_at_risk(shared, deadline).await;
+            at_risk = keys_at_risk(shared, handoff, deadline).await;
         }
     }
 }
@@ -208,24 +235,33 @@ pub(crate) async fn at_peer(
     let (DrainTimeout::Total(timeout_ms) | DrainTimeout::Stalled(timeout_ms)) = timeout;
     let total = Duration::from_millis(timeout_ms.into()) + REPLY_TIMEOUT;
     let limit = if matches!(timeout, DrainTimeout::Total(_)) { total } else { CALL_MAX };
-    let (calls::Drained { left, remaining, keys }, unchecked) =
-        match peer.call(calls::DrainUntil { force, timeout }, limit).await {
-            Err(CallError::Unknown) => (peer.call(calls::Drain { force, timeout_ms }, total).await?, 0),
-            reply => reply?,
-        };
-    Ok(Drained { node: node.clone(), left, remaining, keys, unchecked })
+    let call = calls::DrainUntil { force, timeout };
+    let (drained, counts) = match peer.call(calls::DrainCounted(call.clone()), limit).await {
+        Err(CallError::Unknown) => match peer.call(call, limit).await {
+            Err(CallError::Unknown) => {
+                (peer.call(calls::Drain { force, timeout_ms }, total).await?, DrainCounts::default())
+            }
+            reply => {
+                reply.map(|(drained, unchecked)| (drained, DrainCounts { unchecked, ..DrainCounts::default() }))?
+            }
+        },
+        reply => reply?,
+    };
+    let (calls::Drained { left, remaining, keys }, DrainCounts { unchecked, handed_off, evicted }) = (drained, counts);
+    Ok(Drained { node: node.clone(), left, remaining, keys, unchecked, handed_off, evicted })
 }
 
 /// Drains this node at the request of a peer.
-pub(crate) async fn for_peer(shared: &Arc<Shared>, call: calls::DrainUntil) -> (calls::Drained, u64) {
-    let Drained { left, remaining, keys, unchecked, .. } = drain(shared, call.force, call.timeout).await;
-    (calls::Drained { left, remaining, keys }, unchecked)
+pub(crate) async fn for_peer(shared: &Arc<Shared>, call: calls::DrainUntil) -> (calls::Drained, DrainCounts) {
+    let Drained { left, remaining, keys, unchecked, handed_off, evicted, .. } =
+        drain(shared, call.force, call.timeout).await;
+    (calls::Drained { left, remaining, keys }, DrainCounts { unchecked, handed_off, evicted })
 }
 
 /// Drains this node at the request of a peer that has no separate count of unchecked keys.
 pub(crate) async fn for_older_peer(shared: &Arc<Shared>, call: calls::Drain) -> calls::Drained {
     let call = calls::DrainUntil { force: call.force, timeout: DrainTimeout::Total(call.timeout_ms) };
-    let (drained, unchecked) = for_peer(shared, call).await;
+    let (drained, DrainCounts { unchecked, .. }) = for_peer(shared, call).await;
     calls::Drained { remaining: drained.remaining + unchecked, ..drained }
 }
 
@@ -266,7 +302,13 @@ async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
     while a_node_may_take_them(shared) {
         let (mut sole, knows_all) = keys_only_here(shared).await;
         sole.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && tried.insert(key.clone()));
-        futures::stream::iter(sole).for_each_concurrent(at_once, |key| hand_over(shared, key, deadline)).await;
+        sort_by_value(shared, &mut sole);
+        let handoffs = futures::stream::iter(sole).map(|key| hand_over(shared, key, deadline));
+        let failed: Vec<Key> =
+            handoffs.buffer_unordered(at_once).flat_map(|result| futures::stream::iter(result.err())).collect().await;
+        if let Some(first) = failed.first() {
+            warn!(keys = failed.len(), %first, "these keys could not be handed over");
+        }
         if knows_all {
             break;
         }
@@ -274,23 +316,19 @@ async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
     }
 }
 
-/// Asks the next node on the ring to copy the key.
-async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) {
-    let view = shared.lookup.view.snapshot();
-    let takes = |name: &&NodeName| **name != shared.context.name && view.is_staying(name) && !view.is_full(name);
-    let Some(name) = view.ring().walk(&key).find(takes).cloned() else { return };
-    let copied = async {
-        let peer = shared.peers.peer(&name).await.ok()?;
-        let time_limit = deadline.saturating_duration_since(Instant::now());
-        match peer.call(KeepCopy { key: key.clone() }, time_limit).await {
-            Ok(Ensured::Ready(_)) => Some(()),
-            _ => None,
-        }
+/// Asks the next node on the ring to copy the key, and returns the key if that fails. One that may be evicted goes only to a
+/// node with space, or each restart in a full cache would displace as many keys as it hands over.
+async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) -> Result<(), Key> {
+    let (view, spacious) =
+        (shared.lookup.view.snapshot(), members_with_space(&shared.context, &shared.lookup, &shared.gossip));
+    let is_protected = LastCopyGuard::of(shared).rule(&key) == LastCopyRule::Keep;
+    let takes = |name: &&NodeName| {
+        let accepts = **name != shared.context.name && view.is_staying(name) && !view.is_full(name);
+        accepts && (is_protected || spacious.contains(*name))
     };
-    match copied.await {
-        Some(()) => info!(%key, to = %name, "handed over"),
-        None => warn!(%key, to = %name, "the key could not be handed over"),
-    }
+    let Some(name) = view.ring().walk(&key).find(takes).cloned() else { return Ok(()) };
+    let time_limit = deadline.saturating_duration_since(Instant::now());
+    if copy_to(shared, &name, key.clone(), time_limit).await { Ok(()) } else { Err(key) }
 }
 
 /// Waits until the drain is visible and membership has settled, so that concurrent drains are known.
@@ -312,7 +350,7 @@ fn a_node_may_take_them(shared: &Shared) -> bool {
 
 /// Returns the keys, held or being fetched, that no other owner vouches for. No owner is asked after the deadline,
 /// which each confirmation extends for this pass.
-async fn keys_at_risk(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRisk {
+async fn keys_at_risk(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut deadline: Deadline) -> AtRisk {
     deadline.extend();
     let is_scanned = || shared.disk.scanned.load(Ordering::Acquire);
     let mut at_risk = AtRisk::default();
@@ -325,7 +363,7 @@ async fn keys_at_risk(shared: &Arc<Shared>, mut deadline: Deadline) -> AtRisk {
             None => return AtRisk { is_complete: true, ..at_risk },
         };
         let mut owned: BTreeMap<NodeName, Vec<Key>> = BTreeMap::new();
-        for key in page.keys.into_iter().filter(|key| is_here(shared, key)) {
+        for key in page.keys.into_iter().filter(|key| is_here(shared, key) && !handoff.is_released(key)) {
             match other_owner_with(shared, &key) {
                 Some(owner) => owned.entry(owner).or_default().push(key),
                 None if is_only_here(shared, &key) => at_risk.only_here.push(key),

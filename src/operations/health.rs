@@ -4,17 +4,17 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use futures::{
     StreamExt,
-    future::{join, join_all},
+    future::{join_all, join3},
     stream,
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::pages::pages;
+use super::{pages::pages, usage::collect_service};
 use crate::{
     core::{
         balancer::{DiskPressure, Need},
         health::{self, Finding, Report, Response, SpreadSurvey},
-        membership::{Member, MemberState},
+        membership::{Member, MemberState, OriginProblem},
     },
     key::{Key, NodeName},
     net::{CallError, wire::calls::Health},
@@ -36,9 +36,12 @@ pub(crate) async fn check(shared: &Shared) -> Vec<Finding> {
     let members: Vec<Member> = view.alive().filter(|member| !member.observer).cloned().collect();
     let asked =
         stream::iter(members).map(|member| async move { (member.name.clone(), ask(shared, &member, deadline).await) });
-    let (responses, spread) =
-        join(asked.buffer_unordered(CONCURRENCY).collect(), survey_spread(shared, deadline)).await;
-    health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread)
+    let service = collect_service(shared, health::WINDOW_MINUTES);
+    let (responses, spread, service) =
+        join3(asked.buffer_unordered(CONCURRENCY).collect(), survey_spread(shared, deadline), service).await;
+    let with_source = |problem: OriginProblem| (shared.traffic.usage.meter(&problem.example).name.clone(), problem);
+    let problems: Vec<_> = origin_problems(shared).into_iter().map(with_source).collect();
+    health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread, &service, &problems)
 }
 
 /// Scans the known keys for those in a single zone, until `deadline` at most.
@@ -121,4 +124,14 @@ pub(crate) async fn unreachable(shared: &Shared, wait: Duration) -> Vec<NodeName
         (!is_reachable).then_some(name)
     });
     join_all(dials).await.into_iter().flatten().collect()
+}
+
+/// Returns the origin problems of all live members, ordered by member.
+pub(crate) fn origin_problems(shared: &Shared) -> Vec<OriginProblem> {
+    let (gossip, view) = (&shared.gossip, shared.lookup.view.load());
+    let mut problems = gossip.origin_problems.snapshot().to_vec();
+    problems.retain(|problem| view.is_alive(&problem.node));
+    problems.extend_from_slice(&gossip.own_origin_problems.snapshot());
+    problems.sort_by(|a, b| a.node.cmp(&b.node));
+    problems
 }

@@ -63,7 +63,21 @@ pub(crate) fn publish_clocks(gossip: &GossipState, far: Vec<ClockDifference>) {
 
 /// Measures this node's load.
 pub(crate) fn load(disk: &DiskState, traffic: &Traffic) -> Load {
-    Load { disk: disk.watermarks().capacity(), requests_per_minute: traffic.measure() }
+    Load {
+        disk: disk.watermarks().capacity(),
+        requests_per_minute: traffic.measure(),
+        is_crowded: Some(disk.is_crowded()),
+    }
+}
+
+/// Updates an announced load if the node has become or stopped being crowded, which the others act on.
+pub(crate) fn with_crowding(announced: Option<Load>, disk: &DiskState) -> Option<Load> {
+    let (load, is_crowded) = (announced.unwrap_or_default(), Some(disk.is_crowded()));
+    Some(if load.is_crowded == is_crowded {
+        load
+    } else {
+        Load { disk: disk.watermarks().capacity(), is_crowded, ..load }
+    })
 }
 
 /// Publishes the load that each member has announced.

@@ -14,7 +14,8 @@ use crate::{
     runtime::{lookup::Lookup, mailbox::Mailbox, ports::registry::Request},
 };
 
-/// Counts, for each member in `dead`, its keys without a live holder. Members without any are omitted. Scans all known
+/// Counts, for each member in `dead`, its keys without a live holder. Disposable keys do not count.
+/// Members without any are omitted. Scans all known
 /// keys, and returns `None` if the registry has stopped.
 pub(crate) async fn keys_only_with(
     registry: &Mailbox<Request>,
@@ -26,7 +27,7 @@ pub(crate) async fn keys_only_with(
     let mut pages = pin!(pages(registry, None, page_keys));
     while let Some(page) = pages.try_next().await.ok()? {
         let view = lookup.view.snapshot();
-        for key in page.keys.iter().filter(|key| !lookup.policy.standing(key).forgotten) {
+        for key in page.keys.iter().filter(|key| !lookup.policy.standing(key).forgotten && !lookup.is_disposable(key)) {
             for name in only_with(&view, &lookup.holders(key)).filter(|name| dead.contains(*name)) {
                 *counts.entry(name.clone()).or_default() += 1;
             }

@@ -13,7 +13,8 @@ use tracing::debug;
 use crate::{
     core::{
         membership::{Member, MemberState},
-        usage::{Counts, MINUTE_MS, Report, SourceReport},
+        served::ServiceReport,
+        usage::{Counts, MINUTE_MS, MINUTES, Report, SourceReport},
     },
     key::NodeName,
     net::{CallError, wire::calls},
@@ -28,6 +29,7 @@ const CONCURRENCY: usize = 256;
 /// The usage of the cluster.
 pub(crate) struct Collected {
     pub(crate) sum: Report,
+    pub(crate) service: ServiceReport,
     /// The members that the sum lacks, with the reasons.
     pub(crate) missing: BTreeMap<NodeName, &'static str>,
 }
@@ -39,14 +41,19 @@ pub(crate) async fn collect(shared: &Shared) -> Collected {
     let others: Vec<Member> = others.filter(|member| member.state != MemberState::Left).cloned().collect();
     let asked = stream::iter(others).map(|member| async move { (ask(shared, &member, deadline).await, member.name) });
     let mut responses = asked.buffer_unordered(CONCURRENCY);
-    let mut collected = Collected { sum: report(shared), missing: BTreeMap::new() };
-    while let Some((response, name)) = responses.next().await {
-        match response {
-            Ok(report) => collected.sum.merge(report),
-            Err(reason) => _ = collected.missing.insert(name, reason),
+    let usage = async {
+        let mut collected =
+            Collected { sum: report(shared), service: ServiceReport::default(), missing: BTreeMap::new() };
+        while let Some((response, name)) = responses.next().await {
+            match response {
+                Ok(report) => collected.sum.merge(report),
+                Err(reason) => _ = collected.missing.insert(name, reason),
+            }
         }
-    }
-    collected
+        collected
+    };
+    let (collected, service) = tokio::join!(usage, collect_service(shared, MINUTES as u8));
+    Collected { service, ..collected }
 }
 
 async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Result<Report, &'static str> {
@@ -59,6 +66,25 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Result<Repo
         Ok(Err(CallError::Unknown)) => Err("older release"),
         Ok(Err(_)) | Err(_) => Err("no response"),
     }
+}
+
+/// Sums the latencies and failures of the last `minutes` over the members that reply.
+pub(crate) async fn collect_service(shared: &Shared, minutes: u8) -> ServiceReport {
+    let (view, deadline) = (shared.lookup.view.snapshot(), Instant::now() + COLLECT_TIMEOUT);
+    let others = view.alive().filter(|member| member.name != *view.me() && !member.observer);
+    let others: Vec<NodeName> = others.map(|member| member.name.clone()).collect();
+    let asked = stream::iter(others).map(|name| async move {
+        let call = async { shared.peers.peer(&name).await?.call(calls::Service { minutes }, COLLECT_TIMEOUT).await };
+        timeout_at(deadline, call).await.ok()?.ok()
+    });
+    let reports: Vec<_> = asked.buffer_unordered(CONCURRENCY).collect().await;
+    reports.into_iter().flatten().fold(service_report(shared, minutes), ServiceReport::merge)
+}
+
+/// Returns this node's latencies and failures of the last `minutes`.
+pub(crate) fn service_report(shared: &Shared, minutes: u8) -> ServiceReport {
+    let retention_seconds = shared.disk.retention().map(|time| time.as_secs());
+    ServiceReport { retention_seconds, ..shared.traffic.usage.service(minutes.into()) }
 }
 
 /// Returns this node's usage.
@@ -98,6 +124,7 @@ pub(crate) async fn maintain(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(Duration::from_millis(MINUTE_MS - world.unix_ms() % MINUTE_MS)).await;
         usage.sample(world.unix_ms());
+        usage.begin_minute();
         let totals = usage.totals();
         if totals != saved {
             saved = totals;

@@ -106,7 +106,7 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
 ///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership),
-///   [`upgrade_storage`](Self::upgrade_storage), [`probe_storage`](Self::probe_storage)
+///   [`is_disposable`](Self::is_disposable), [`upgrade_storage`](Self::upgrade_storage), [`probe_storage`](Self::probe_storage)
 /// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics), [`sources`](Self::sources)
 ///
 /// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
@@ -451,14 +451,21 @@ pub trait Provider: Send + Sync + 'static {
     }
 
     /// Returns whether the key could be fetched from its origin again. When all nodes are full, the last copy of an
-    /// unpinned key is evicted only after `Some(true)`. This should cost less than a fetch, and is called for a few
-    /// keys a second at most. With `None`, the default, the copy stays.
+    /// unpinned key is evicted only after `Some(true)`. This should cost less than a fetch, and is called for up to
+    /// 32 keys of an origin at once. With `None`, the default, the copy stays.
     ///
     /// # Errors
     /// The origin cannot be reached, and the copy stays. After [`UpdateError::Later`] or several errors in a row, the
     /// node backs off.
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         if let Some(inner) = self.inner() { inner.is_at_origin(key).await } else { Ok(None) }
+    }
+
+    /// Returns whether `key` is merely cached, unless it is pinned. By default, its last copy is then evicted without a call
+    /// of [`is_at_origin`](Self::is_at_origin), and only a request fetches it again after its holders have crashed. The
+    /// default is `false`.
+    fn is_disposable(&self, key: &Key) -> bool {
+        self.inner().is_some_and(|inner| inner.is_disposable(key))
     }
 
     /// Is called once at startup. `watch(prefix)` streams the keys that this node gains and loses, like

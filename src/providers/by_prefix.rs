@@ -316,6 +316,10 @@ impl Provider for ByPrefix {
         self.of(key).begin_response(key, request, awaited)
     }
 
+    fn is_disposable(&self, key: &Key) -> bool {
+        self.of(key).is_disposable(key)
+    }
+
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
         self.of(key).is_at_origin(key).await
     }

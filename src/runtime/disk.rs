@@ -3,11 +3,12 @@
 mod space;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use tokio::sync::Notify;
@@ -16,7 +17,7 @@ use self::space::Space;
 use super::{context::Context, events::Events, integrity::Integrity};
 use crate::{
     core::{
-        balancer::{DiskPressure, DiskWatermarks},
+        balancer::{Candidate, DiskPressure, DiskWatermarks, Evicted, EvictionReason},
         events::What,
     },
     key::Key,
@@ -38,8 +39,9 @@ pub(crate) struct DiskState {
     /// for that again. They are here because actors that fail must not forget them: until the next start
     /// of the node, nothing else tells of the data.
     leftovers: Mutex<ExpiryMap>,
-    /// Those of them that are only copies, and until when their origin's confirmation holds.
-    confirmed: Mutex<ExpiryMap>,
+    /// Those of them that are evicted, with the reason and the time until which its confirmation holds.
+    evictions: Mutex<BTreeMap<Key, (EvictionReason, Duration)>>,
+    evicted: Mutex<Evicted>,
     /// The size of the keys, and the updates that lack space.
     pub(crate) space: Space,
     /// Which data is damaged, and what is checked for that.
@@ -59,7 +61,8 @@ impl DiskState {
             degraded: Mutex::default(),
             suspected: Notify::new(),
             leftovers: Mutex::default(),
-            confirmed: Mutex::default(),
+            evictions: Mutex::default(),
+            evicted: Mutex::default(),
             integrity: Integrity::default(),
             space: Space::new(context.clone()),
             scanned: AtomicBool::new(false),
@@ -75,9 +78,33 @@ impl DiskState {
         self.leftovers.lock().expect("no panic under this lock")
     }
 
-    /// Only copies that are about to be removed, and until when their origin's confirmation holds.
-    pub(crate) fn confirmed(&self) -> MutexGuard<'_, ExpiryMap> {
-        self.confirmed.lock().expect("no panic under this lock")
+    /// Records an approved eviction, whose confirmation holds `until` then.
+    pub(crate) fn note_eviction(&self, victim: &Candidate, until: Duration) {
+        let now = self.context.uptime();
+        self.evictions.lock().expect("no panic under this lock").insert(victim.key.clone(), (victim.reason, until));
+        self.evicted().record(now, victim);
+        self.watermarks.lock().expect("no panic under this lock").note_eviction(now);
+    }
+
+    /// Returns why `key` is being evicted and until when that is confirmed, if it is.
+    pub(crate) fn eviction(&self, key: &Key) -> Option<(EvictionReason, Duration)> {
+        self.evictions.lock().expect("no panic under this lock").get(key).copied()
+    }
+
+    /// Records that the data of `key` is gone, or claimed again.
+    pub(crate) fn end_removal(&self, key: &Key) {
+        self.leftovers().remove(key);
+        self.evictions.lock().expect("no panic under this lock").remove(key);
+    }
+
+    /// Returns how long unused keys stay, if this node is short of space and has evicted some.
+    pub(crate) fn retention(&self) -> Option<Duration> {
+        self.watermarks().is_crowded().then(|| self.evicted().retention()).flatten()
+    }
+
+    /// Locks the summary of past evictions.
+    pub(crate) fn evicted(&self) -> MutexGuard<'_, Evicted> {
+        self.evicted.lock().expect("no panic under this lock")
     }
 
     /// Keys whose data was removed since the scan began.
@@ -94,17 +121,27 @@ impl DiskState {
         self.integrity.note_end(&self.context, key).await;
     }
 
-    /// Stores a measurement of the free space. Returns whether it changes that this node takes new keys.
+    /// Stores a measurement of the free space. Returns whether the other members have to learn of it.
     pub(crate) fn observe(&self, seen: Option<Capacity>, refused: bool) -> bool {
         let mut watermarks = self.watermarks.lock().expect("no panic under this lock");
-        let was_full = watermarks.pressure() == DiskPressure::Full;
-        watermarks.observe(seen, refused);
-        let is_full = watermarks.pressure() == DiskPressure::Full;
+        let (was_full, was_crowded) = (watermarks.pressure() == DiskPressure::Full, watermarks.is_crowded());
+        watermarks.observe(self.context.uptime(), seen, refused);
+        let (is_full, is_crowded) = (watermarks.pressure() == DiskPressure::Full, watermarks.is_crowded());
         drop(watermarks);
         if is_full != was_full {
             self.events.note(&What::Full(is_full));
         }
-        is_full != was_full
+        is_full != was_full || is_crowded != was_crowded
+    }
+
+    /// Records whether another member can take keys without evicting any.
+    pub(crate) fn set_space_elsewhere(&self, has_space: bool) {
+        self.watermarks.lock().expect("no panic under this lock").set_space_elsewhere(has_space);
+    }
+
+    /// Returns whether this node is short of space, or may be: its usage of `cache_size` is known only after the scan.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.watermarks().is_crowded() || self.space.limit().is_some() && !self.scanned.load(Ordering::Acquire)
     }
 
     /// The free space, as last measured.

@@ -102,6 +102,7 @@ impl Events {
         drop(known);
         match what.is_trouble() {
             true => warn!("{}", event.with_cause()),
+            false if what.is_routine() => debug!("{}", event.with_cause()),
             false => info!("{}", event.with_cause()),
         }
     }

@@ -102,6 +102,12 @@ impl Lookup {
         holders.into_iter().map(|(_, name)| name).collect()
     }
 
+    /// Returns whether `key` is unpinned, and [merely cached](crate::provider::Provider::is_disposable).
+    pub(crate) fn is_disposable(&self, key: &Key) -> bool {
+        self.context.provider.as_ref().is_some_and(|provider| provider.is_disposable(key))
+            && self.policy.pinned(key).is_none()
+    }
+
     /// The claim of this node for `key`.
     pub(crate) fn own_claim(&self, key: &Key) -> Option<HolderState> {
         self.index.state(key, &self.context.name)

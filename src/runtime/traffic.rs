@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 use super::{context::Context, usage::Usage};
 use crate::{
     core::{
-        balancer::{HotKeys, LastAccess, SavedRanks, ZoneCopies},
+        balancer::{HotKeys, LastAccess, ReadHistory, ZoneCopies},
         registry::KeyHasher,
     },
     key::Key,
@@ -23,8 +23,9 @@ pub(crate) struct Traffic {
     context: Arc<Context>,
     /// When keys were last used.
     pub(crate) last_access: LastAccess,
-    /// When keys were last used before the restart.
-    pub(crate) saved_ranks: OnceLock<SavedRanks>,
+    /// Keys with reads that `reads` lacks. Only the first such read of a key takes this lock.
+    read_keys: Mutex<Vec<Key>>,
+    reads: Mutex<ReadHistory>,
     /// Which keys are used so often that more nodes should keep them.
     heat: Mutex<HotKeys>,
     zone_copies: Mutex<ZoneCopies>,
@@ -43,7 +44,8 @@ impl Traffic {
         let heat = HotKeys::new(&context.config, context.limits.hot_keys);
         Self {
             last_access,
-            saved_ranks: OnceLock::new(),
+            read_keys: Mutex::default(),
+            reads: Mutex::default(),
             heat: Mutex::new(heat),
             zone_copies: Mutex::new(ZoneCopies::new(context.config.zone_copy_ttl)),
             unreported_reads: Mutex::default(),
@@ -60,14 +62,26 @@ impl Traffic {
         self.uses.fetch_add(1, Ordering::Relaxed);
         let (now, rate) = (self.context.uptime(), self.context.config.hot_rate);
         let hits = self.last_access.touch(key, now);
+        if self.last_access.add_read(key) {
+            self.read_keys.lock().expect("no panic under this lock").push(key.clone());
+        }
         if HotKeys::is_notable(rate, hits) {
             self.heat().note(now, key, hits);
         }
     }
 
-    /// Returns the position of `key` in the eviction order. The lowest goes first.
-    pub(crate) fn rank(&self, key: &Key) -> Option<u32> {
-        self.saved_ranks.get().unwrap_or(&SavedRanks::default()).rank(key, self.last_access.last(key))
+    /// Moves the latest reads into the history.
+    pub(crate) fn count_reads(&self) {
+        let keys = std::mem::take(&mut *self.read_keys.lock().expect("no panic under this lock"));
+        let (now, mut history) = (self.context.uptime(), self.reads());
+        for key in keys {
+            history.count_reads(now, &key, self.last_access.take_reads(&key));
+        }
+    }
+
+    /// Locks the history that decides the eviction order.
+    pub(crate) fn reads(&self) -> MutexGuard<'_, ReadHistory> {
+        self.reads.lock().expect("no panic under this lock")
     }
 
     /// Returns when `key` was last used, rounded down to a second.
@@ -83,11 +97,6 @@ impl Traffic {
     /// Locks the counts of reads from other zones that await their report.
     pub(crate) fn unreported_reads(&self) -> MutexGuard<'_, BTreeMap<Key, u8>> {
         self.unreported_reads.lock().expect("no panic under this lock")
-    }
-
-    /// Returns the number of requests since startup.
-    pub(crate) fn uses(&self) -> u64 {
-        self.uses.load(Ordering::Relaxed)
     }
 
     /// How many requests a minute there were since this was last called.

@@ -1,20 +1,27 @@
 //! This node's usage counters, by source.
 //!
-//! Sources are fixed at startup, so a request only compares prefixes and increments atomics. It reads no clock: the
+//! Sources are fixed at startup, so a request only compares prefixes and increments atomics. The
 //! counters are sampled into the history once a minute, and for each report.
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
+
+use tokio::time::Instant;
 
 use super::context::Context;
 use crate::{
-    core::usage::{Counts, Series},
+    core::{
+        served::{BUCKETS, Latencies, Served, ServiceReport},
+        updater::truncate,
+        usage::{Counts, MINUTES, Series},
+    },
     key::Key,
     provider::UNNAMED_SOURCE,
 };
@@ -37,11 +44,31 @@ pub(crate) struct Meter {
     requests: [AtomicU64; 4],
     served_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
+    /// The histograms of hits and of misses.
+    latencies: [[AtomicU64; BUCKETS]; 2],
+    failed: AtomicU64,
+    last_failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl Meter {
-    pub(crate) fn count_request(&self, outcome: Outcome) {
+    /// Counts a request whose response began after `latency`.
+    pub(crate) fn count_request(&self, outcome: Outcome, latency: Duration) {
         self.requests[outcome as usize].fetch_add(1, Relaxed);
+        if let Some(histogram) = self.latencies.get(outcome as usize) {
+            histogram[Latencies::bucket(latency)].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Records why a request has failed, before or during its response.
+    pub(crate) fn note_failure(&self, cause: &str) {
+        self.failed.fetch_add(1, Relaxed);
+        *self.last_failure.lock().expect("no panic under this lock") = Some((Instant::now(), truncate(cause)));
+    }
+
+    fn served(&self) -> Served {
+        let [hits, misses] =
+            self.latencies.each_ref().map(|counts| Latencies(counts.each_ref().map(|count| count.load(Relaxed))));
+        Served { hits, misses, requests: self.read().requests, failed: self.failed.load(Relaxed) }
     }
 
     pub(crate) fn count_served(&self, bytes: u64) {
@@ -71,6 +98,8 @@ struct History {
     sampled_ms: u64,
     sampled: BTreeMap<String, Counts>,
     series: BTreeMap<String, Series>,
+    /// The totals at the start of each recent minute, newest first.
+    served: VecDeque<BTreeMap<String, Served>>,
 }
 
 impl Usage {
@@ -109,6 +138,32 @@ impl Usage {
             history.sampled.contains_key(name) || series.minutes().next().is_some()
         });
         history.series.clone()
+    }
+
+    /// Returns the latencies and failures since startup.
+    pub(crate) fn served(&self) -> BTreeMap<String, Served> {
+        self.meters.iter().map(|(_, meter)| (meter.name.clone(), meter.served())).collect()
+    }
+
+    /// Marks the start of a minute for [`Self::service`].
+    pub(crate) fn begin_minute(&self) {
+        let mut history = self.history();
+        history.served.push_front(self.served());
+        history.served.truncate(MINUTES as usize);
+    }
+
+    /// Returns the latencies and failures of the last `minutes`, including the current one.
+    pub(crate) fn service(&self, minutes: usize) -> ServiceReport {
+        let before = self.history().served.get(minutes.saturating_sub(1)).cloned().unwrap_or_default();
+        let mut report = ServiceReport::default();
+        for (_, meter) in &self.meters {
+            let before = before.get(&meter.name).copied().unwrap_or_default();
+            report.sources.insert(meter.name.clone(), meter.served().combine(before, u64::saturating_sub));
+            if let Some((at, cause)) = &*meter.last_failure.lock().expect("no panic under this lock") {
+                report.failures.insert(meter.name.clone(), (at.elapsed().as_secs(), cause.clone()));
+            }
+        }
+        report
     }
 
     /// Continues the history of an earlier start. Call this before the first sample.

@@ -23,9 +23,9 @@ use crate::{
     operations::{
         activity, drain, events,
         explain::local_report,
-        health,
+        handoff, health,
         pull::feed,
-        queues,
+        queues, share_reads,
         update::{create_at_leader, refresh},
         usage,
         watch::watch,
@@ -120,9 +120,19 @@ impl PeerService for PeerServer {
                 calls::PullCatalog::respond(page.map(Box::new).map_err(|_| Rejection::Stopping))
             }
             Call::Drain(call) => Reply::Drained(drain::for_older_peer(shared, call).await),
-            Call::DrainUntil(call) => Reply::DrainedUntil(drain::for_peer(shared, call).await),
+            Call::DrainUntil(call) => {
+                let (drained, counts) = drain::for_peer(shared, call).await;
+                Reply::DrainedUntil((drained, counts.unchecked))
+            }
+            Call::DrainCounted(call) => Reply::DrainCounted(drain::for_peer(shared, call.0).await),
+            Call::Offer(call) => calls::Offer::respond(handoff::consider(shared, call).await),
+            Call::ShareReads(call) => {
+                share_reads::receive(shared, call);
+                Reply::Noted(())
+            }
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
+            Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
             Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
             Call::Progress(calls::Progress { key }) => {

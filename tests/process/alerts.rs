@@ -149,13 +149,37 @@ async fn disks_that_fill_up_or_rot() {
     rot(&contents(node)[0], 0);
     assert!(get(node.http, "/a").await.unwrap().body == bytes);
     prometheus.until_alert("DatadDamagedData", true).await;
-    disk.fill();
-    prometheus.until_alert("DatadDiskFillsUp", true).await;
-    disk.make_room();
     disk.fill_but(64);
-    prometheus.until_alert("DatadDiskFull", true).await;
-    disk.make_room();
-    until_all(&prometheus, &["DatadDiskFull", "DatadDiskFillsUp", "DatadDamagedData"], false).await;
+    eventually("the disk is full", async || !prometheus.query("datad_full > 0").await.is_empty()).await;
+    prometheus.until_alert("DatadDamagedData", false).await;
+    assert!(prometheus.query(r#"ALERTS{alertname=~"DatadDisk.*"}"#).await.is_empty());
+}
+
+#[tokio::test]
+async fn requests_that_are_slow() {
+    let upstream = Upstream::start().await;
+    upstream.set_delay(Duration::from_millis(2_100));
+    let cluster = Cluster::start(1, QUICK, &["--files", &upstream.files_url()]).await;
+    let (node, prometheus) = (&cluster.nodes[0], Prometheus::start(cluster.folder(), &cluster));
+    let mut clients = JoinSet::new();
+    let load = async {
+        for number in 0..u32::MAX {
+            upstream.put_file(&format!("file{number}"), "content", "text/plain");
+            let port = node.http;
+            clients.spawn(async move { get(port, &format!("/file{number}")).await });
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let reported = async {
+        prometheus.until_alert("DatadSlowRequests", true).await;
+        let finding = "waited over 2 s, mostly for a fetch";
+        eventually("it is a finding", async || node.ask(&["status"]).await.unwrap().contains(finding)).await;
+    };
+    tokio::select! {
+        () = load => unreachable!("the load outlasts the test"),
+        () = reported => {}
+    }
+    prometheus.until_alert("DatadSlowRequests", false).await;
 }
 
 #[tokio::test]

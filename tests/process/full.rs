@@ -3,6 +3,7 @@
 //! is not permitted.
 
 mod eviction;
+mod turnover;
 
 use std::{
     collections::BTreeSet,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use datad_gossip::{Drained, key::Key};
+use datad_gossip::{Drained, config::LastCopies, key::Key};
 
 use super::{
     Cluster,
@@ -56,7 +56,17 @@ impl Cluster {
     pub(super) fn judge_drain(&self, number: usize, drained: &Drained) -> Result<(), Violation> {
         let mut truth = self.oracle.truth();
         truth.probes.hit(if drained.left { "drained" } else { "drain refused" });
-        s08_nothing_lost::check(&self.machines[number].name, drained, self.only_there(&truth, number))
+        let since = self.machines[number].drains_since.unwrap_or_default();
+        let is_released =
+            |key: &Key| self.is_short_of_space(&truth, number, since) && truth.may_release(number, key, since);
+        let lost = self.only_there(&truth, number).filter(|key| !is_released(key));
+        s08_nothing_lost::check(&self.machines[number].name, drained, lost)
+    }
+
+    /// Whether another node than this one has lacked space `since` then, or keeps what it has freed for new keys.
+    fn is_short_of_space(&self, truth: &Truth, number: usize, since: Duration) -> bool {
+        let mut others = (0..self.machines.len()).filter(|other| *other != number);
+        others.any(|other| truth.lacked_space(other, since) || truth.crowded.contains(&other))
     }
 
     /// Checks a node that began to stop at `since`, and has now.
@@ -69,11 +79,14 @@ impl Cluster {
                 && other.client().is_some_and(|client| client.view().member(&other.name).is_some_and(|it| it.accepting))
         };
         let is_undisturbed = this.stops_in_calm && truth.disturbed <= since && self.clock.now() < since + HANDOFF;
+        // In a full cache, a restart hands over only what may not be evicted.
+        let may_skip = self.config.last_copies != LastCopies::Keep && self.is_short_of_space(&truth, number, since);
+        let is_due = |key: &Key| !may_skip || truth.pinned.get(key).is_some_and(|known_by| known_by.contains(&number));
         if !(is_undisturbed && is_alone_in_that && others.any(accepts)) {
             return Ok(());
         }
         let had = |key: &Key| truth.arrived(number, key) < since && truth.can_serve(number, key);
-        s08_nothing_lost::check_stop(&this.name, self.only_there(&truth, number).filter(had))
+        s08_nothing_lost::check_stop(&this.name, self.only_there(&truth, number).filter(had).filter(is_due))
     }
 
     /// The keys that this node has, and no other one that is alive, or was until recently.

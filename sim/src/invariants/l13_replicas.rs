@@ -1,6 +1,6 @@
 //! 13: once healed, every key that a node of the core has or that is pinned by its name is on all of
 //! its owners, and nowhere else. An owner with little space need not have a key that is on enough other
-//! disks, which then keep it.
+//! disks, which then keep it. In a full cache, it need not have an unpinned key at all.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,11 +12,35 @@ use datad_gossip::{
 
 use crate::model::{CoreSeen, NodeSeen, Onset, Violation, of_prefix};
 
+/// Returns the nodes that make only the replicas that are worth their space: those that `evicted` keys and are still nearly
+/// full, and those above the low watermark if no node has space.
+pub(crate) fn rationed(core: &CoreSeen, disk_low: f64, evicted: impl Fn(&NodeName) -> bool) -> BTreeSet<NodeName> {
+    let shares = core
+        .words()
+        .into_iter()
+        .flatten()
+        .map(|(name, status, _)| (name, status.disk.map_or(0.0, |disk| disk.share())));
+    let nodes: Vec<_> = shares.filter(|(name, _)| core.nodes.contains(*name)).collect();
+    let reserves = |(name, share): &(&NodeName, f64)| evicted(name) && *share >= 0.75 * disk_low;
+    let is_cache_full = nodes.iter().all(|node| node.1 >= disk_low || reserves(node));
+    nodes.into_iter().filter(|node| is_cache_full || reserves(node)).map(|(name, _)| name.clone()).collect()
+}
+
 /// Compares data, claims and owners of every key. `last_wait` tells when the upstream last wanted to be asked again.
 ///
 /// # Errors
 /// A replica is missing, or surplus.
 pub fn check(core: &CoreSeen, disk_low: f64, last_wait: impl Fn(&Key) -> Option<Duration>) -> Result<(), Violation> {
+    check_rationed(core, disk_low, &BTreeSet::new(), last_wait)
+}
+
+/// Like [`check`], where the [`rationed`] nodes may lack unpinned keys.
+pub(crate) fn check_rationed(
+    core: &CoreSeen,
+    disk_low: f64,
+    rationed: &BTreeSet<NodeName>,
+    last_wait: impl Fn(&Key) -> Option<Duration>,
+) -> Result<(), Violation> {
     let missing = |detail: String| Err(Violation::liveness(13, detail));
     let is_tight = |status: &Status| status.disk.is_some_and(|disk| disk.share() >= disk_low);
     let tight: BTreeSet<&NodeName> =
@@ -32,7 +56,9 @@ pub fn check(core: &CoreSeen, disk_low: f64, last_wait: impl Fn(&Key) -> Option<
                 return missing(format!("{key}: {name} sees it on {ready:?}, but it is on {have:?}"));
             }
             let owners: BTreeSet<NodeName> = located.owners.iter().cloned().collect();
+            let saves_space = !located.pinned && owners.difference(have).any(|owner| rationed.contains(owner));
             let in_its_place = owners == *have
+                || saves_space
                 || (have.len() >= owners.len() && owners.difference(have).all(|owner| tight.contains(owner)));
             if (!have.is_empty() || pinned.contains(key)) && !in_its_place {
                 let onset = last_wait(key).filter(|_| have.is_empty()).map_or(Onset::Unknown, Onset::Since);

@@ -16,6 +16,11 @@ const TASKS_EACH: usize = 6;
 /// # Errors
 /// Some work is left.
 pub fn check_backlogs(core: &CoreSeen) -> Result<(), Violation> {
+    check_work(core, false)
+}
+
+/// Like [`check_backlogs`]. If the cache `is_full`, keys may stay under-replicated.
+pub(crate) fn check_work(core: &CoreSeen, is_full: bool) -> Result<(), Violation> {
     if core.running > 0 {
         return Err(Violation::liveness(15, format!("{} updates still run", core.running)));
     }
@@ -26,7 +31,8 @@ pub fn check_backlogs(core: &CoreSeen) -> Result<(), Violation> {
         let accepting = core.words()?.filter(|(_, status, _)| !status.full).count();
         let lacks_space = accepting < core.words()?.count()
             && status.lacking.iter().any(|shortage| shortage.replicas > accepting && shortage.reason.is_some());
-        let lacks_more_than_members = status.under_replicated > 0 && status.waiting_for.is_empty() && !lacks_space;
+        let lacks_more_than_members =
+            status.under_replicated > 0 && status.waiting_for.is_empty() && !lacks_space && !is_full;
         if status.hot > 0 {
             return Err(Violation::liveness(15, format!("{name} still has {} hot keys", status.hot)));
         }

@@ -77,17 +77,18 @@ pub const ALL: [(u8, &str); 36] = [
     (
         6,
         "at most one fetch of a key from the upstream is in flight among nodes that can talk, none begins before the \
-         time that the upstream has set or beyond the limits that its operator has set, and further replicas are copies",
+         time that the upstream has set or beyond the limits that its operator has set, further replicas are copies, \
+         and a crash causes no fetch within the repair delay, and none of a disposable key",
     ),
     (
         7,
-        "dropping a replica leaves enough others, and on a full disk at least one; unused copies go first, and no surplus \
-         one while nodes disagree about their number",
+        "dropping a replica leaves enough others, and on a full disk at least one unless the key may be evicted; \
+         unused copies go first, and no surplus one while nodes disagree about their number",
     ),
     (
         8,
-        "a node that is full or drains gets no new keys, and one that drains does not leave as the last live holder of a key; \
-         a node that stops hands over such keys",
+        "a node that is full or drains gets no new keys, and one that drains does not leave as the last live holder of a key \
+         that may not be evicted; a node that stops hands over such keys",
     ),
     (9, "a request ends in time, with what was published or with a typed error"),
     (10, "only a node that can prove it is a member"),

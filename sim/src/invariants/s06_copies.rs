@@ -1,5 +1,5 @@
 //! 6: nodes make further replicas from copies: by itself, a node asks the upstream for a key only if
-//! that is pinned, or if all holders are gone.
+//! that is pinned, or if all holders have been gone for the repair delay and the key is not disposable.
 
 use datad_gossip::key::{Key, NodeName};
 
@@ -33,4 +33,18 @@ pub fn check(begun: &Begun, holder: Option<&NodeName>) -> Result<(), Violation> 
         }
         None => Ok(()),
     }
+}
+
+/// Checks an update that has begun. `crashed` is a holder of the key that has crashed within the repair delay.
+///
+/// # Errors
+/// The node should have left the fetch to a client that needs the key.
+pub(crate) fn check_lost(begun: &Begun, is_disposable: bool, crashed: Option<&NodeName>) -> Result<(), Violation> {
+    let reason = match crashed {
+        _ if !begun.unasked => return Ok(()),
+        Some(holder) => format!("{holder} may return with it"),
+        None if is_disposable => "it is disposable".to_owned(),
+        None => return Ok(()),
+    };
+    Err(Violation::safety(6, format!("{} fetches {} by itself, though {reason}", begun.name, begun.key)))
 }

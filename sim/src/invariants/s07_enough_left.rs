@@ -1,6 +1,7 @@
-//! 7: dropping a replica leaves at least R others; of a node whose disk is full, at least one,
-//! unless the upstream has just confirmed that it has the key, and the key is not pinned. Unused copies go
-//! first, and no surplus one goes while nodes disagree about R.
+//! 7: dropping a replica leaves at least R others, or one if the node is short of space and the key is not pinned. The last
+//! copy goes only as `last_copies` allows: by default after the upstream's confirmation or, for a disposable key, while the
+//! node does not know the upstream to be down. Keys that nobody reads go first, and no surplus copy goes while nodes disagree
+//! about R.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! 8: a node that is full or drains gets no new keys.
+//! 8: a node that stays above the high watermark or drains gets no new keys.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! 8: a node that drains does not leave as the last live holder of a key. A node that stops hands over such
-//! keys.
+//! 8: a node that drains does not leave as the last live holder of a key, unless others are short of space and the
+//! key may be evicted. A node that stops hands over such keys.
 
 use datad_gossip::{
     Drained,

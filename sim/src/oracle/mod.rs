@@ -18,7 +18,7 @@ use std::{
 };
 
 use datad_gossip::{
-    config::UpstreamLimit,
+    config::{LastCopies, UpstreamLimit},
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError, UpdateReason},
 };
@@ -78,6 +78,14 @@ pub struct Truth {
     low: f64,
     /// Machines whose node knows that its disk is full and has not seen free space since, and since when.
     full: BTreeMap<usize, Duration>,
+    /// Since when each node has measured its disk above the high watermark.
+    above_high: BTreeMap<usize, Duration>,
+    /// When each node last measured its disk above the target of eviction.
+    above_target: BTreeMap<usize, Duration>,
+    last_copies: LastCopies,
+    has_disposable_keys: bool,
+    /// When a node last dropped a copy of each key that could have been the last.
+    released: BTreeMap<Key, Duration>,
     /// When nodes whose disks were full saw that there is space again.
     relieved: BTreeMap<usize, Duration>,
     /// Machines whose node lists itself as draining, and since when.
@@ -99,6 +107,8 @@ pub struct Truth {
     pub copy_failed: BTreeMap<Key, Duration>,
     /// The keys with a maximum age, if some nodes run the previous revision and cannot validate for others.
     pub(crate) validated_apart: BTreeSet<String>,
+    /// The machines that have dropped a copy for lack of space.
+    pub(crate) crowded: BTreeSet<usize>,
     /// The machines that have given up an only copy.
     pub evicting: BTreeSet<usize>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
@@ -216,6 +226,11 @@ impl Oracle {
             high: node.disk_high,
             low: node.disk_low,
             full: BTreeMap::new(),
+            above_high: BTreeMap::new(),
+            above_target: BTreeMap::new(),
+            last_copies: node.last_copies,
+            has_disposable_keys: script.data.vouches,
+            released: BTreeMap::new(),
             relieved: BTreeMap::new(),
             draining: BTreeMap::new(),
             refreshes: Refreshes::new(node),
@@ -228,6 +243,7 @@ impl Oracle {
             not_found_ttl: node.not_found_ttl,
             copy_failed: BTreeMap::new(),
             validated_apart: BTreeSet::new(),
+            crowded: BTreeSet::new(),
             evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
             failed_validations: 0,
@@ -336,6 +352,7 @@ impl Oracle {
         truth.waits.retain(|(waiting, _), _| *waiting != machine);
         truth.fetches.remove(&machine);
         truth.full.remove(&machine);
+        truth.above_high.remove(&machine);
         truth.relieved.remove(&machine);
         truth.draining.remove(&machine);
         truth.vanished.retain(|(loser, _)| *loser != machine);

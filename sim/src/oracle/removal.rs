@@ -2,16 +2,45 @@
 
 use std::time::Duration;
 
-use datad_gossip::key::Key;
+use datad_gossip::{config::LastCopies, key::Key};
 
-use super::Oracle;
+use super::{Oracle, Truth};
 use crate::{invariants::s07_enough_left, model::What};
 
 /// Within this time, a node has removed what it was to forget, unless it is kept from that.
 const FORGETTING: Duration = Duration::from_secs(10);
 
+pub(super) fn has_disposable_name(key: &Key) -> bool {
+    key.as_str().ends_with(['6', '7', '8', '9'])
+}
+
+impl Truth {
+    /// Whether the key stands for one of a package mirror.
+    pub(crate) fn is_disposable(&self, key: &Key) -> bool {
+        self.has_disposable_keys && has_disposable_name(key)
+    }
+
+    /// Whether the node of this machine may give up the last copy of the key, given the confirmations `since` then.
+    pub(crate) fn may_release(&self, machine: usize, key: &Key, since: Duration) -> bool {
+        let is_confirmed = self.vouched.get(&(machine, key.clone())).is_some_and(|at| *at >= since);
+        match self.last_copies {
+            _ if self.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine)) => false,
+            LastCopies::Keep => false,
+            LastCopies::Drop => true,
+            LastCopies::Auto => self.is_disposable(key) || is_confirmed,
+            _ => is_confirmed,
+        }
+    }
+
+    /// Whether the node of this machine has been short of space `since` then.
+    pub(crate) fn lacked_space(&self, machine: usize, since: Duration) -> bool {
+        self.was_full(machine, since) || self.above_target.get(&machine).is_some_and(|at| *at >= since)
+    }
+}
+
 impl Oracle {
-    pub(super) fn removing(&self, machine: usize, key: &Key) -> Removal {
+    /// Checks a removal. `knows_outage` means that the node's latest fetch from the key's upstream has failed.
+    pub(super) fn removing(&self, machine: usize, key: &Key, knows_outage: bool) -> Removal {
         let was_held = self.truth().holds(machine, key);
         let born = self.truth().born(machine, key);
         let truth = &mut *self.truth();
@@ -29,12 +58,19 @@ impl Oracle {
         };
         let places = (0..truth.names.len()).map(|machine| (machine, key.clone()));
         let lost = places.filter(|place| !truth.held.contains(place) && counts(place)).count();
-        let was_full =
-            truth.full.contains_key(&machine) || truth.relieved.get(&machine).copied().is_some_and(is_lately);
-        // A full node may drop an only copy after the upstream's confirmation, unless the key is pinned.
-        let vouched = truth.vouched.get(&(machine, key.clone())).copied().is_some_and(is_lately);
+        let lately = now.saturating_sub(s07_enough_left::LATELY);
+        let was_full = truth.lacked_space(machine, lately);
         let pinned = truth.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine));
-        let last_may_go = vouched && !pinned && !truth.is_in_use(machine, key);
+        let is_protected = truth.is_in_use(machine, key) || knows_outage && truth.last_copies != LastCopies::Drop;
+        if was_full {
+            truth.crowded.insert(machine);
+            if truth.may_release(machine, key, lately) && !is_protected {
+                truth.released.insert(key.clone(), now);
+            }
+        }
+        // Of two removals that overlap, the one that relied on the other copy may end later.
+        let last_may_go =
+            truth.released.get(key).is_some_and(|at| *at == now || is_lately(*at) && truth.arrived(machine, key) < *at);
         let needed = match pinned {
             // Of a pinned key only surplus copies go, however full the disk is.
             false if was_full => usize::from(!last_may_go),

@@ -92,7 +92,7 @@ impl Truth {
     pub(super) fn may_take(&self, machine: usize, key: &Key) -> Result<(), Violation> {
         let passed = |since: &Duration| self.clock.now().saturating_sub(*since);
         let (name, has_it) = (&self.names[machine], self.is_believed(machine, key));
-        s08_full_takes_nothing::check(name, key, self.full.get(&machine).map(passed), has_it)?;
+        s08_full_takes_nothing::check(name, key, self.above_high.get(&machine).map(passed), has_it)?;
         s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).copied(), self.clock.now(), has_it)
     }
 
@@ -132,9 +132,9 @@ impl Truth {
         times.is_some_and(|((since, last), full)| *since + IN_USE < *full && self.clock.now() <= *last + IN_USE)
     }
 
-    /// Whether the node of this machine has never answered a client with the key.
-    pub(crate) fn is_unused(&self, machine: usize, key: &Key) -> bool {
-        !self.uses.contains_key(&(machine, key.clone()))
+    /// Whether no node has ever answered a client with the key.
+    pub(crate) fn is_unused(&self, key: &Key) -> bool {
+        self.uses.keys().all(|(_, used)| used != key)
     }
 
     /// Whether the node of this machine should claim the key: it is there, and not through a fault
@@ -400,7 +400,12 @@ impl Truth {
 
     /// The node of this machine measures its free space.
     pub(super) fn told_of_room(&mut self, machine: usize, room: Capacity) {
+        if room.used >= (self.low.midpoint(self.high) * room.total as f64) as u64 {
+            self.above_target.insert(machine, self.clock.now());
+        }
+        let since = self.above_high.remove(&machine).unwrap_or(self.clock.now());
         if room.share() >= self.high {
+            self.above_high.insert(machine, since);
             self.note_full(machine);
         } else if room.share() < self.low && self.full.remove(&machine).is_some() {
             self.relieved.insert(machine, self.clock.now());

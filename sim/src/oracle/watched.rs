@@ -1,6 +1,10 @@
 //! A provider around the provider of a node, which reports to the oracle what the node does.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,11 +25,21 @@ use crate::{
     model::{Moment, Violation},
 };
 
+/// The time after a failed fetch in which a node has to keep the last copies of that origin.
+const OUTAGE_KNOWN: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(60);
+
 impl Oracle {
     /// A provider that passes everything on to `inner`, observed by this oracle. `trap` is that of the machine.
     #[must_use]
     pub fn watch(&self, machine: usize, trap: Trap, inner: Arc<dyn Provider>) -> Arc<dyn Provider> {
-        Arc::new(Watched { oracle: self.clone(), machine, trap, inner })
+        Arc::new(Watched {
+            oracle: self.clone(),
+            machine,
+            trap,
+            inner,
+            has_disposable_keys: self.truth().has_disposable_keys,
+            outages: Mutex::default(),
+        })
     }
 }
 
@@ -34,11 +48,25 @@ struct Watched {
     machine: usize,
     trap: Trap,
     inner: Arc<dyn Provider>,
+    has_disposable_keys: bool,
+    /// When a fetch from each origin failed, unless the node has asked an origin again since.
+    outages: Mutex<BTreeMap<String, Duration>>,
 }
 
 impl Watched {
+    fn outages(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
+        self.outages.lock().expect("nothing panics while it holds this lock")
+    }
+
+    /// Whether the node has recently found the key's origin down, and has had the time to act on that.
+    fn knows_outage(&self, key: &Key) -> bool {
+        let (now, failed) = (self.oracle.truth().clock.now(), self.outages().get(&self.origin_of(key)).copied());
+        failed.is_some_and(|at| (at + OUTAGE_KNOWN.start..at + OUTAGE_KNOWN.end).contains(&now))
+    }
+
     /// Fails while this machine has no route to the upstream. Doing it here covers every provider.
     fn reach_origin(&self) -> Result<(), UpdateError> {
+        self.outages().clear();
         if self.oracle.truth().without_origin.contains(&self.machine) {
             return Err(UpdateError::Unavailable("no route to the upstream".into()));
         }
@@ -69,10 +97,17 @@ impl Provider for Watched {
         if context.peers().is_empty() {
             self.reach_origin()?;
         }
-        let reason = context.reason();
+        let (reason, is_fetch) = (context.reason(), context.peers().is_empty());
         let guard = self.oracle.begin(self.machine, key, &context);
         let outcome = self.inner.update(key, context).await;
         self.oracle.ended(&guard, reason, &outcome);
+        match &outcome {
+            _ if !is_fetch => {}
+            Err(UpdateError::Unavailable(_)) => {
+                _ = self.outages().insert(self.origin_of(key), self.oracle.truth().clock.now())
+            }
+            _ => self.outages().clear(),
+        }
         if outcome.is_ok() {
             self.trap.pass(Moment::Updated).await;
         }
@@ -86,8 +121,13 @@ impl Provider for Watched {
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
+        if self.inner.is_disposable(key) {
+            // Its provider vouches for it in place of the upstream.
+            self.oracle.vouched(self.machine, key);
+        }
+        let knows_outage = self.knows_outage(key);
         self.trap.pass(Moment::Removing).await;
-        let removal = self.oracle.removing(self.machine, key);
+        let removal = self.oracle.removing(self.machine, key, knows_outage);
         let removed = self.inner.remove(key).await;
         let is_there = self.inner.has(key).await.unwrap_or(removed.is_err());
         if removed.is_ok() && is_there {
@@ -112,6 +152,10 @@ impl Provider for Watched {
             self.oracle.truth().told_of_room(self.machine, room);
         }
         capacity
+    }
+
+    fn is_disposable(&self, key: &Key) -> bool {
+        self.has_disposable_keys && super::removal::has_disposable_name(key) || self.inner.is_disposable(key)
     }
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {

@@ -60,7 +60,10 @@ impl Run {
         let healed = if self.healed.is_zero() { self.cluster.clock.now() } else { self.healed };
         verdicts.push(l20_refreshed::check(self.to_refresh(core).into_iter(), healed));
         let last_wait = |key: &Key| self.cluster.oracle.truth().last_wait(key);
-        verdicts.push(l13_replicas::check(core, self.script.node.disk_low, last_wait));
+        let evicted =
+            |name: &NodeName| self.cluster.oracle.truth().crowded.contains(&self.cluster.number(name.as_str()));
+        let rationed = l13_replicas::rationed(core, self.script.node.disk_low, evicted);
+        verdicts.push(l13_replicas::check_rationed(core, self.script.node.disk_low, &rationed, last_wait));
         if self.script.node.scrub_interval < HEALING / 2 {
             let checked = |name: &NodeName, key: &Key| {
                 self.cluster.oracle.truth().damage_checked(self.cluster.number(name.as_str()), key)
@@ -71,7 +74,7 @@ impl Run {
             l25_events::check(core),
             l28_watched::check(core),
             l29_listed::check(core),
-            l15_idle::check_backlogs(core),
+            l15_idle::check_work(core, !rationed.is_empty()),
             l13_replicas::check_number(core, &self.cluster.config, self.cluster.pin_replicas),
         ]);
         verdicts

@@ -93,7 +93,7 @@ impl Run {
         let is_elsewhere =
             |key| (0..self.cluster.machines.len()).any(|other| other != machine && truth.holds(other, key));
         let unused = self.keys.iter().find(|key| {
-            truth.holds(machine, key) && truth.is_unused(machine, key) && is_elsewhere(key) && !truth.was_dropped(key)
+            truth.holds(machine, key) && truth.is_unused(key) && is_elsewhere(key) && !truth.was_dropped(key)
         });
         let mut dropped = truth.drops(now.saturating_sub(ROUND), CHECK_INTERVAL);
         let used = dropped.find(|(by, key)| *by == machine && truth.is_in_use(machine, key));

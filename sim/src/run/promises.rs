@@ -82,6 +82,17 @@ impl Run {
                 &begun,
                 holder.filter(|_| truth.steady_since.is_some_and(|since| begun.at >= since + BACK)),
             )?;
+            let may_return = |(number, machine): &(usize, &cluster::Machine)| {
+                let is_recent = |gone: Duration| gone <= begun.at && begun.at < gone + self.cluster.config.repair_delay;
+                machine.gone.is_some_and(is_recent)
+                    && truth.holds(*number, &begun.key)
+                    && self.faults.were_short_absences()
+            };
+            // A node also asks for the version that it has lost with a damaged copy.
+            if !self.faults.has_harmed_disks {
+                let crashed = nodes().find(may_return).map(|(_, machine)| &machine.name);
+                s06_copies::check_lost(&begun, truth.is_disposable(&begun.key), crashed)?;
+            }
             if has_zone_copies && truth.wanted.contains_key(&begun.key) {
                 in_place.touch(&begun.key);
             }

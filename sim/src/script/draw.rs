@@ -107,6 +107,7 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     if subject.is_none() && !shape.dense {
         sick::add(seed, &mut script);
     }
+    vary_eviction(seed, &mut script);
     let goes_on = shape.dense && !shape.git && surroundings != Surroundings::Nothing;
     let episodes = if goes_on { episodes::add(seed, &mut script) } else { None };
     if shape.etcd {
@@ -213,6 +214,16 @@ fn pattern(what: RequestKind, key: &str) -> String {
     if what == RequestKind::Forget { key.to_owned() } else { format!("{}*", &key[..5]) }
 }
 
+/// Makes most small disks too small for all keys, so that they evict all the time.
+fn vary_eviction(seed: u64, script: &mut Script) {
+    let mut rng = StdRng::seed_from_u64(seed.rotate_left(40));
+    if let Some(bytes) = script.data.disk_bytes.filter(|_| !script.data.placed && rng.random_bool(0.7)) {
+        script.data.disk_bytes = Some((bytes / 5).max(8 * script.data.value_bytes_max as u64));
+        script.data.vouches = true;
+        script.node.last_copies = if rng.random_bool(0.8) { LastCopies::Auto } else { LastCopies::Drop };
+    }
+}
+
 /// Gives disks a size that all replicas fit on, if they are distributed evenly, which they are not.
 fn small_disks(rng: &mut StdRng, seed: u64, script: &mut Script) {
     script.data.keys = rng.random_range(80..150);
@@ -226,7 +237,6 @@ fn small_disks(rng: &mut StdRng, seed: u64, script: &mut Script) {
     let size = usual.max(real) as u64;
     // A disk that is just not full has to have space for any value.
     script.data.disk_bytes = Some(size.max(8 * value_bytes_max as u64));
-    // A node that gave up an only copy makes no replicas for ten minutes, which is longer than a run.
     script.node.last_copies = LastCopies::Keep;
     // So many keys would always refresh.
     script.node.refresh.clear();

@@ -234,7 +234,7 @@ pub struct Data {
     #[serde(with = "humantime_serde")]
     pub write_pause: Duration,
     /// Whether nodes can ask the upstream which keys it has, so that they may give up the only
-    /// copies of some.
+    /// copies of some. Keys that end in 6 to 9 are then disposable, like those of a package mirror.
     pub vouches: bool,
     /// Whether the upstream has git repositories, which nodes mirror with a simulated git. Disks are then
     /// unlimited, and nodes can ask which keys there are.

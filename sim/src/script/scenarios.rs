@@ -11,7 +11,7 @@ macro_rules! scenarios {
 }
 
 /// Name and text of each.
-pub const ALL: [(&str, &str); 21] = scenarios!["scenarios":
+pub const ALL: [(&str, &str); 22] = scenarios!["scenarios":
     "all-disks-full",
     "cascading-full-disks",
     "cut-of-ten-seconds",
@@ -29,6 +29,7 @@ pub const ALL: [(&str, &str); 21] = scenarios!["scenarios":
     "sick-nodes",
     "slow-node",
     "small-disks",
+    "full-cache",
     "split-brain",
     "thundering-herd",
     "zone-loss",

@@ -8,37 +8,35 @@
 //!  keys changed --> dirty --+                        /--> queue --plan again--> Ensure --> updater
 //!  sweep: registry.Keys ----+--> slice of keys --> plan
 //!  retry / trim timers -----+                        \--> Vouch --> owners --yes from all--> Release, Remove
-//!  the disk is full --> the best to give up --------------^                 (or from one, if the disk is full)
-//!                              \--the only copies--> the origin --has it--> Release, Remove        (see eviction)
+//!  evictor --Approve--> the policy, with the promises of this moment --> evictor: Release, Evict
 //! ```
 //!
 //! Invariants: a slice is bounded, and between slices other messages are handled; work in the pool
 //! that came from here is bounded and leaves room for requests; a node that vouched for a key does
 //! not drop it while other nodes may still rely on that.
 
-use std::{collections::BTreeSet, iter, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, iter, panic::AssertUnwindSafe, sync::atomic::Ordering, time::Duration};
 
+use futures::FutureExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng};
-use tokio::{sync::oneshot, task::yield_now};
+use tokio::{sync::mpsc, task::yield_now};
 use tracing::debug;
 
 use super::{
     Parts,
-    candidates::{Found, Scope, is_still},
-    disk_pressure::{DiskMonitor, reserves_space},
+    candidates::{self, Scope},
+    evictor::{self, Demand},
     message::Message,
     observation::{KeyObservation, awaits_holder},
-    reclaim,
     vouching::{ask_owners, drop_replica, vouch},
     zones,
 };
 use crate::{
-    config::LastCopies,
     core::{
         balancer::{
-            Action, Backoff, Blockers, DiskPressure, EvictionReason, IntendedAction, Need, Outlook, PlanInput,
-            PlannedAction, PromisedTo, Promises, Queue, Relays, Shortages, Urgency, giver, planned_action,
+            Action, Backoff, Blockers, Candidate, DiskPressure, DiskWatermarks, IntendedAction, Outlook, PlanInput,
+            PlannedAction, Promises, Queue, Relays, Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -79,7 +77,9 @@ pub(crate) struct State {
     /// Keys of which a newer version is being copied.
     renewed: BTreeSet<Key>,
     promises: Promises,
-    disk_pressure: DiskMonitor,
+    demands: mpsc::Sender<Demand>,
+    /// The free space at the last tick.
+    room: DiskWatermarks,
     /// Whether a copy was skipped to save space.
     skipped_copies: bool,
 }
@@ -97,6 +97,7 @@ impl Actor for Balancer {
         let readiness = Readiness::new(&parts.context.config, &parts.lookup.view.load());
         let sweep = Sweep::new(parts.context.uptime(), parts.context.config.balance_interval);
         let rng = parts.context.rng();
+        let (demands, room) = (spawn_evictor(&parts, &myself), parts.disk.watermarks());
         Ok(State {
             parts,
             myself,
@@ -113,7 +114,8 @@ impl Actor for Balancer {
             relays: Relays::default(),
             renewed: BTreeSet::new(),
             promises: Promises::default(),
-            disk_pressure: DiskMonitor::default(),
+            demands,
+            room,
             skipped_copies: false,
         })
     }
@@ -136,13 +138,23 @@ impl Actor for Balancer {
             }
             Message::Tick => state.tick(),
             Message::Vouched { keys, until } => state.trim(keys, until),
-            Message::Approve { keys, until, scope, reply } => drop(reply.send(state.approve(keys, until, scope))),
-            Message::Measured { held } => state.measured(held),
-            Message::Found(found) => state.found(found),
-            Message::OriginsAsked => state.disk_pressure.origins_asked(),
+            Message::Approve { victims, until, scope, reply } => drop(reply.send(state.approve(victims, until, scope))),
+            Message::EvictorFailed => return Err("the evictor panicked".into()),
         }
         Ok(())
     }
+}
+
+/// Starts the evictor, which ends with the returned sender. Only one update at a time demands space.
+fn spawn_evictor(parts: &Parts, actor: &ActorRef<Message>) -> mpsc::Sender<Demand> {
+    let ((sender, demands), actor) = (mpsc::channel(1), actor.clone());
+    let run = AssertUnwindSafe(evictor::run(parts.clone(), actor.clone(), demands)).catch_unwind();
+    parts.context.spawn(async move {
+        if run.await.is_err() {
+            let _ = actor.send_message(Message::EvictorFailed);
+        }
+    });
+    sender
 }
 
 impl State {
@@ -151,12 +163,12 @@ impl State {
             Request::KeysChanged(keys) => self.mark_dirty(keys),
             Request::Sweep => self.start_sweep(),
             Request::UpdateFinished(key) => self.update_finished(key),
-            Request::Removed(key) => self.removed(&key),
+            Request::Removed(key) => self.parts.disk.end_removal(&key),
             Request::Pause(key, pause) => self.pause(&key, pause),
             Request::Vouch { peer, keys, reply } => {
                 drop(reply.send(vouch(&self.parts, &peer, keys, &mut self.promises)))
             }
-            Request::MakeRoom { key, need, reply } => self.make_room(key, need, reply),
+            Request::MakeRoom { key, need, reply } => drop(self.demands.try_send(Demand { key, need, reply })),
             Request::Explain { key, reply } => drop(reply.send(self.explain(&key))),
             Request::Shortages { prefix, limit, reply } => drop(reply.send(self.shortages.first(&prefix, limit))),
             Request::Summarize(reply) => drop(reply.send(self.summarize())),
@@ -263,8 +275,9 @@ impl State {
         let unused = self.parts.traffic.zone_copies().expire(now, slice, |key| self.parts.traffic.last_use(key));
         self.mark_dirty(over.into_iter().chain(ripe).chain(relayed).chain(unused));
         let may_copy_again = !self.saves_space() && std::mem::take(&mut self.skipped_copies);
-        if self.disk_pressure.take_reservation_end(now) || may_copy_again {
-            // Checks again keys that were not copied because the space was left for new keys.
+        let before = std::mem::replace(&mut self.room, self.parts.disk.watermarks());
+        if self.room.is_relieved_since(&before) || may_copy_again {
+            // Checks again keys that were not copied for lack of space.
             self.sweep.schedule(now);
         }
         if self.sweep.is_due(now) || self.queue.take_refused() {
@@ -274,49 +287,16 @@ impl State {
         if self.parts.traffic.judge_heat() {
             self.parts.membership.load_changed();
         }
-        self.disk_pressure.measure(&self.parts, &self.myself);
     }
 
-    fn measured(&mut self, held: usize) {
-        if self.disk_pressure.measured(&self.parts) {
-            // Checks again keys that were not copied because the disk was full.
-            self.start_sweep();
-        }
-        // Each node that fills up unsettles the view, so a busy pure cache cannot wait for that.
-        let is_pure_cache = self.parts.context.config.last_copies == LastCopies::Drop;
-        let is_ready = self.is_settled() || (is_pure_cache && !is_joining(&self.parts.lookup.view.load()));
-        if is_ready && self.may_drop() {
-            self.disk_pressure.search(&self.parts, &self.myself, held, self.promises.deadlines());
-        }
-    }
-
-    fn found(&mut self, Found { copies, only_copies, backlog }: Found) {
-        self.ask_owners(copies);
-        self.disk_pressure.ask_origins(&self.parts, &self.myself, only_copies, backlog);
-    }
-
-    fn make_room(&self, key: Key, need: Need, reply: oneshot::Sender<bool>) {
-        let (parts, myself) = (self.parts.clone(), self.myself.clone());
-        self.parts.context.spawn(async move {
-            let _ = reply.send(reclaim::for_update(&parts, &myself, &key, need).await);
-        });
-    }
-
-    /// Returns whether the free space is kept for new keys instead of replicas.
+    /// Returns whether some replicas are not made, because their space is needed for other keys.
     fn saves_space(&self) -> bool {
-        self.disk_pressure.is_short_for_new_keys(&self.parts) || self.parts.disk.space.is_evicting()
+        self.parts.disk.watermarks().is_rationed() || self.parts.disk.space.is_demanded()
     }
 
     /// Returns false while the node drains or stops, because it may return with its keys.
     fn may_drop(&self) -> bool {
         !self.parts.lifecycle.is_on_its_way_out()
-    }
-
-    fn removed(&mut self, key: &Key) {
-        let was_dropped = self.parts.disk.leftovers().remove(key).is_some();
-        if was_dropped && self.parts.disk.watermarks().pressure() == DiskPressure::Full {
-            self.disk_pressure.measure_soon();
-        }
     }
 
     fn update_finished(&mut self, key: Key) {
@@ -327,9 +307,8 @@ impl State {
         }
         // After a failed or rejected update, unclaimed data still has to be removed.
         if self.parts.lookup.own_claim(&key).is_some_and(HolderState::has_it) {
-            self.parts.disk.leftovers().remove(&key);
+            self.parts.disk.end_removal(&key);
         }
-        self.parts.disk.confirmed().remove(&key);
         self.mark_dirty([key]);
         self.launch();
     }
@@ -389,17 +368,17 @@ impl State {
         self.launch();
     }
 
-    fn ask_owners(&mut self, keys: Vec<(Key, EvictionReason)>) {
+    fn ask_owners(&mut self, keys: Vec<Key>) {
         // The owners are asked again only if this attempt fails.
         let again = self.parts.context.uptime() + self.parts.context.config.trim_delay;
-        for (key, _) in keys.iter().filter(|(_, eviction_reason)| *eviction_reason == EvictionReason::Surplus) {
+        for key in &keys {
             self.trim_at.set(key, again);
         }
         ask_owners(&self.parts, &self.myself, keys);
     }
 
     /// Plans one key, and queues or starts its action.
-    fn check_key(&mut self, key: Key, surplus: &mut Vec<(Key, EvictionReason)>) {
+    fn check_key(&mut self, key: Key, surplus: &mut Vec<Key>) {
         let (action, can_be_repaired, asked) = self.plan(&key);
         self.shortages.note(self.parts.context.uptime(), &key, asked);
         let action = if action == Action::Trim { self.plan_surplus(&key) } else { action };
@@ -427,7 +406,7 @@ impl State {
                 self.queue.forget(&key);
                 let now = self.parts.context.uptime();
                 match self.trim_at.get(&key) {
-                    Some(at) if now >= at => surplus.push((key, EvictionReason::Surplus)),
+                    Some(at) if now >= at => surplus.push(key),
                     Some(_) => {}
                     None => self.trim_at.set(&key, now + self.parts.context.config.trim_delay),
                 }
@@ -466,9 +445,7 @@ impl State {
         let observation = KeyObservation::of(&self.parts, key);
         let backoff = self.check_backoff(key);
         let situation = observation.situation(&self.parts, backoff);
-        let saves_space = self.saves_space()
-            && self.parts.lookup.policy.pinned(key).is_none()
-            && observation.stays_ready(|name| self.parts.lookup.view.load().is_staying(name));
+        let saves_space = observation.saves_space(&self.parts, key);
         // A node that drains or stops takes no keys either.
         let action = match situation.action() {
             _ if !self.may_drop() => Action::Nothing,
@@ -481,7 +458,11 @@ impl State {
             }
             // A member with other settings may count on this copy.
             Action::Trim if self.parts.gossip.are_owners_disputed() => Action::Nothing,
-            Action::Copy if saves_space => {
+            // The ring changes when the repair delay ends, which causes a sweep.
+            Action::Fetch if observation.holder_may_return && self.parts.lookup.policy.pinned(key).is_none() => {
+                Action::Nothing
+            }
+            Action::Copy | Action::Fetch if saves_space => {
                 self.skipped_copies = true;
                 Action::Nothing
             }
@@ -504,6 +485,14 @@ impl State {
         if wish == Action::Trim
             && let Some(reason) = zones::reason_to_keep(parts, key)
         {
+            return PlannedAction { action: IntendedAction::Nothing, waits_for: Some(reason.to_owned()) };
+        }
+        if matches!(wish, Action::Copy | Action::Fetch) && observation.saves_space(parts, key) {
+            let reason = "more reads or a pin: the cache is full of more valuable keys";
+            return PlannedAction { action: IntendedAction::Nothing, waits_for: Some(reason.to_owned()) };
+        }
+        if wish == Action::Fetch && observation.holder_may_return && parts.lookup.policy.pinned(key).is_none() {
+            let reason = "a request, the return of its holder, or the end of the repair delay";
             return PlannedAction { action: IntendedAction::Nothing, waits_for: Some(reason.to_owned()) };
         }
         let left = |until: Duration| (until > now).then(|| until - now);
@@ -550,58 +539,40 @@ impl State {
         self.parts.updater.note_ensure(key, origin, reason);
     }
 
-    fn trim(&mut self, keys: Vec<(Key, EvictionReason)>, until: Duration) {
-        for (key, eviction_reason) in self.approve(keys, until, Scope::Full) {
-            drop_replica(&self.parts, key, eviction_reason);
+    /// Drops the copies that are still surplus.
+    fn trim(&mut self, keys: BTreeSet<Key>, until: Duration) {
+        let now = self.parts.context.uptime();
+        for key in keys {
+            if now < until && self.promises.get(&key, now).is_none() && self.plan(&key).0 == Action::Trim {
+                self.begin_removal(&key);
+                drop_replica(&self.parts, key);
+            }
         }
     }
 
-    /// Returns the copies that may be dropped now. Their confirmations are valid `until` then.
-    fn approve(
-        &mut self,
-        mut keys: Vec<(Key, EvictionReason)>,
-        until: Duration,
-        scope: Scope,
-    ) -> Vec<(Key, EvictionReason)> {
-        let (now, reserves_space) = (self.parts.context.uptime(), reserves_space(&self.parts, scope));
-        keys.retain(|(key, eviction_reason)| {
-            let (is_last, is_urgent) = (*eviction_reason == EvictionReason::LastCopy, scope != Scope::Full);
-            // If this is the last copy, the node that asked for the promise has already withdrawn its own.
-            // If owners have promised each other, the last by name may go ahead, because the others keep their word.
-            let goes_ahead = || {
-                *eviction_reason == EvictionReason::NoRoom
-                    && self.parts.lookup.live_holders(key).iter().all(|(name, _)| *name <= self.parts.context.name)
-            };
-            let is_promised = self
-                .promises
-                .get(key, now)
-                .is_some_and(|to| !(is_urgent && (is_last || to == PromisedTo::Owner && goes_ahead())));
-            if now >= until || is_promised || !self.may_still_drop(key, *eviction_reason, scope) {
-                return false;
-            }
-            if is_last || reserves_space {
-                self.disk_pressure.evicts(now, is_urgent);
-            }
-            if is_last {
-                self.parts.disk.confirmed().set(key, until);
-            }
-            // From now on, this node does not vouch for the key.
-            self.parts.disk.leftovers().set(key, now + self.parts.context.config.trim_delay);
-            self.parts.traffic.zone_copies().remove(key);
-            self.trim_at.remove(key);
-            true
+    /// Returns the victims that the policy still allows to go. The actor decides this, so that it cannot vouch in between.
+    fn approve(&mut self, mut victims: Vec<Candidate>, until: Duration, scope: Scope) -> Vec<Candidate> {
+        let (now, parts) = (self.parts.context.uptime(), &self.parts);
+        if now >= until || !self.may_drop() {
+            return Vec::new();
+        }
+        parts.traffic.count_reads();
+        victims.retain(|victim| {
+            candidates::is_current(parts, victim, scope, self.promises.get(&victim.key, now))
+                && candidates::busy(parts, victim).is_none()
         });
-        keys
+        for victim in &victims {
+            self.begin_removal(&victim.key);
+            self.parts.disk.note_eviction(victim, until);
+        }
+        victims
     }
 
-    /// Returns whether it is still right to drop the copy.
-    fn may_still_drop(&mut self, key: &Key, eviction_reason: EvictionReason, scope: Scope) -> bool {
-        match eviction_reason {
-            EvictionReason::Surplus => self.plan(key).0 == Action::Trim,
-            EvictionReason::NoRoom | EvictionReason::LastCopy => {
-                self.may_drop() && is_still(&self.parts, key, eviction_reason, scope)
-            }
-        }
+    /// Marks a copy for removal. From now on, this node does not vouch for it.
+    fn begin_removal(&mut self, key: &Key) {
+        self.parts.disk.leftovers().set(key, self.parts.context.uptime() + self.parts.context.config.trim_delay);
+        self.parts.traffic.zone_copies().remove(key);
+        self.trim_at.remove(key);
     }
 
     fn summarize(&self) -> Summary {
@@ -616,7 +587,7 @@ impl State {
             tally: self.shortages.tally(self.parts.context.uptime(), |key| self.parts.lookup.ready_holders(key).len()),
             max_replicas: self.shortages.max_replicas(),
             idle,
-            saves_space: self.disk_pressure.is_short_for_new_keys(&self.parts),
+            saves_space: self.saves_space(),
             waiting: self.queue.waiting(),
             running: self.queue.running(),
         }

@@ -1,12 +1,12 @@
 //! The balancer's messages.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::candidates::{Found, Scope};
+use super::candidates::Scope;
 use crate::{
-    core::balancer::EvictionReason,
+    core::balancer::Candidate,
     key::Key,
     operations::pages::Page,
     runtime::{
@@ -24,22 +24,12 @@ pub(crate) enum Message {
     Proceed,
     /// Look at timers.
     Tick,
-    /// Enough of the other owners vouched for these keys, in time.
-    Vouched { keys: Vec<(Key, EvictionReason)>, until: Duration },
-    /// Like `Vouched`, but the sender drops the copies that the reply approves.
-    Approve {
-        keys: Vec<(Key, EvictionReason)>,
-        until: Duration,
-        scope: Scope,
-        reply: oneshot::Sender<Vec<(Key, EvictionReason)>>,
-    },
-    /// The node has measured its free space. If its disk is full, the message says how many keys it
-    /// holds.
-    Measured { held: usize },
-    /// These keys may be evicted.
-    Found(Found),
-    /// The search has ended, including the probes for last copies.
-    OriginsAsked,
+    /// All owners have vouched for these surplus copies. That can be relied on `until` then.
+    Vouched { keys: BTreeSet<Key>, until: Duration },
+    /// Asks which victims may still go. Their confirmations are valid `until` then. The sender removes them.
+    Approve { victims: Vec<Candidate>, until: Duration, scope: Scope, reply: oneshot::Sender<Vec<Candidate>> },
+    /// The evictor has panicked.
+    EvictorFailed,
 }
 
 receives!(Message: Asked(Request));

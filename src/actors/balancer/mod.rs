@@ -1,14 +1,13 @@
 //! The balancer. `actor` plans and acts on each key, based on an `observation`; `vouching` consults the owners before a
-//! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and `eviction` probes
-//! origins for last copies. `reclaim` frees a number of bytes at once. `zones` decides about extra copies for this zone.
+//! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and the `evictor` removes
+//! them. `zones` decides about extra copies for this zone.
 
 mod actor;
 mod candidates;
 mod disk_pressure;
-mod eviction;
+mod evictor;
 mod message;
 mod observation;
-mod reclaim;
 mod vouching;
 mod zones;
 

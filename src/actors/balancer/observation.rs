@@ -6,6 +6,7 @@ use super::Parts;
 use crate::{
     core::{
         balancer::{Backoff, DiskPressure, Outlook, PlanInput},
+        membership::Capability,
         registry::HolderState,
         updater::Ensured,
     },
@@ -20,7 +21,9 @@ pub(super) struct KeyObservation {
     /// Whether it is pinned, or any member, dead or alive, is known to have had it.
     pub(super) known: bool,
     /// Whether a member that is gone claimed it.
-    pub(super) dead_have_it: bool,
+    dead_have_it: bool,
+    /// Whether such a member is still on the ring, and so is expected back.
+    pub(super) holder_may_return: bool,
     live_owners: Names,
     owners_wanted: usize,
     /// How many nodes should keep it by pins and settings, even if there are fewer nodes.
@@ -39,17 +42,39 @@ impl KeyObservation {
         let owners_wanted = live_owners.len() + usize::from(live_owners.len() < asked && view.is_a_member_arriving());
         live_owners.retain(|name| view.is_staying(name));
         // A failure on another node does not make a key exist. Neither does a copy of a forgotten
-        // key on a dead member.
+        // or disposable key on a dead member.
         let standing = parts.lookup.policy.standing(key);
-        let counted = if standing.forgotten { &live } else { &claims };
+        let counted = if standing.forgotten || parts.lookup.is_disposable(key) { &live } else { &claims };
         let known = standing.pinned.is_some() || counted.iter().any(|(_, state)| state.has_it());
-        let dead_have_it = claims.iter().any(|(name, state)| state.has_it() && !view.is_alive(name));
-        Self { known, dead_have_it, live_owners, owners_wanted, asked, leader: parts.lookup.leader(key), live }
+        let dead = || claims.iter().filter(|(name, state)| state.has_it() && !view.is_alive(name));
+        let dead_have_it = dead().next().is_some();
+        let holder_may_return = dead().any(|(name, _)| view.ring().nodes().binary_search(name).is_ok());
+        Self {
+            known,
+            dead_have_it,
+            holder_may_return,
+            live_owners,
+            owners_wanted,
+            asked,
+            leader: parts.lookup.leader(key),
+            live,
+        }
     }
 
-    /// Returns whether a node that neither drains nor stops has it.
-    pub(super) fn stays_ready(&self, is_staying: impl Fn(&NodeName) -> bool) -> bool {
-        self.live.iter().any(|(name, state)| *state == HolderState::Ready && is_staying(name))
+    /// Returns whether this node leaves its space to more valuable keys, instead of copying or fetching this one.
+    pub(super) fn saves_space(&self, parts: &Parts, key: &Key) -> bool {
+        let is_demanded = parts.disk.space.is_demanded();
+        if !(is_demanded || parts.disk.watermarks().is_rationed()) || parts.lookup.policy.pinned(key).is_some() {
+            return false;
+        }
+        let view = parts.lookup.view.load();
+        let ready = || self.live.iter().filter(|(_, state)| *state == HolderState::Ready).map(|(name, _)| name);
+        if ready().any(|name| view.is_staying(name)) {
+            let reads = parts.traffic.reads().of(key);
+            return is_demanded || !parts.disk.evicted().admits_replica(parts.context.uptime(), reads);
+        }
+        // Clients fetch a lost key if they need it, and a draining node offers its keys.
+        ready().all(|name| view.supports(name, Capability::OFFERS))
     }
 
     /// Returns the required replica count, if the key is under-replicated.
@@ -84,7 +109,8 @@ impl KeyObservation {
         let lacks_space = saves_space
             || parts.disk.watermarks().pressure() == DiskPressure::Full
             || parts.disk.space.has_refused(key);
-        if !is_held || self.dead_have_it || members < self.asked || (is_due_here && !lacks_space) {
+        let is_wanted = is_due_here || (!parts.disk.watermarks().is_crowded() && (!is_held || self.dead_have_it));
+        if self.holder_may_return || members < self.asked || (is_wanted && !lacks_space) {
             Outlook::Repairable
         } else {
             Outlook::NotHere
@@ -110,30 +136,4 @@ impl KeyObservation {
 pub(super) fn awaits_holder(parts: &Parts, key: &Key) -> bool {
     let has_started = parts.context.uptime() < parts.context.config.repair_delay;
     has_started && parts.lookup.holders(key).iter().any(|(_, state)| state.has_it())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_that_only_a_draining_node_has_does_not_stay() {
-        let names = ["a", "b"].map(|name| NodeName::new(name).unwrap());
-        let stays = |states: [HolderState; 2]| {
-            let live = names.iter().cloned().zip(states).collect();
-            let observation = KeyObservation {
-                live,
-                known: true,
-                dead_have_it: false,
-                live_owners: Names::default(),
-                owners_wanted: 1,
-                asked: 1,
-                leader: None,
-            };
-            observation.stays_ready(|name| *name == names[1])
-        };
-        assert!(!stays([HolderState::Ready, HolderState::Fetching]));
-        assert!(!stays([HolderState::Ready, HolderState::Failed]));
-        assert!(stays([HolderState::Ready, HolderState::Ready]));
-    }
 }

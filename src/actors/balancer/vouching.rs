@@ -6,8 +6,12 @@
 //!
 //! That closes the race of two nodes that disagree about the ring, and would both drop the key.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use futures::future::join_all;
 use ractor::ActorRef;
 
 use super::{Parts, message::Message};
@@ -24,19 +28,17 @@ use crate::{
 /// A copy that this node wants to drop.
 pub(super) struct VouchRequest {
     key: Key,
-    eviction_reason: EvictionReason,
     /// The other owners, and how many of them have to vouch.
     owners: Vec<NodeName>,
     enough: usize,
 }
 
-/// Asks the other owners of each key whether they have it and will keep it: for a surplus copy all of them must vouch;
-/// if the disk is full, one is enough. [`Message::Vouched`] follows.
-pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Key, EvictionReason)>) {
+/// Asks the owners of surplus copies whether they have them and will keep them. [`Message::Vouched`] follows.
+pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<Key>) {
     if keys.is_empty() {
         return;
     }
-    let questions = requests(parts, keys);
+    let questions = requests(parts, keys.into_iter().map(|key| (key, EvictionReason::Surplus)));
     let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
     context.spawn(async move {
         // Work in batches, because promises expire.
@@ -47,8 +49,8 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<(Ke
     });
 }
 
-/// Determines which owners have to vouch for each key.
-pub(super) fn requests(parts: &Parts, keys: Vec<(Key, EvictionReason)>) -> Vec<VouchRequest> {
+/// Determines which owners have to vouch for each key: all for a surplus copy, and one for a replica.
+pub(super) fn requests(parts: &Parts, keys: impl Iterator<Item = (Key, EvictionReason)>) -> Vec<VouchRequest> {
     let view = parts.lookup.view.snapshot();
     let question = |(key, eviction_reason): (Key, EvictionReason)| {
         let mut owners = parts.lookup.effective_owners(&view, &key).to_vec();
@@ -57,11 +59,15 @@ pub(super) fn requests(parts: &Parts, keys: Vec<(Key, EvictionReason)>) -> Vec<V
             // No owner vouches for the key.
             EvictionReason::LastCopy => return None,
             EvictionReason::Surplus => owners.len().max(1),
-            EvictionReason::NoRoom => 1,
+            EvictionReason::Replica => {
+                let ready = parts.lookup.ready_holders(&key);
+                owners.retain(|owner| ready.contains(owner));
+                1
+            }
         };
-        Some(VouchRequest { key, eviction_reason, owners, enough })
+        Some(VouchRequest { key, owners, enough })
     };
-    keys.into_iter().filter_map(question).collect()
+    keys.filter_map(question).collect()
 }
 
 /// Returns how long a promise that is requested now can be relied on, as a deadline.
@@ -70,20 +76,21 @@ pub(super) fn relied_on_until(parts: &Parts) -> Duration {
 }
 
 /// Returns the keys for which enough owners vouch.
-pub(super) async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> Vec<(Key, EvictionReason)> {
+pub(super) async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> BTreeSet<Key> {
     let mut by_owner: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
     for VouchRequest { key, owners, .. } in questions {
         owners.iter().for_each(|owner| by_owner.entry(owner).or_default().push(key.clone()));
     }
     let mut vouchers: BTreeMap<Key, usize> = BTreeMap::new();
-    for (owner, keys) in by_owner {
-        let answers = ask_to_vouch(&parts.peers, &parts.lookup, owner, keys.clone()).await;
+    let asked = by_owner.iter().map(|(owner, keys)| ask_to_vouch(&parts.peers, &parts.lookup, owner, keys.clone()));
+    let replies = join_all(asked).await;
+    for (keys, answers) in by_owner.into_values().zip(replies) {
         for (key, _) in keys.into_iter().zip(answers).filter(|(_, yes)| *yes) {
             *vouchers.entry(key).or_default() += 1;
         }
     }
     let is_vouched = |VouchRequest { key, enough, .. }: &&VouchRequest| vouchers.get(key).unwrap_or(&0) >= enough;
-    questions.iter().filter(is_vouched).map(|question| (question.key.clone(), question.eviction_reason)).collect()
+    questions.iter().filter(is_vouched).map(|question| question.key.clone()).collect()
 }
 
 /// Returns whether this node is a ready owner of each key by its own view. If so, `promises` notes until when it has to
@@ -109,10 +116,10 @@ pub(super) fn vouch(parts: &Parts, peer: &NodeName, keys: Vec<Key>, promises: &m
 }
 
 /// Withdraws the claim, then removes the data. With etcd, the withdrawal takes time and may fail.
-pub(super) fn drop_replica(parts: &Parts, key: Key, eviction_reason: EvictionReason) {
+pub(super) fn drop_replica(parts: &Parts, key: Key) {
     let (context, parts) = (&parts.context, parts.clone());
     context.spawn(async move {
-        if withdraw(&parts, &key, eviction_reason).await {
+        if withdraw(&parts, &key, EvictionReason::Surplus).await {
             parts.updater.remove(key);
         }
     });
@@ -123,7 +130,7 @@ pub(super) async fn withdraw(parts: &Parts, key: &Key, eviction_reason: Eviction
     let again = parts.context.uptime() + parts.context.config.trim_delay;
     let why = match eviction_reason {
         EvictionReason::Surplus => Why::Surplus,
-        EvictionReason::NoRoom => Why::NoRoom,
+        EvictionReason::Replica => Why::NoRoom,
         EvictionReason::LastCopy => Why::LastCopy,
     };
     let released = parts.registry.release(key.clone(), why).await;

@@ -15,7 +15,9 @@ use tracing::{info, warn};
 use super::Parts;
 use crate::{
     core::membership::{AdvertisedState, Clocks, Load, NodeInfo, Observation, Roster, clocks},
-    operations::publish::{load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings},
+    operations::publish::{
+        load, publish, publish_clocks, publish_loads, publish_origin_problems, publish_settings, with_crowding,
+    },
     runtime::{gossip::SharedMark, lifecycle::ActorKind},
 };
 
@@ -106,7 +108,7 @@ impl LocalView {
     fn readings_to_announce(&mut self) -> (Option<u64>, Option<Load>) {
         let now = self.parts.context.uptime();
         if self.facts.clock.is_some() && now < self.clock_announced + clocks::ANNOUNCE_INTERVAL {
-            return (self.facts.clock, self.facts.load);
+            return (self.facts.clock, with_crowding(self.facts.load, &self.parts.disk));
         }
         self.clock_announced = now;
         (Some(self.parts.context.world.unix_ms()), Some(load(&self.parts.disk, &self.parts.traffic)))

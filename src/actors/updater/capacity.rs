@@ -2,11 +2,15 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
-use tracing::info;
+use tracing::debug;
 
-use super::Parts;
+use super::{Parts, job::Task};
 use crate::{
-    core::{balancer::Need, registry::HolderState},
+    core::{
+        balancer::Need,
+        registry::HolderState,
+        updater::{OriginAccess, Work},
+    },
     key::Key,
     operations::disk_watch::measure,
     provider::{Progress, UpdateError, UpdateReason},
@@ -38,46 +42,78 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
     }
 }
 
-/// Runs `attempt`. If it lacks space, evicts other keys and retries.
+/// Runs `attempt`. If it lacks space, evicts other keys and retries, unless its clients can be served from the origin.
 pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>(
     parts: &Parts,
-    key: &Key,
-    reason: UpdateReason,
-    progress: &Progress,
+    task: &Task,
     attempt: impl Fn() -> F,
 ) -> Result<T, UpdateError> {
-    let space = &parts.disk.space;
+    let (Task { key, reason, progress, .. }, space) = (task, &parts.disk.space);
     let (mut demand, mut evictions) = (None, 0..EVICTIONS_MAX);
     loop {
-        let before = progress.expected().unwrap_or(0);
+        let (expected, received) = (progress.expected().unwrap_or(0), progress.bytes());
         let result = attempt().await;
-        let announced = progress.expected().filter(|bytes| *bytes > before).map(|bytes| bytes - before);
-        if let (Ok(_), Some(bytes), Some(disk)) = (&result, announced, parts.disk.watermarks().capacity()) {
-            space.note_arrival(bytes, disk.total);
-        }
+        let announced = progress.expected().filter(|bytes| *bytes > expected).map(|bytes| bytes - expected);
+        let is_large = parts.disk.watermarks().is_large(announced.unwrap_or(progress.bytes().saturating_sub(received)));
         if !matches!(result, Err(UpdateError::NoRoom(_))) {
-            if space.limit().is_some() {
-                measure(&parts.context, &parts.disk, &parts.membership, false).await;
-            }
-            return result;
+            return result.inspect(|_| note_arrival(parts, task, is_large));
         }
         let need = announced.map_or(Need::Unknown, Need::Bytes);
-        if may_evict_for(parts, key, reason) && evictions.next().is_some() {
-            if demand.is_none() {
-                let locked = tokio::time::timeout(DEMAND_TIMEOUT, space.demand.lock()).await;
-                demand = locked.ok().map(|guard| (guard, space.begin_eviction()));
+        if is_passed_through(parts, task) {
+            if is_large {
+                store_later(parts, key.clone(), need);
             }
-            if demand.is_some() && make_room(parts, key, need).await {
-                info!(%key, ?need, "retrying the update after an eviction");
+        } else if may_evict_for(parts, key, *reason) && evictions.next().is_some() {
+            if demand.is_none() {
+                demand = tokio::time::timeout(DEMAND_TIMEOUT, space.demand.lock()).await.ok();
+            }
+            if demand.is_some() && make_room(parts, key, need, is_large).await {
+                debug!(%key, ?need, "retrying the update after an eviction");
+                // Small keys share the freed space, so they need not be fetched one at a time.
+                demand = demand.filter(|_| is_large);
                 continue;
             }
         }
         space.refuse(key, need);
-        let is_full = need == Need::Unknown || !is_optional(parts, key, reason);
+        let is_full = need == Need::Unknown || !is_optional(parts, key, *reason);
         // This happens before the callers get the failure, so that they retry at a node with space.
         measure(&parts.context, &parts.disk, &parts.membership, is_full).await;
         return result;
     }
+}
+
+/// Wakes the evictor, and counts a miss as a read.
+fn note_arrival(parts: &Parts, task: &Task, is_large: bool) {
+    if task.reason == UpdateReason::Request && !parts.lookup.own_claim(&task.key).is_some_and(HolderState::has_it) {
+        parts.traffic.reads().count_fetch(parts.context.uptime(), &task.key);
+    }
+    if is_large {
+        parts.disk.space.note_large_key();
+    }
+    parts.disk.space.grown.notify_one();
+}
+
+/// Returns whether the job is a miss whose clients get the file from the origin if it fails.
+fn is_passed_through(parts: &Parts, task: &Task) -> bool {
+    task.reason == UpdateReason::Request
+        && task.work == Work::Ensure { origin: OriginAccess::Cached }
+        && parts.disk.space.can_pass_through(&task.key)
+}
+
+/// Makes room for a file that exceeds the space that is kept free, and fetches it again. It would never be cached otherwise.
+fn store_later(parts: &Parts, key: Key, need: Need) {
+    let (context, parts) = (&parts.context, parts.clone());
+    context.spawn(async move {
+        let is_first = parts.lookup.fetchers(&key).first() == Some(&parts.context.name);
+        let Some(demand) = is_first.then(|| parts.disk.space.demand.try_lock().ok()).flatten() else { return };
+        // Meanwhile, the fetch fails over to the nodes that may have space.
+        tokio::time::sleep(CLEANUP_DELAY).await;
+        let is_missing = || parts.lookup.live_holders(&key).iter().all(|(_, state)| *state == HolderState::Failed);
+        if is_missing() && make_room(&parts, &key, need, true).await && is_missing() {
+            drop(demand);
+            let _ = parts.updater.ensure(key, OriginAccess::Bypass, UpdateReason::Request).await;
+        }
+    });
 }
 
 /// Returns false for a mere replica of an unpinned key, or replicas would evict each other forever.
@@ -103,8 +139,10 @@ pub(super) fn announced_bytes_max(parts: &Parts, key: &Key, reason: UpdateReason
 }
 
 /// Asks the balancer for space. Returns whether to retry the update.
-async fn make_room(parts: &Parts, key: &Key, need: Need) -> bool {
-    tokio::time::sleep(CLEANUP_DELAY).await;
+async fn make_room(parts: &Parts, key: &Key, need: Need, is_large: bool) -> bool {
+    if is_large || need == Need::Unknown {
+        tokio::time::sleep(CLEANUP_DELAY).await;
+    }
     parts.balancer.make_room(key.clone(), need).await.unwrap_or(false)
         && (accepts_keys(parts) || parts.lookup.own_claim(key).is_some_and(HolderState::has_it))
 }

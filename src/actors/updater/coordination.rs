@@ -6,11 +6,12 @@ use tracing::debug;
 use super::Parts;
 use crate::{
     core::{
+        balancer::EvictionReason,
         registry::{HolderState, Versions},
         updater::fetch_plan::{Others, WaitedForElder, is_fetched},
     },
     key::{Key, NodeName},
-    operations::{last_copy, pull::pull_through},
+    operations::{last_copy::LastCopyGuard, pull::pull_through},
     provider::UpdateError,
     request::progress_at_peer,
 };
@@ -70,18 +71,20 @@ pub(super) fn is_repaired_elsewhere(parts: &Parts, key: &Key) -> bool {
 }
 
 /// Returns whether the copy that is about to be removed is needed after all: an owner has lost its own since the
-/// removal was planned, or has found it damaged. A full node keeps only the last copy, unless that may go.
+/// removal was planned, or has found it damaged. An eviction spares only a last copy that may not go.
 pub(super) async fn is_missed(parts: &Parts, key: &Key) -> bool {
     if parts.disk.integrity.is_damaged(key) {
         return false;
     }
-    let is_evicted = parts.disk.space.is_evicting() && parts.lookup.policy.pinned(key).is_none();
-    if parts.disk.accepts() && !is_evicted {
+    let eviction = parts.disk.eviction(key).filter(|_| parts.lookup.policy.pinned(key).is_none());
+    if parts.disk.accepts() && eviction.is_none() {
         let view = parts.lookup.view.snapshot();
         return parts.lookup.ready_holders(key).len() < parts.lookup.live_owners(&view, key).len();
     }
     let is_last = !parts.lookup.live_holders(key).iter().any(|(_, state)| state.has_it());
-    is_last && !last_copy::may_evict(&parts.context, &parts.lookup, &parts.disk, &parts.routing.origins, key).await
+    let Some((EvictionReason::LastCopy, until)) = eviction else { return is_last };
+    let Parts { context, lookup, gossip, routing, .. } = parts;
+    !LastCopyGuard { context, lookup, gossip, origins: &routing.origins }.may_remove(key, until).await
 }
 
 /// Returns whether the copy here is newer than those of all `peers`: another update may have brought it since a copy

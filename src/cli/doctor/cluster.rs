@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use datad_gossip::api::{Clock, Member, Status};
 
 use super::finding::Finding;
+use crate::cli::status::other_origin_problems;
 
 /// Advice, by a substring of the node's message.
 const ADVICE: [(&str, &str); 14] = [
@@ -31,15 +32,6 @@ const ADVICE: [(&str, &str); 14] = [
 pub(super) fn advice(wrong: &str) -> &'static str {
     let known = ADVICE.iter().find(|(words, _)| wrong.contains(words));
     known.map_or("see the node's log for the cause", |(_, advice)| advice)
-}
-
-fn origin_advice(kind: &str) -> &'static str {
-    match kind {
-        "vanished" => "check that the node's credentials still have access; if the keys were deleted, `forget` them",
-        "unreachable" => "check this node's DNS, routes, firewall and proxy; other nodes fetch in its place meanwhile",
-        "unavailable" => "check the origin and the network to it; cached keys are still served",
-        _ => "renew the node's credentials for this origin, then `update` the keys that `keys --failed` lists",
-    }
 }
 
 /// Returns the findings of the node's own check, except those that [`diagnose`] derives from any release's status.
@@ -71,8 +63,8 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     for missing in &status.waiting_for {
         note(format!("{} is waiting for {missing}", status.node), advice(missing));
     }
-    for problem in &status.origin_problems {
-        note(problem.to_string(), origin_advice(&problem.kind));
+    for problem in other_origin_problems(status) {
+        note(problem, "check the origin, the network to it, and the node's credentials");
     }
     for clock in clocks(status, members) {
         let (seconds, way) =
@@ -102,12 +94,6 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
         note(format!("members run different versions: {}", versions.join(", ")), "finish the upgrade");
-    }
-    let full = names(members, |member| {
-        !member.accepting && member.degraded.is_none() && !member.observer && member.state == "serving"
-    });
-    if !full.is_empty() {
-        note(format!("no space for new keys: {}", full.join(", ")), "give these nodes larger disks, or add a node");
     }
     let other = names(members, |member| member.serves_other);
     if !other.is_empty() {
@@ -160,6 +146,7 @@ mod tests {
     #[test]
     fn a_healthy_cluster_has_nothing_and_each_fault_is_named_with_what_to_do() {
         assert_eq!(found(json!({}), json!({})), Vec::<String>::new());
+        assert_eq!(found(json!({ "full": true }), json!({ "accepting": false })), Vec::<String>::new());
         let setting = json!([{ "node": "n2", "setting": "replicas", "here": "2", "there": "3" }]);
         for (status, member, words) in [
             (json!({ "trouble": "the catalog cannot be written to disk" }), json!({}), ["catalog", "log"]),
@@ -173,7 +160,6 @@ mod tests {
             ),
             (json!({}), json!({ "state": "dead" }), ["1 of 2 members is dead: n2", "--remove"]),
             (json!({}), json!({ "version": "0.2.0" }), ["0.1.0, 0.2.0", "upgrade"]),
-            (json!({}), json!({ "accepting": false }), ["n2", "larger disks"]),
         ] {
             let found = found(status, member);
             assert_eq!(found.len(), 1, "{found:?}");

@@ -154,16 +154,14 @@ pub(crate) struct NodeOptions {
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
     drain_timeout: Option<Duration>,
-    /// Disk usage above which the node stops accepting keys and evicts replicas that other nodes also hold [default:
-    /// 0.9]
+    /// Disk usage above which the node stores no new keys; eviction keeps it halfway to --disk-low [default: 0.9]
     #[arg(long, env = "DATAD_DISK_HIGH", value_name = "FRACTION")]
     disk_high: Option<f64>,
-    /// Disk usage below which the node accepts keys again [default: 0.8]
+    /// Disk usage that all nodes must reach before keys leave the cache [default: 0.8]
     #[arg(long, env = "DATAD_DISK_LOW", value_name = "FRACTION")]
     disk_low: Option<f64>,
-    /// What to do with the last replica of an unpinned key when all nodes are full: `evict` the least recently used
-    /// ones that the origin still has, `keep` them and reject new keys, or `drop` them without asking the origin as
-    /// soon as one node is full [default: evict]
+    /// When the last copy of an unpinned key may be evicted: `evict` once the origin confirms that it has the key, `keep`
+    /// never, `drop` always; `auto` is like `evict`, but does not ask the web origin of a --mirror [default: auto]
     #[arg(long, env = "DATAD_LAST_COPIES", value_name = "POLICY", value_parser = parse_last_copies)]
     last_copies: Option<LastCopies>,
     /// Limit for the data of this node, such as 500GB or 2TiB, so that it can share a disk [default: the whole disk]
@@ -252,7 +250,7 @@ fn is_unset(zone: &Option<OptionalZone>) -> bool {
 fn parse_last_copies(text: &str) -> Result<LastCopies, String> {
     let parsed: Result<_, serde::de::value::Error> =
         LastCopies::deserialize(text.trim().to_lowercase().into_deserializer());
-    parsed.map_err(|_| "expected evict, keep or drop".to_owned())
+    parsed.map_err(|_| "expected auto, evict, keep or drop".to_owned())
 }
 
 fn parse_profile(text: &str) -> Result<ProfileName, String> {

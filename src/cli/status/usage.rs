@@ -1,6 +1,8 @@
 //! The table of the last hour in `status`.
 
-use datad_gossip::api::{OriginState, SourceUsage, Usage, UsageCounts};
+use std::time::Duration;
+
+use datad_gossip::api::{Latency, OriginState, SourceUsage, Usage, UsageCounts};
 
 use crate::cli::table::{Table, bytes_text};
 
@@ -19,7 +21,22 @@ pub(super) fn text(usage: &Usage) -> String {
         ]);
     }
     let missing: Vec<String> = usage.missing.iter().map(|one| format!("{} ({})", one.node, one.reason)).collect();
-    if missing.is_empty() { table.text() } else { format!("{}\nnot included: {}", table.text(), missing.join(", ")) }
+    let mut lines = vec![table.text()];
+    lines.extend(usage.sources.iter().filter_map(latency_text));
+    let retention = usage.retention_seconds.map(|seconds| humantime::format_duration(Duration::from_secs(seconds)));
+    lines.extend(retention.map(|time| format!("unused data stays for about {time}")));
+    lines.extend((!missing.is_empty()).then(|| format!("not included: {}", missing.join(", "))));
+    lines.join("\n")
+}
+
+fn latency_text(source: &SourceUsage) -> Option<String> {
+    let text = |(kind, latency): (&str, Option<Latency>)| {
+        let [median, tail] = [latency?.p50_us, latency?.p99_us].map(Duration::from_micros);
+        Some(format!("{kind} {median:.0?} (p99 {tail:.0?})"))
+    };
+    let parts: Vec<_> =
+        [("hits", source.hit_latency), ("misses", source.miss_latency)].into_iter().filter_map(text).collect();
+    (!parts.is_empty()).then(|| format!("latency of {}: {}", source.name, parts.join(", ")))
 }
 
 /// Rounds down, so that 100 % means no miss.

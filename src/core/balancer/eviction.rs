@@ -1,286 +1,201 @@
-//! Chooses which keys a full node evicts, and in which order (pure).
+//! The eviction policy (pure): which copies may go, in which order, and which are worth making in a full cache.
 //!
-//! Surplus copies go first, without the trim delay. Next are the least recently used copies that another owner holds.
-//! Last copies go only if no other node has space. Pinned keys lose only surplus copies. Views differ, so the result is
-//! only a proposal: the other holders must vouch for their copies, and the origin must confirm a last copy (see
-//! `actors/balancer`).
+//! All copies of a node are in one order of [`Value`]. The lowest goes first:
+//!
+//! 1. surplus copies;
+//! 2. replicas of keys that are rarely read;
+//! 3. keys that were read once, except for the newest, so that a scan displaces only itself (as in S3-FIFO);
+//! 4. all others, by their [rate of reads](super::reads). A replica counts a third, because its key stays cached without it.
+//!
+//! Views differ, so a decision is only a proposal: another owner has to vouch for a replica, and the [`LastCopyRule`] may
+//! require the origin to confirm a last copy.
 
-use super::plan::{Action, PlanInput};
-use crate::{
-    core::registry::HolderState,
-    key::{Key, NodeName},
+use std::{cmp::Reverse, time::Duration};
+
+use super::{
+    plan::{Action, PlanInput},
+    promises::PromisedTo,
+    reads::Reads,
 };
+use crate::{config::LastCopies, core::registry::HolderState, key::Key};
 
-/// Why a copy may be evicted, best reason first.
+/// The reads after which a key can have replicas in a full cache.
+const READS_FOR_REPLICAS: u32 = 3;
+/// One in this many held keys may be a new one that waits for its second read.
+const PROBATION_SHARE: usize = 10;
+/// How long an eviction shows what a handed-off key would displace.
+const DISPLACED_TTL: Duration = Duration::from_secs(10);
+
+/// Why a copy may be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EvictionReason {
     /// All owners have the key, and this node is not an owner.
     Surplus,
-    /// The disk is full, the key is not pinned, and another owner holds it.
-    NoRoom,
-    /// No other node has the key, no client pinned it or used it recently, and no node accepts new keys.
+    /// The key is not pinned, and another owner holds it.
+    Replica,
+    /// No other owner holds the key, and its [`LastCopyRule`] lets it go.
     LastCopy,
 }
 
-/// A key that may be evicted. The least candidate goes first.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Candidate {
-    pub(crate) eviction_reason: EvictionReason,
-    /// The [rank](super::SavedRanks::rank) of its last use.
-    pub(crate) last_use: Option<u32>,
-    pub(crate) key: Key,
+/// What it takes to evict the last copy of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastCopyRule {
+    Keep,
+    /// The origin has to confirm that it has the key.
+    Confirm,
+    Drop,
+}
+
+/// The facts about a key that decide its [`LastCopyRule`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LastCopyInput {
+    pub(crate) is_pinned: bool,
+    /// See [`Provider::is_disposable`](crate::provider::Provider::is_disposable).
+    pub(crate) is_disposable: bool,
+    pub(crate) is_origin_failing: bool,
+    /// Whether a member that is down may return with another copy.
+    pub(crate) dead_have_it: bool,
+}
+
+impl LastCopyInput {
+    pub(crate) fn rule(self, setting: LastCopies) -> LastCopyRule {
+        match setting {
+            _ if self.is_pinned => LastCopyRule::Keep,
+            LastCopies::Keep => LastCopyRule::Keep,
+            LastCopies::Drop => LastCopyRule::Drop,
+            _ if self.is_origin_failing => LastCopyRule::Keep,
+            LastCopies::Evict if self.dead_have_it => LastCopyRule::Keep,
+            LastCopies::Auto if self.is_disposable => LastCopyRule::Drop,
+            LastCopies::Auto | LastCopies::Evict => LastCopyRule::Confirm,
+        }
+    }
 }
 
 impl PlanInput<'_> {
-    /// Returns why this full node may evict its copy, if it may. `full` identifies other full nodes. `expendable` says
-    /// whether the conditions for evicting a last copy hold, apart from live claims.
+    /// Returns why this node may evict its copy, if it may. `promised` says who relies on that copy.
     pub(crate) fn eviction_reason(
         &self,
-        pinned: bool,
-        expendable: bool,
-        full: impl Fn(&NodeName) -> bool,
+        is_pinned: bool,
+        last_copy: LastCopyRule,
+        promised: Option<PromisedTo>,
     ) -> Option<EvictionReason> {
-        let is_ready = |name: &NodeName| self.holders.contains(&(name.clone(), HolderState::Ready));
         if self.action() == Action::Trim {
-            return Some(EvictionReason::Surplus);
+            return promised.is_none().then_some(EvictionReason::Surplus);
         }
-        if pinned || !self.scanned || !is_ready(self.me) {
+        if is_pinned || !self.scanned || !self.state_of(self.me).is_some_and(HolderState::is_there) {
             return None;
         }
-        // A holder that is not an owner comes after all owners.
-        let mine = self.owners.iter().position(|owner| owner == self.me).unwrap_or(self.owners.len());
-        let others = || self.owners.iter().enumerate().filter(|(place, owner)| *place != mine && is_ready(owner));
-        if expendable && !self.is_elsewhere() {
-            return Some(EvictionReason::LastCopy);
+        let others = || self.holders.iter().filter(|(name, state)| name != self.me && *state != HolderState::Failed);
+        if others().any(|(name, state)| *state == HolderState::Ready && self.owners.contains(name)) {
+            // Owners may have promised each other. The last by name goes ahead, because the others keep their word.
+            let is_free = promised.is_none_or(|to| to == PromisedTo::Owner && others().all(|(name, _)| name < self.me));
+            return is_free.then_some(EvictionReason::Replica);
         }
-        // Among full owners, only the last evicts. If each relied on the other, both would vouch and neither could
-        // evict.
-        let waits = others().any(|(place, owner)| place > mine && full(owner));
-        (others().next().is_some() && !waits).then_some(EvictionReason::NoRoom)
+        // A promise has served its purpose once no other copy is left. A holder that is not ready may need this copy.
+        let is_needed = others().any(|(_, state)| promised.is_some() || *state != HolderState::Ready);
+        (last_copy != LastCopyRule::Keep && !is_needed).then_some(EvictionReason::LastCopy)
     }
 }
 
-impl PlanInput<'_> {
-    /// Returns whether another live node has the key, or is about to.
-    fn is_elsewhere(&self) -> bool {
-        let has = |state: &HolderState| *state != HolderState::Failed;
-        self.holders.iter().any(|(name, state)| name != self.me && has(state))
+/// The worth of a copy; see the module documentation. The numbers are rates of reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Value {
+    Surplus(u64),
+    ColdReplica(u64),
+    ReadOnce(u64),
+    InDemand(u64),
+}
+
+impl Value {
+    pub(crate) fn of(now: Duration, reason: EvictionReason, reads: Reads) -> Self {
+        let rate = reads.rate(now);
+        match reason {
+            EvictionReason::Surplus => Self::Surplus(rate),
+            EvictionReason::Replica if reads.count() < READS_FOR_REPLICAS => Self::ColdReplica(rate),
+            EvictionReason::Replica => Self::InDemand(rate / 3),
+            EvictionReason::LastCopy if reads.count() <= 1 => Self::ReadOnce(rate),
+            EvictionReason::LastCopy => Self::InDemand(rate),
+        }
     }
 }
 
-/// The best `count` of all candidates that are offered.
-#[derive(Debug)]
-pub(crate) struct Choice {
-    count: usize,
-    best: Vec<Candidate>,
+/// A copy that may be evicted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Candidate {
+    pub(crate) key: Key,
+    pub(crate) reason: EvictionReason,
+    pub(crate) reads: Reads,
 }
 
-impl Choice {
-    pub(crate) fn new(count: usize) -> Self {
-        Self { count, best: Vec::new() }
+impl Candidate {
+    fn value(&self, now: Duration) -> Value {
+        Value::of(now, self.reason, self.reads)
     }
+}
 
-    pub(crate) fn offer(&mut self, candidate: Candidate) {
-        self.best.push(candidate);
-        if self.best.len() >= 2 * self.count.max(64) {
-            self.cut();
+/// Returns the `count` least valuable candidates of a node with `held` keys, in eviction order.
+pub(crate) fn victims(now: Duration, candidates: Vec<Candidate>, held: usize, count: usize) -> Vec<Candidate> {
+    let ranked =
+        candidates.into_iter().enumerate().map(|(at, one)| ((one.value(now), Reverse(one.reads.idle(now)), at), one));
+    let (mut once, mut ranked): (Vec<_>, Vec<_>) =
+        ranked.partition(|((value, ..), _)| matches!(value, Value::ReadOnce(_)));
+    let old = once.len().saturating_sub(held / PROBATION_SHARE);
+    move_lowest_first(&mut once, old);
+    for ((value, ..), one) in &mut once[old..] {
+        *value = Value::InDemand(one.reads.rate(now));
+    }
+    ranked.append(&mut once);
+    move_lowest_first(&mut ranked, count);
+    ranked.truncate(count);
+    ranked.sort_unstable_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, one)| one).collect()
+}
+
+/// Moves the `count` lowest ranks to the front, in linear time.
+fn move_lowest_first<R: Ord + Copy>(ranked: &mut [(R, Candidate)], count: usize) {
+    if count < ranked.len() {
+        ranked.select_nth_unstable_by_key(count, |(rank, _)| *rank);
+    }
+}
+
+/// What this node has evicted. A new copy has to be worth more, or it would be the next to go.
+#[derive(Debug, Default)]
+pub(crate) struct Evicted {
+    /// The most valuable victim. Its value fades with time, like that of any key that is not read.
+    best: Option<Candidate>,
+    latest: Option<(Duration, Candidate)>,
+    retention: Option<Duration>,
+}
+
+impl Evicted {
+    pub(crate) fn record(&mut self, now: Duration, victim: &Candidate) {
+        if self.best.as_ref().is_none_or(|best| best.value(now) < victim.value(now)) {
+            self.best = Some(victim.clone());
+        }
+        self.latest = Some((now, victim.clone()));
+        if victim.reason == EvictionReason::LastCopy {
+            let idle = victim.reads.idle(now);
+            self.retention = Some(self.retention.map_or(idle, |mean| (mean * 31 + idle) / 32));
         }
     }
 
-    /// Returns the candidates in eviction order.
-    pub(crate) fn into_best(mut self) -> Vec<Candidate> {
-        self.cut();
-        self.best.sort_unstable();
-        self.best
+    /// Returns whether a key deserves a replica here. The margin keeps it from being copied and evicted in turns.
+    pub(crate) fn admits_replica(&self, now: Duration, reads: Reads) -> bool {
+        let Value::InDemand(rate) = Value::of(now, EvictionReason::Replica, reads) else { return false };
+        self.best.as_ref().is_none_or(|best| Value::InDemand(rate / 4 * 3) > best.value(now))
     }
 
-    fn cut(&mut self) {
-        if self.best.len() > self.count {
-            self.best.select_nth_unstable(self.count);
-            self.best.truncate(self.count);
-        }
+    /// Returns whether the last copy on a draining node is worth more than what it would displace here.
+    pub(crate) fn admits_handoff(&self, now: Duration, reads: Reads) -> bool {
+        let displaced = self.latest.as_ref().filter(|(at, _)| now < *at + DISPLACED_TTL);
+        displaced.is_none_or(|(_, victim)| Value::of(now, EvictionReason::LastCopy, reads) > victim.value(now))
+    }
+
+    /// Returns how long the recently evicted last copies had been unread, on average.
+    pub(crate) fn retention(&self) -> Option<Duration> {
+        self.retention
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::core::balancer::{Backoff, watermarks::DiskPressure};
-
-    fn name(number: usize) -> NodeName {
-        NodeName::new(format!("n{number}")).unwrap()
-    }
-
-    type Held = Vec<(NodeName, HolderState)>;
-
-    fn situation<'a>(me: &'a NodeName, owners: &'a [NodeName], held: &'a Held) -> PlanInput<'a> {
-        PlanInput {
-            me,
-            owners,
-            owners_wanted: owners.len(),
-            holders: held,
-            known: true,
-            leader: owners.first(),
-            backoff: Backoff::Nothing,
-            scanned: true,
-            room: DiskPressure::Full,
-        }
-    }
-
-    fn ready(numbers: &[usize]) -> Held {
-        numbers.iter().map(|number| (name(*number), HolderState::Ready)).collect()
-    }
-
-    fn eviction_reason(
-        me: usize,
-        owners: &[usize],
-        held: &Held,
-        pinned: bool,
-        full: &[usize],
-    ) -> Option<EvictionReason> {
-        let owners: Vec<NodeName> = owners.iter().map(|number| name(*number)).collect();
-        let full: Vec<NodeName> = full.iter().map(|number| name(*number)).collect();
-        situation(&name(me), &owners, held).eviction_reason(pinned, false, |name| full.contains(name))
-    }
-
-    #[test]
-    fn the_only_copy_goes_if_it_is_expendable_and_not_pinned() {
-        let only = |held: &Held, pinned, expendable| {
-            let (me, owners) = (name(1), [name(1), name(2)]);
-            situation(&me, &owners, held).eviction_reason(pinned, expendable, |_| true)
-        };
-        assert_eq!(only(&ready(&[1]), false, true), Some(EvictionReason::LastCopy));
-        assert_eq!(only(&ready(&[1]), true, true), None);
-        assert_eq!(only(&ready(&[1]), false, false), None);
-        for (state, goes) in
-            [(HolderState::Failed, true), (HolderState::Fetching, false), (HolderState::Presumed, false)]
-        {
-            let held = vec![(name(1), HolderState::Ready), (name(2), state)];
-            assert_eq!(only(&held, false, true), goes.then_some(EvictionReason::LastCopy), "{state:?}");
-        }
-        // The first of two owners keeps it, and the second relies on the first, not on the origin.
-        assert_eq!(only(&ready(&[1, 2]), false, true), None);
-        let (me, owners) = (name(2), [name(1), name(2)]);
-        assert_eq!(
-            situation(&me, &owners, &ready(&[1, 2])).eviction_reason(false, true, |_| true),
-            Some(EvictionReason::NoRoom)
-        );
-    }
-
-    #[test]
-    fn a_surplus_copy_goes_when_all_owners_have_it_pinned_or_not() {
-        for pinned in [false, true] {
-            assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 2, 3]), pinned, &[3]), Some(EvictionReason::Surplus));
-            assert_eq!(eviction_reason(3, &[1, 2], &ready(&[3]), pinned, &[3]), None);
-        }
-    }
-
-    #[test]
-    fn an_owners_copy_goes_when_another_owner_has_it_and_it_is_not_pinned() {
-        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1, 2]), false, &[1]), Some(EvictionReason::NoRoom));
-        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1, 2]), true, &[1]), None);
-        assert_eq!(eviction_reason(1, &[1, 2], &ready(&[1]), false, &[1]), None);
-        let presumed = vec![(name(1), HolderState::Ready), (name(2), HolderState::Presumed)];
-        assert_eq!(eviction_reason(1, &[1, 2], &presumed, false, &[1]), None);
-    }
-
-    #[test]
-    fn a_copy_that_waits_for_a_tight_owner_goes_when_another_owner_has_it() {
-        assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 3]), false, &[3]), Some(EvictionReason::NoRoom));
-        assert_eq!(eviction_reason(3, &[1, 2], &ready(&[1, 3]), true, &[3]), None);
-    }
-
-    #[test]
-    fn of_two_full_owners_the_last_gives_it_up() {
-        let held = ready(&[1, 2]);
-        assert_eq!(eviction_reason(1, &[1, 2], &held, false, &[1, 2]), None);
-        assert_eq!(eviction_reason(2, &[1, 2], &held, false, &[1, 2]), Some(EvictionReason::NoRoom));
-    }
-
-    #[test]
-    fn surplus_copies_go_before_owned_ones_and_cold_ones_before_warm_ones() {
-        let candidate = |text: &str, eviction_reason, last_use| Candidate {
-            key: Key::new(text).unwrap(),
-            eviction_reason,
-            last_use,
-        };
-        let mut choice = Choice::new(4);
-        for offered in [
-            candidate("warm", EvictionReason::NoRoom, Some(9)),
-            candidate("cold", EvictionReason::NoRoom, Some(3)),
-            candidate("never", EvictionReason::NoRoom, None),
-            candidate("only", EvictionReason::LastCopy, None),
-            candidate("spare", EvictionReason::Surplus, Some(9)),
-            candidate("spare-cold", EvictionReason::Surplus, None),
-        ] {
-            choice.offer(offered);
-        }
-        let order: Vec<String> = choice.into_best().into_iter().map(|candidate| candidate.key.to_string()).collect();
-        assert_eq!(order, ["spare-cold", "spare", "never", "cold"]);
-    }
-
-    fn any_state() -> impl Strategy<Value = Option<HolderState>> {
-        prop_oneof![
-            1 => Just(None),
-            1 => Just(Some(HolderState::Fetching)),
-            2 => Just(Some(HolderState::Ready)),
-            1 => Just(Some(HolderState::Failed)),
-            1 => Just(Some(HolderState::Presumed)),
-        ]
-    }
-
-    proptest! {
-        /// If all full nodes give up at once everything that they have a reason for, on one view, a
-        /// copy remains, unless it was an only copy that may go; and of a pinned key, all replicas
-        /// remain.
-        #[test]
-        fn nodes_that_agree_never_give_up_the_last_copy(
-            states in proptest::collection::vec(any_state(), 6),
-            owners in 1..5usize,
-            full in proptest::collection::btree_set(0..6usize, 0..6),
-            pinned in any::<bool>(),
-            expendable in any::<bool>(),
-        ) {
-            let all: Vec<NodeName> = (0..6).map(name).collect();
-            let held: Held = all.iter().cloned().zip(&states).filter_map(|(n, s)| s.map(|s| (n, s))).collect();
-            let owners = &all[..owners];
-            let is_full = |name: &NodeName| full.iter().any(|number| all[*number] == *name);
-            let eviction_reason = |me: &NodeName| situation(me, owners, &held).eviction_reason(pinned, expendable, is_full);
-            let gives_up = |me: &NodeName| is_full(me) && eviction_reason(me).is_some();
-            let ready = |name: &&NodeName| held.contains(&((*name).clone(), HolderState::Ready));
-            let (before, after): (Vec<_>, Vec<_>) =
-                (all.iter().filter(ready).collect(), all.iter().filter(ready).filter(|me| !gives_up(me)).collect());
-            let went_last = before.iter().any(|me| gives_up(me) && eviction_reason(me) == Some(EvictionReason::LastCopy));
-            prop_assert!(before.is_empty() || !after.is_empty() || went_last);
-            prop_assert!(!went_last || (expendable && !pinned && before.len() == 1), "only one that is alone");
-            if pinned {
-                let kept = owners.iter().filter(ready).filter(|owner| !gives_up(owner)).count();
-                prop_assert_eq!(kept, owners.iter().filter(ready).count());
-                prop_assert!(after.len() == before.len() || kept == owners.len());
-            }
-        }
-
-        /// Candidates in any order and number lead to the choice that sorting all of them would
-        /// make.
-        #[test]
-        fn the_choice_does_not_depend_on_the_order(
-            (one, other) in proptest::collection::vec((any::<bool>(), proptest::option::of(0..5u32)), 0..300).prop_flat_map(|drawn| {
-                let offered: Vec<Candidate> = drawn.into_iter().enumerate().map(|(number, (spare, last_use))| {
-                    let eviction_reason = if spare { EvictionReason::Surplus } else { EvictionReason::NoRoom };
-                    Candidate { key: Key::new(format!("k{number}")).unwrap(), eviction_reason, last_use }
-                }).collect();
-                (Just(offered.clone()), Just(offered).prop_shuffle())
-            }),
-            count in 0..20usize,
-        ) {
-            let choose = |offered: &[Candidate]| {
-                let mut choice = Choice::new(count);
-                offered.iter().for_each(|candidate| choice.offer(candidate.clone()));
-                choice.into_best()
-            };
-            prop_assert_eq!(choose(&one), choose(&other));
-        }
-    }
-}
+mod tests;

@@ -13,9 +13,17 @@ use papaya::HashMap;
 
 use crate::{core::registry::KeyHasher, key::Key};
 
-/// The upper half of a value is a second of the node's uptime, the lower half the number of uses in that second.
+/// The uses of all keys.
 #[derive(Debug)]
-pub(crate) struct LastAccess(HashMap<Key, AtomicU64, KeyHasher>);
+pub(crate) struct LastAccess(HashMap<Key, Uses, KeyHasher>);
+
+#[derive(Debug)]
+struct Uses {
+    /// The upper half is a second of the node's uptime, the lower half the number of uses in that second.
+    last: AtomicU64,
+    /// The reads that have not been [taken](LastAccess::take_reads) yet.
+    reads: AtomicU64,
+}
 
 impl LastAccess {
     pub(crate) fn new(hasher: KeyHasher) -> Self {
@@ -42,12 +50,23 @@ impl LastAccess {
             before.map_or(1, next) as u32
         };
         let entries = self.0.pin();
-        count(entries.get(key).unwrap_or_else(|| entries.get_or_insert_with(key.clone(), || AtomicU64::new(second))))
+        let new = || Uses { last: AtomicU64::new(second), reads: AtomicU64::new(0) };
+        count(&entries.get(key).unwrap_or_else(|| entries.get_or_insert_with(key.clone(), new)).last)
+    }
+
+    /// Adds a read of a touched key. Returns whether it is the first since they were last taken.
+    pub(crate) fn add_read(&self, key: &Key) -> bool {
+        self.0.pin().get(key).is_some_and(|uses| uses.reads.fetch_add(1, Ordering::Relaxed) == 0)
+    }
+
+    /// Returns the reads of `key` since the last call.
+    pub(crate) fn take_reads(&self, key: &Key) -> u32 {
+        self.0.pin().get(key).map_or(0, |uses| uses.reads.swap(0, Ordering::Relaxed).try_into().unwrap_or(u32::MAX))
     }
 
     /// Returns the second of the key's last use since startup.
     pub(crate) fn last(&self, key: &Key) -> Option<u32> {
-        self.0.pin().get(key).map(|last| (last.load(Ordering::Relaxed) >> 32) as u32)
+        self.0.pin().get(key).map(|uses| (uses.last.load(Ordering::Relaxed) >> 32) as u32)
     }
 
     /// Drops the keys for which `keep` returns false.

@@ -64,7 +64,7 @@ pub(crate) enum Action {
 }
 
 impl PlanInput<'_> {
-    fn state_of(&self, name: &NodeName) -> Option<HolderState> {
+    pub(super) fn state_of(&self, name: &NodeName) -> Option<HolderState> {
         self.holders.iter().find(|(holder, _)| holder == name).map(|(_, state)| *state)
     }
 

@@ -41,10 +41,6 @@ impl Promises {
         }
     }
 
-    pub(crate) fn deadlines(&self) -> &ExpiryMap {
-        &self.all
-    }
-
     /// Frees up to `limit` expired promises.
     pub(crate) fn expire(&mut self, now: Duration, limit: usize) {
         self.all.take_due(now, limit);

@@ -1,10 +1,13 @@
 //! The eviction order of a node's keys across restarts (pure).
 //!
-//! A key's *rank* is the time of its last use, on a clock that counts the seconds of all runs, so the wall clock cannot
-//! disturb it. A snapshot takes 12 bytes per key: the key's hash and its rank. A checksum follows.
+//! A snapshot takes 12 bytes per key: the key's hash and its *rank*, which is its [packed reads](Reads::pack). A checksum
+//! follows. Ages count only the time that the node has run, so the wall clock cannot disturb them.
+
+use std::time::Duration;
 
 use siphasher::sip::SipHasher13;
 
+use super::reads::Reads;
 use crate::key::Key;
 
 const ENTRY_BYTES: usize = 12;
@@ -16,7 +19,6 @@ const UNUSED: u32 = 0;
 pub(crate) struct SavedRanks {
     /// Sorted by hash.
     entries: Vec<(u64, u32)>,
-    newest: u32,
 }
 
 impl SavedRanks {
@@ -27,7 +29,7 @@ impl SavedRanks {
             |bytes: &[u8]| Some((u64::from_le_bytes(*bytes.first_chunk()?), u32::from_le_bytes(*bytes.last_chunk()?)));
         let mut entries: Vec<_> = body.chunks(ENTRY_BYTES).map(entry).collect::<Option<_>>()?;
         entries.sort_unstable();
-        Some(Self { newest: entries.iter().map(|(_, rank)| *rank).max().unwrap_or(UNUSED), entries })
+        Some(Self { entries })
     }
 
     /// Returns whether the snapshot lists `key`.
@@ -35,18 +37,18 @@ impl SavedRanks {
         self.find(key).is_some()
     }
 
-    fn find(&self, key: &Key) -> Option<u32> {
+    pub(super) fn find(&self, key: &Key) -> Option<u32> {
         let at = self.entries.binary_search_by_key(&hash(key.as_str().as_bytes()), |(hash, _)| *hash).ok()?;
         Some(self.entries[at].1)
     }
 
-    /// Returns the rank of `key`, given the second of its last use in this run. `None` is the lowest rank.
-    pub(crate) fn rank(&self, key: &Key, last_use: Option<u32>) -> Option<u32> {
-        if let Some(second) = last_use {
-            return Some(self.newest.saturating_add(second).saturating_add(1));
+    /// Converts a snapshot of release 0.3.0, whose ranks are the seconds of the last uses.
+    pub(crate) fn migrate(mut self) -> Self {
+        let newest = self.entries.iter().map(|(_, rank)| *rank).max().unwrap_or(UNUSED);
+        for (_, rank) in &mut self.entries {
+            *rank = Reads::new(Duration::ZERO, 1, Duration::from_secs((newest - *rank).into())).pack(Duration::ZERO);
         }
-        // A key that the snapshot lacks arrived after it.
-        Some(self.find(key).unwrap_or(self.newest)).filter(|rank| *rank != UNUSED)
+        self
     }
 }
 
@@ -75,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_survives_a_restart_unless_the_snapshot_is_corrupt() {
+    fn the_order_of_an_earlier_release_survives_unless_the_snapshot_is_corrupt() {
         let keys = ["unused", "old", "new", "unsaved"].map(|text| Key::new(text).unwrap());
         let mut encoder = RankEncoder::default();
-        for (key, last_use) in keys.iter().zip([None, Some(0), Some(900)]) {
-            encoder.push(key, SavedRanks::default().rank(key, last_use));
+        for (key, last_use) in keys.iter().zip([None, Some(1), Some(901)]) {
+            encoder.push(key, last_use);
         }
         let mut bytes = encoder.finish();
-        let saved = SavedRanks::decode(&bytes).unwrap();
-        assert_eq!(keys.each_ref().map(|key| saved.rank(key, None)), [None, Some(1), Some(901), Some(901)]);
-        assert_eq!(saved.rank(&keys[1], Some(0)), Some(902));
+        let mut history = super::super::ReadHistory::default();
+        history.restore(SavedRanks::decode(&bytes).unwrap().migrate());
+        assert_eq!(keys.each_ref().map(|key| history.of(key).idle(Duration::ZERO).as_secs()), [901, 900, 0, 0]);
         bytes[9] ^= 1;
         assert!(SavedRanks::decode(&bytes).is_none() && SavedRanks::decode(&[]).is_none());
     }

@@ -1,12 +1,15 @@
-//! Tracks disk pressure with two watermarks, and paces evictions (pure).
+//! Decides when a node evicts, how many bytes, and when it stops accepting keys (pure).
 //!
 //! ```text
-//!   share of the disk   0 ---------- low ---------- high ---------- 1
-//!   pressure                 low            high            full          until it is below low, then low again
+//!   share of the disk   0 ---------- low ----- target ----- high ---------- 1
 //! ```
 //!
-//! A full node accepts no new keys and evicts copies. Under high pressure, a node accepts new and under-replicated keys
-//! but does not rebalance. Otherwise, a node whose share exceeds its disk would copy and evict the same keys forever.
+//! Above `low` a node is *crowded*, and takes no copies just for rebalancing. What happens next depends on the others:
+//!
+//! - **All nodes are crowded.** Each evicts whatever exceeds `target`, and keeps accepting keys. It is full only while
+//!   eviction fails to keep it below `high`.
+//! - **Another node has space.** No key has to leave the cache. A node is full from `high` until it is below `low`, so new
+//!   keys and the replicas that it evicts go to the others.
 
 use std::time::Duration;
 
@@ -15,16 +18,10 @@ use crate::{
     provider::Capacity,
 };
 
-/// The most evictions per round. They must fit into the update queue.
-const RELEASES_MAX: usize = 8_192;
-/// The range of the pause between rounds, which allows for vouching, deletion and measuring. It grows while evictions
-/// free nothing, because something else is filling the disk.
-const BACKOFF_MIN: Duration = Duration::from_secs(5);
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// The longest pause while no node has space and each request for a new key waits for some.
-const URGENT_BACKOFF_MAX: Duration = Duration::from_secs(20);
-/// A node that is full again within this time backs off before it evicts again.
-const REFILL_WINDOW: Duration = Duration::from_secs(600);
+/// How long a burst may exceed the high watermark before the node is full, which changes the owners of many keys.
+const BURST_MAX: Duration = Duration::from_millis(500);
+/// How long the space that an eviction has freed is kept for new keys instead of cold replicas.
+const RESERVATION_TTL: Duration = Duration::from_secs(600);
 
 /// How scarce the disk space is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,13 +37,17 @@ pub(crate) enum DiskPressure {
 /// The disk space of this machine, as last measured.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskWatermarks {
-    pub(super) low: f64,
-    pub(super) high: f64,
-    /// Whether a full node stays full down to the low watermark. A pure cache accepts keys while it evicts.
-    has_hysteresis: bool,
+    low: f64,
+    high: f64,
+    last_copies: LastCopies,
     pressure: DiskPressure,
     seen: Option<Capacity>,
-    /// How many measurements have found space scarce.
+    has_space_elsewhere: bool,
+    above_high_since: Option<Duration>,
+    reserved_until: Option<Duration>,
+    /// Whether it has moved replicas to other nodes. If it fills up again, its share exceeds its disk, and it stays full.
+    has_shed: bool,
+    /// How many measurements have found it crowded.
     shortages: u64,
 }
 
@@ -55,35 +56,49 @@ impl DiskWatermarks {
         Self {
             low: config.disk_low,
             high: config.disk_high,
-            has_hysteresis: config.last_copies != LastCopies::Drop,
+            last_copies: config.last_copies,
             pressure: DiskPressure::Low,
             seen: None,
+            has_space_elsewhere: false,
+            above_high_since: None,
+            reserved_until: None,
+            has_shed: false,
             shortages: 0,
         }
     }
 
-    /// Stores the provider's measurement. `refused`: an update has just found the disk full, so
-    /// above the low watermark the node is full; below it, that one key is too large.
-    pub(crate) fn observe(&mut self, seen: Option<Capacity>, refused: bool) {
+    /// Stores the provider's measurement. `refused` means that an update has just run out of space.
+    pub(crate) fn observe(&mut self, now: Duration, seen: Option<Capacity>, refused: bool) {
         self.seen = seen;
-        let share = seen.map_or(0.0, Capacity::share);
-        self.pressure = if share >= self.high {
-            DiskPressure::Full
-        } else if share < self.low {
-            DiskPressure::Low
-        } else if self.has_hysteresis && (refused || self.pressure == DiskPressure::Full) {
-            DiskPressure::Full
+        let (share, was_full) = (self.share(), self.pressure == DiskPressure::Full);
+        self.above_high_since = (share >= self.high).then(|| self.above_high_since.unwrap_or(now));
+        let is_full = if self.has_space_elsewhere {
+            share >= self.high || was_full || refused
         } else {
-            DiskPressure::High
+            let may_burst = !was_full && share < 1.0 && self.last_copies != LastCopies::Keep;
+            self.above_high_since.is_some_and(|since| !may_burst || now >= since + BURST_MAX)
         };
-        self.shortages += u64::from(self.pressure != DiskPressure::Low);
+        self.pressure = match is_full {
+            _ if share < self.low => DiskPressure::Low,
+            true => DiskPressure::Full,
+            false => DiskPressure::High,
+        };
+        let is_near_low = share >= self.near_low();
+        self.has_shed = is_near_low && (self.has_shed || was_full && self.pressure == DiskPressure::Low);
+        self.reserved_until = self.reserved_until.filter(|until| now < *until && is_near_low);
+        self.shortages += u64::from(self.is_crowded());
     }
 
-    /// Returns whether there is space for everything now, and was not at some time since `before`. Updates measure,
-    /// too, so a shortage may begin and end between two looks of the caller.
-    pub(crate) fn is_relieved_since(&self, before: &Self) -> bool {
-        self.pressure == DiskPressure::Low
-            && (before.pressure != DiskPressure::Low || self.shortages > before.shortages)
+    /// Records whether another node is not crowded. With `drop`, each node evicts regardless.
+    pub(crate) fn set_space_elsewhere(&mut self, has_space: bool) {
+        self.has_space_elsewhere = has_space && self.last_copies != LastCopies::Drop;
+    }
+
+    /// Records an eviction, which may take the node a little below the low watermark.
+    pub(crate) fn note_eviction(&mut self, now: Duration) {
+        if !self.has_space_elsewhere {
+            self.reserved_until = Some(now + RESERVATION_TTL);
+        }
     }
 
     pub(crate) fn pressure(&self) -> DiskPressure {
@@ -94,29 +109,57 @@ impl DiskWatermarks {
         self.seen
     }
 
-    /// Returns the usage at which evictions start. A pure cache starts early, so that it rarely has to refuse keys.
-    fn eviction_mark(&self) -> f64 {
-        if self.has_hysteresis { self.high } else { self.low.midpoint(self.high) }
+    pub(crate) fn has_space_elsewhere(&self) -> bool {
+        self.has_space_elsewhere
     }
 
-    pub(crate) fn needs_eviction(&self) -> bool {
-        self.pressure == DiskPressure::Full || self.seen.is_some_and(|seen| seen.share() >= self.eviction_mark())
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.pressure != DiskPressure::Low || self.reserved_until.is_some()
     }
 
-    /// Returns whether the usage is above the low watermark, or less than the gap between the watermarks below it.
-    pub(crate) fn is_near_low(&self) -> bool {
-        self.seen.is_some_and(|seen| seen.share() >= self.low - (self.high - self.low))
+    /// Returns whether each new copy displaces another, so that only valuable replicas are worth making.
+    pub(crate) fn is_rationed(&self) -> bool {
+        self.reserved_until.is_some() || self.is_crowded() && !self.has_space_elsewhere
     }
 
-    /// Returns whether `other` could take this whole disk and still be below the low watermark.
-    pub(crate) fn fits_into(&self, other: Capacity) -> bool {
-        self.seen.is_some_and(|seen| (other.used as f64 + seen.total as f64) < self.low * other.total as f64)
+    /// Returns whether there is space for everything now, and was not at some time since `before`.
+    pub(crate) fn is_relieved_since(&self, before: &Self) -> bool {
+        !self.is_crowded() && (before.is_crowded() || self.shortages != before.shortages)
+    }
+
+    /// Returns the bytes to evict now.
+    pub(crate) fn excess(&self) -> u64 {
+        let goal = match self.has_space_elsewhere {
+            false => self.target(),
+            true if self.pressure == DiskPressure::Full && !self.has_shed => self.low,
+            true => return 0,
+        };
+        self.free_below(goal).saturating_sub(self.free())
+    }
+
+    /// Returns the free bytes that an update needs at least, and those that keep the node from filling up with it. Returns
+    /// `None` if eviction cannot help.
+    pub(crate) fn goal_for(&self, need: Need) -> Option<SpaceGoal> {
+        let (total, free) = (self.seen?.total, self.free());
+        let required = match need {
+            Need::Bytes(bytes) if bytes <= total => bytes,
+            // Doubling stops at half of the disk, or a key that never fits would empty the cache.
+            Need::Unknown if free < total / 2 => (2 * free).clamp(total / 8, total / 2),
+            _ => return None,
+        };
+        let to_accept = if self.pressure == DiskPressure::Full { self.free_below(self.low) } else { 0 };
+        Some(SpaceGoal { required, desired: required.saturating_add(self.free_below(self.target())).max(to_accept) })
+    }
+
+    /// Returns whether a key exceeds the gap between the watermarks, so that evicting ahead may not leave enough space.
+    pub(crate) fn is_large(&self, bytes: u64) -> bool {
+        self.seen.is_some_and(|seen| bytes as f64 > (self.high - self.low) * seen.total as f64)
     }
 
     /// Returns the size limit for an optional replica. A larger one would be evicted at once, and then copied again.
     pub(crate) fn replica_bytes_max(&self) -> u64 {
-        let bytes = |seen: Capacity| (self.eviction_mark() - seen.share().min(self.low)) * seen.total as f64;
-        self.seen.map_or(u64::MAX, |seen| bytes(seen) as u64)
+        let ceiling = if self.has_space_elsewhere || self.is_rationed() { self.high } else { self.target() };
+        self.seen.map_or(u64::MAX, |seen| ((ceiling - seen.share().min(self.low)) * seen.total as f64) as u64)
     }
 
     /// Returns the free bytes. Without a measurement there is no limit.
@@ -124,193 +167,112 @@ impl DiskWatermarks {
         self.seen.map_or(u64::MAX, |seen| seen.total.saturating_sub(seen.used))
     }
 
-    /// Returns how many of `held` keys have to go until the node is below the low watermark, if all have the same size
-    /// and nothing else is on the disk. If there is other data, this is too few, and another round follows.
-    fn releases(self, held: usize) -> usize {
-        let Some(Capacity { used, total }) = self.seen else { return 0 };
-        let excess = used as f64 - self.low * total as f64;
-        let each = (used as f64 / held.max(1) as f64).max(1.0);
-        // At the watermark itself the node is still full.
-        ((excess / each) as usize + 1).min(RELEASES_MAX)
+    /// Returns the free bytes just below a watermark.
+    fn free_below(&self, watermark: f64) -> u64 {
+        self.seen.map_or(0, |seen| seen.total.saturating_sub((watermark * seen.total as f64) as u64).saturating_add(1))
+    }
+
+    fn share(&self) -> f64 {
+        self.seen.map_or(0.0, Capacity::share)
+    }
+
+    fn target(&self) -> f64 {
+        self.low.midpoint(self.high)
+    }
+
+    /// Returns the usage below which the disk has been emptied or enlarged, rather than relieved by an eviction.
+    fn near_low(&self) -> f64 {
+        self.low * 0.75
     }
 }
 
-/// When to release keys, and how many.
-#[derive(Debug, Default)]
-pub(crate) struct EvictionBackoff {
-    next: Duration,
-    /// When the last round began.
-    began: Duration,
-    pause: Duration,
-    /// Bytes in use when the last round began, or before the first one, while the node is full.
-    used: Option<u64>,
-    /// When the node was full last.
-    relieved: Option<Duration>,
-    /// How long it waited then before it freed space.
-    rest: Duration,
+/// The space that an update needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The provider announced this size.
+    Bytes(u64),
+    /// More than is free. git does not announce sizes.
+    Unknown,
 }
 
-impl EvictionBackoff {
-    /// Returns how many of the `held` keys to evict, if a round is due. `urgent` means that all nodes are full and last
-    /// copies may be evicted.
-    pub(crate) fn begin(&mut self, now: Duration, room: &DiskWatermarks, held: usize, urgent: bool) -> Option<usize> {
-        let used = room.capacity().filter(|_| room.pressure() == DiskPressure::Full).map(|capacity| capacity.used);
-        let Some(used) = used else {
-            if self.used.take().is_some() {
-                self.relieved = Some(now);
-            }
-            return None;
-        };
-        if self.used.is_none() {
-            // The cluster may be too small for all replicas, so that evicted copies just move around. Back off.
-            let soon = !urgent && self.relieved.is_some_and(|at| now < at + REFILL_WINDOW);
-            self.rest = if soon { (self.rest * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) } else { Duration::ZERO };
-            (self.next, self.pause, self.used) = (now + self.rest, Duration::ZERO, Some(u64::MAX));
-        }
-        if urgent {
-            self.next = self.next.min(self.began + URGENT_BACKOFF_MAX);
-        }
-        if now < self.next {
-            return None;
-        }
-        let in_vain = self.used.is_some_and(|before| used >= before);
-        self.pause = if in_vain { (self.pause * 2).min(BACKOFF_MAX) } else { BACKOFF_MIN };
-        self.used = Some(used);
-        self.began = now;
-        self.next = now + self.pause;
-        Some(room.releases(held))
-    }
+/// The free space that an eviction for one update aims at, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SpaceGoal {
+    /// If this is out of reach, nothing is evicted.
+    pub(crate) required: u64,
+    /// Eviction stops here.
+    pub(crate) desired: u64,
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use super::{DiskPressure::*, *};
 
-    use super::*;
-
-    fn room() -> DiskWatermarks {
-        DiskWatermarks::new(&NodeConfig::default())
+    fn disk(has_space_elsewhere: bool) -> DiskWatermarks {
+        let mut disk = DiskWatermarks::new(&NodeConfig::default());
+        disk.set_space_elsewhere(has_space_elsewhere);
+        disk
     }
 
-    fn percent(used: u64) -> Option<Capacity> {
-        Some(Capacity { used, total: 100 })
+    fn fill(disk: &mut DiskWatermarks, second: u64, used: u64) -> (DiskPressure, u64) {
+        disk.observe(Duration::from_secs(second), Some(Capacity { used, total: 100 }), false);
+        (disk.pressure(), disk.excess())
     }
 
     #[test]
-    fn between_the_watermarks_the_pressure_depends_on_the_last_one_crossed() {
-        let mut room = room();
-        let levels = [79, 80, 89, 90, 95, 85, 80, 79, 85].map(|used| {
-            room.observe(percent(used), false);
-            room.pressure()
+    fn a_full_cluster_evicts_ahead_and_refuses_keys_only_while_that_fails() {
+        let mut disk = disk(false);
+        let states = [(0, 79), (1, 84), (2, 86), (3, 95), (4, 95), (5, 89)].map(|(at, used)| fill(&mut disk, at, used));
+        assert_eq!(states, [(Low, 0), (High, 0), (High, 2), (High, 11), (Full, 11), (High, 5)]);
+    }
+
+    #[test]
+    fn beside_a_node_with_space_a_small_disk_sheds_replicas_once_and_then_stays_full() {
+        let mut disk = disk(true);
+        let states = [89, 90, 85, 79, 90, 10, 90].map(|used| fill(&mut disk, 0, used));
+        assert_eq!(states, [(High, 0), (Full, 11), (Full, 6), (Low, 0), (Full, 0), (Low, 0), (Full, 11)]);
+    }
+
+    #[test]
+    fn a_refused_update_makes_a_node_full_only_if_it_is_crowded_and_another_has_space() {
+        let pressures = [(true, 50), (true, 82), (false, 82)].map(|(has_space_elsewhere, used)| {
+            let mut disk = disk(has_space_elsewhere);
+            disk.observe(Duration::ZERO, Some(Capacity { used, total: 100 }), true);
+            disk.pressure()
         });
-        use DiskPressure::{Full, High, Low};
-        assert_eq!(levels, [Low, High, High, Full, Full, Full, Full, Low, High]);
+        assert_eq!(pressures, [Low, Full, High]);
+    }
+
+    #[test]
+    fn freed_space_is_reserved_until_time_passes_or_the_disk_grows() {
+        let rationed = [(1, 75), (601, 75), (1, 40)].map(|(at, used)| {
+            let mut disk = disk(false);
+            disk.note_eviction(Duration::ZERO);
+            fill(&mut disk, at, used);
+            disk.is_rationed()
+        });
+        assert_eq!(rationed, [true, false, false]);
     }
 
     #[test]
     fn the_end_of_a_shortage_is_noticed_however_short_that_was() {
-        let mut room = room();
+        let mut disk = disk(true);
         let looks = [&[70][..], &[85], &[70], &[70], &[85, 70]].map(|measured| {
-            let before = room;
-            measured.iter().for_each(|used| room.observe(percent(*used), false));
-            room.is_relieved_since(&before)
+            let before = disk;
+            measured.iter().for_each(|used| _ = fill(&mut disk, 0, *used));
+            disk.is_relieved_since(&before)
         });
         assert_eq!(looks, [false, false, true, false, true]);
     }
 
     #[test]
-    fn a_refused_update_makes_a_node_full_only_above_the_low_watermark() {
-        let mut room = room();
-        room.observe(percent(50), true);
-        assert_eq!(room.pressure(), DiskPressure::Low);
-        room.observe(percent(82), true);
-        assert_eq!(room.pressure(), DiskPressure::Full);
-        room.observe(percent(82), false);
-        assert_eq!(room.pressure(), DiskPressure::Full);
-        room.observe(None, true);
-        assert_eq!(room.pressure(), DiskPressure::Low, "without a capacity it is not known when there is space again");
-        room.observe(Some(Capacity { used: 0, total: 0 }), false);
-        assert_eq!(room.pressure(), DiskPressure::Full);
-    }
-
-    #[test]
-    fn as_many_keys_go_as_make_up_the_excess() {
-        let mut room = room();
-        room.observe(percent(95), false);
-        // 95 bytes in 19 keys: without four of them there are 75.
-        assert_eq!(room.releases(19), 4);
-        assert_eq!(room.releases(1_000_000), 16, "no key takes less than a byte");
-        assert_eq!(room.releases(0), 1);
-        room.observe(Some(Capacity { used: 950_000, total: 1_000_000 }), false);
-        assert_eq!(room.releases(950_000), RELEASES_MAX);
-    }
-
-    #[test]
-    fn while_releases_free_nothing_the_rounds_become_rare() {
-        let (mut room, mut pace) = (room(), EvictionBackoff::default());
-        room.observe(percent(100), false);
-        let rounds: Vec<u64> =
-            (0..100).filter(|second| pace.begin(Duration::from_secs(*second), &room, 10, false).is_some()).collect();
-        assert_eq!(rounds, [0, 5, 15, 35, 75]);
-        room.observe(percent(99), false);
-        let rounds: Vec<u64> =
-            (155..170).filter(|second| pace.begin(Duration::from_secs(*second), &room, 10, false).is_some()).collect();
-        assert_eq!(rounds, [155, 160], "it helped, then it did not");
-        room.observe(percent(70), false);
-        assert_eq!(pace.begin(Duration::from_secs(170), &room, 10, false), None);
-    }
-
-    #[test]
-    fn a_node_that_is_full_again_and_again_frees_space_less_and_less_often() {
-        let (mut room, mut pace) = (room(), EvictionBackoff::default());
-        let mut waited = |pace: &mut EvictionBackoff, from: u64| {
-            room.observe(percent(91), false);
-            let begins =
-                (from..from + 400).find(|second| pace.begin(Duration::from_secs(*second), &room, 91, false).is_some());
-            room.observe(percent(70), false);
-            assert_eq!(pace.begin(Duration::from_secs(begins.unwrap()), &room, 91, false), None);
-            begins.unwrap() - from
+    fn an_update_gets_its_size_or_up_to_half_of_the_disk_if_that_is_unknown() {
+        let required = |used, need| {
+            let mut disk = disk(false);
+            fill(&mut disk, 0, used);
+            disk.goal_for(need).map(|goal| goal.required)
         };
-        let waits: Vec<u64> = (0..9).map(|time| waited(&mut pace, time * 500)).collect();
-        assert_eq!(waits, [0, 5, 10, 20, 40, 80, 160, 300, 300]);
-        assert_eq!(waited(&mut pace, 6_000), 0, "that was long ago");
-    }
-
-    #[test]
-    fn while_no_node_has_space_rounds_neither_wait_nor_become_rare() {
-        let (mut room, mut pace) = (room(), EvictionBackoff::default());
-        room.observe(percent(100), false);
-        let mut rounds = |range: std::ops::Range<u64>, urgent| -> Vec<u64> {
-            range.filter(|second| pace.begin(Duration::from_secs(*second), &room, 10, urgent).is_some()).collect()
-        };
-        assert_eq!(rounds(0..300, false), [0, 5, 15, 35, 75, 155]);
-        assert_eq!(rounds(300..361, true), [300, 320, 340, 360]);
-        // Full again a moment after it freed space.
-        let mut pace = EvictionBackoff::default();
-        for second in [0, 10, 20] {
-            room.observe(percent(95), false);
-            assert!(pace.begin(Duration::from_secs(second), &room, 10, true).is_some(), "{second}");
-            room.observe(percent(70), false);
-            assert!(pace.begin(Duration::from_secs(second + 5), &room, 10, true).is_none());
-        }
-    }
-
-    proptest! {
-        /// However the disk fills and empties, a node changes its state only beyond a watermark.
-        #[test]
-        fn it_stops_taking_keys_only_when_high_or_refused_and_takes_them_again_only_when_low(
-            steps in proptest::collection::vec((0..=100u64, any::<bool>()), 1..50),
-        ) {
-            let mut room = room();
-            for (used, refused) in steps {
-                let before = room.pressure() == DiskPressure::Full;
-                room.observe(percent(used), refused);
-                match (before, room.pressure() == DiskPressure::Full) {
-                    (false, true) => prop_assert!(used >= 90 || (refused && used >= 80)),
-                    (true, false) => prop_assert!(used < 80),
-                    _ => {}
-                }
-            }
-        }
+        assert_eq!([30, 101].map(|bytes| required(79, Need::Bytes(bytes))), [Some(30), None]);
+        assert_eq!([100, 80, 60, 50].map(|used| required(used, Need::Unknown)), [Some(12), Some(40), Some(50), None]);
     }
 }

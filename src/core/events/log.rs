@@ -98,7 +98,6 @@ impl EventLog {
             What::Gained(key, Why::Copied(UpdateReason::Rebalance)) | What::Lost(key, Why::Surplus) => {
                 &|event| is_move(event) || is_pin(event, key)
             }
-            What::Lost(_, Why::NoRoom | Why::LastCopy) => &|event| event.event == "disk_full",
             What::Lost(key, Why::Forgotten) => &|event| event.event == "forget" && event.key.as_ref() == Some(key),
             What::Held { back: Some(_), .. } => &is_loss,
             What::Held { back: None, .. } => &is_move,

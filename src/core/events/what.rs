@@ -64,7 +64,7 @@ pub(crate) enum Why {
     Surplus,
     /// The disk is full, and another owner has it.
     NoRoom,
-    /// No node has space for it, and its origin has it.
+    /// The cache is full, and the last copy may go.
     LastCopy,
     /// A client had it forgotten.
     Forgotten,
@@ -104,12 +104,16 @@ impl What {
     pub(crate) fn is_trouble(&self) -> bool {
         matches!(
             self,
-            Self::Full(true)
-                | Self::Member { state: MemberState::Dead, .. }
+            Self::Member { state: MemberState::Dead, .. }
                 | Self::Settings { difference: Some(_), .. }
                 | Self::Held { back: Some(_), expected: false }
                 | Self::Lost(_, Why::Missing | Why::Damaged)
         )
+    }
+
+    /// Returns whether a healthy cache does this all the time.
+    pub(crate) fn is_routine(&self) -> bool {
+        matches!(self, Self::Gained(..) | Self::Lost(_, Why::Surplus | Why::NoRoom | Why::LastCopy))
     }
 
     /// Returns the name of its kind.

@@ -6,21 +6,33 @@ mod members;
 mod queues;
 mod replicas;
 mod report;
+mod requests;
 mod zones;
 
 pub use self::finding::{Finding, Severity};
 pub(crate) use self::{
     queues::queue_finding,
     report::{Report, Response, Responses},
+    requests::WINDOW_MINUTES,
     zones::SpreadSurvey,
 };
-use super::membership::View;
+use super::{
+    membership::{OriginProblem, View},
+    served::ServiceReport,
+};
 
-/// Returns the findings, most serious first, and causes before their effects.
-pub(crate) fn diagnose(view: &View, responses: &Responses, spread: &SpreadSurvey) -> Vec<Finding> {
+/// Returns the findings, most serious first, and causes before their effects. Each origin problem comes with its source.
+pub(crate) fn diagnose(
+    view: &View,
+    responses: &Responses,
+    spread: &SpreadSurvey,
+    service: &ServiceReport,
+    origin_problems: &[(String, OriginProblem)],
+) -> Vec<Finding> {
     let replicas = replicas::diagnose(view.me(), responses);
     let is_repairing = replicas.iter().any(|finding| matches!(finding.severity, Severity::Error | Severity::Pending));
     let mut findings = members::diagnose(view, responses, is_repairing);
+    findings.extend(requests::diagnose(service, origin_problems));
     findings.extend(replicas);
     findings.extend(zones::diagnose(view, responses, spread));
     findings.sort_by_key(|finding| finding.severity);

@@ -38,16 +38,9 @@ pub(super) fn diagnose(me: &NodeName, responses: &Responses) -> Vec<Finding> {
     }));
 
     let is_low_on_space = responses.values().any(Response::is_low_on_space);
-    match (largest(Outlook::Repairable), mine(Outlook::NotHere)) {
-        (None, Some(group)) if is_low_on_space => findings.push(Finding {
-            severity: Severity::Note,
-            kind: "cache_full",
-            node: None,
-            message: format!("no space for all replicas of unpinned keys: {}", example(&group.first, group.keys)),
-            advice: "this is normal for a full cache; pin the keys that must keep their replicas, or add space",
-        }),
-        (repairable, others) => findings.extend(repairable.or(others).map(|group| pending(group, "key", responses))),
-    }
+    // A full cache has no space for all replicas, which is normal.
+    let lacking = largest(Outlook::Repairable).or(mine(Outlook::NotHere).filter(|_| !is_low_on_space));
+    findings.extend(lacking.map(|group| pending(group, "key", responses)));
     findings
 }
 
@@ -86,7 +79,7 @@ mod tests {
     #[test]
     fn a_shortage_is_pending_unless_a_report_explains_it() {
         use Outlook::{NotAtOrigin, NotHere, Pinned, Repairable, Unfetched};
-        assert_eq!(severities([NotHere, NotHere], true), [Severity::Note]);
+        assert_eq!(severities([NotHere, NotHere], true), []);
         assert_eq!(severities([NotHere, NotHere], false), [Severity::Pending]);
         assert_eq!(severities([NotHere, Repairable], true), [Severity::Pending]);
         assert_eq!(severities([Pinned, Pinned], true), [Severity::Pending]);

@@ -10,6 +10,8 @@ impl Capability<'static> {
     /// Reads small keys that are stored as one file each.
     pub(crate) const RECORDS: Self = Self("records");
     pub(crate) const LOOP_CHECKS: Self = Self("loop-checks");
+    /// Offers its keys to crowded members when it drains.
+    pub(crate) const OFFERS: Self = Self("offers");
     /// Announces its actor types and caches as further capabilities, such as `cache/users/1`.
     pub(crate) const SERVICES: Self = Self("services");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
@@ -18,7 +20,7 @@ impl Capability<'static> {
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] = &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
+    pub(super) const OWN: &[Self] = &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS];
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.

@@ -17,7 +17,7 @@ mod load;
 mod mass_failure;
 pub(crate) mod node_info;
 mod observation;
-mod origin_problem;
+pub(crate) mod origin_problem;
 mod removals;
 mod roster;
 mod seeds;

@@ -42,7 +42,37 @@ pub enum OriginProblemKind {
     Unavailable,
 }
 
+/// Describes a problem of any release, whose `kind` may be unknown here.
+pub(crate) fn describe(
+    kind: &str,
+    node: &NodeName,
+    origin: &str,
+    (example, keys): (&Key, usize),
+    reason: &str,
+) -> String {
+    let more = if keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+    let origin = format!("the origin {origin}");
+    match kind {
+        "unreachable" => format!("{node} cannot reach {}, although other nodes can: {reason}", origin.trim_end()),
+        "unavailable" => format!("{} is unavailable; {node} cannot fetch {example}{more}: {reason}", origin.trim_end()),
+        _ => format!("{node} cannot fetch {example}{more}: {reason}"),
+    }
+}
+
 impl OriginProblem {
+    pub(crate) fn describe(&self) -> String {
+        describe(&self.kind.to_string(), &self.node, &self.origin, (&self.example, self.keys), &self.reason)
+    }
+
+    /// Returns whether other keys of the origin would fail too. A denial of a few keys may concern only those.
+    pub(crate) fn is_outage(&self) -> bool {
+        match self.kind {
+            OriginProblemKind::Unavailable | OriginProblemKind::Vanished => true,
+            OriginProblemKind::Denied => self.held >= 3,
+            OriginProblemKind::Unreachable => false,
+        }
+    }
+
     /// Encodes problems for gossip, one line of JSON each.
     pub(crate) fn encode(problems: &[Self]) -> String {
         let line = |problem| serde_json::to_string(problem).expect("numbers and strings are valid JSON");

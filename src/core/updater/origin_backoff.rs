@@ -133,6 +133,12 @@ impl OriginBackoff {
         self.rate_limits.get(key, now).or_else(of_origin).filter(|limit| now < limit.until)
     }
 
+    /// Returns whether `origin` has imposed a rate limit since its last success that is still in force.
+    pub(crate) fn is_limiting(&self, now: Duration, origin: &str) -> bool {
+        let errors = self.origins.get(&origin.to_owned(), now);
+        errors.is_some_and(|errors| errors.limited_keys.iter().any(|key| self.rate_limit(now, origin, key).is_some()))
+    }
+
     /// Returns a key of each origin that has imposed a rate limit since its last success, if that is still in force.
     pub(crate) fn rate_limited_keys(&self, now: Duration) -> Vec<Key> {
         let of_origin = |origin: &String| {

@@ -119,6 +119,11 @@ impl OriginHealth {
         outage.streak = Some(Streak { result, last_key: key.clone(), has_several_keys, at: now });
     }
 
+    /// Returns whether the latest request to `origin` has failed, and no other node is known to reach it.
+    pub(crate) fn is_failing(&self, now: Duration, origin: &str) -> bool {
+        self.0.get(&origin.to_owned(), now).is_some() && self.streak(now, origin, Elsewhere::Responded).is_none()
+    }
+
     /// Returns whether other nodes are known to fail for `key`, too.
     pub(crate) fn is_down_for_all(&self, now: Duration, origin: &str, key: &Key) -> bool {
         self.streak(now, origin, Elsewhere::Failed).is_some_and(|(_, streak)| {

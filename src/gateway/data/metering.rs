@@ -4,6 +4,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use axum::body::Body;
@@ -20,18 +21,25 @@ use crate::{
 /// Counts a result, and converts its body for the server. That boxes it anyway, so metering adds no allocation.
 pub(super) fn metered(
     meter: &Arc<Meter>,
+    latency: Duration,
     result: Result<Response<provider::Body>, Problem>,
 ) -> Result<Response<Body>, Problem> {
-    let failure = |status: StatusCode| if status.is_server_error() { Outcome::Error } else { Outcome::Other };
-    let response = result.inspect_err(|problem| meter.count_request(failure(problem.status())))?;
+    let count_failure = |status: StatusCode, cause: &str| {
+        if status.is_server_error() {
+            meter.note_failure(cause);
+        }
+        meter.count_request(if status.is_server_error() { Outcome::Error } else { Outcome::Other }, latency);
+    };
+    let response = result.inspect_err(|problem| count_failure(problem.status(), problem.detail()))?;
     if response.status() >= StatusCode::BAD_REQUEST {
-        meter.count_request(failure(response.status()));
+        count_failure(response.status(), response.status().canonical_reason().unwrap_or("a server error"));
         return Ok(response.map(Body::new));
     }
     let outcome = response.extensions().get::<ServedBy>().map(|served_by| served_by.outcome);
     let is_bypass = matches!(outcome, Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
     meter.count_request(
         outcome.map_or(Outcome::Other, |outcome| if outcome.is_from_origin() { Outcome::Miss } else { Outcome::Hit }),
+        latency,
     );
     Ok(response.map(|inner| Body::new(MeteredBody { inner, meter: meter.clone(), is_bypass })))
 }
@@ -59,6 +67,9 @@ impl http_body::Body for MeteredBody {
             if self.is_bypass {
                 self.meter.count_fetched(bytes);
             }
+        }
+        if let Some(Err(error)) = &frame {
+            self.meter.note_failure(&format!("the response broke off: {error}"));
         }
         Poll::Ready(frame)
     }

@@ -113,6 +113,9 @@ const NODE: &[Metric] = &[
     ("disk_used_bytes", "Used disk space; 0 if the provider does not report it", |now| {
         exactly(now.node.status.disk.map_or(0, |disk| disk.used) as f64)
     }),
+    ("retention_seconds", "How long unused keys stay before they are evicted; 0 while none are", |now| {
+        exactly(now.node.retention.unwrap_or_default().as_secs_f64())
+    }),
     ("disk_total_bytes", "Disk capacity", |now| exactly(now.node.status.disk.map_or(0, |disk| disk.total) as f64)),
     ("seeds", "Seeds other than this node: reachable (answering) or unreachable (silent)", |now| {
         let others = now.node.status.seeds.iter().filter(|seed| !seed.is_self());
@@ -167,6 +170,12 @@ const COUNTERS: &[Metric] = &[
     ("source_hits", "Successful requests for a key that the cluster held", |now| of_sources(now, |counts| counts.hits)),
     ("source_misses", "Successful requests that waited for a fetch", |now| of_sources(now, |counts| counts.misses)),
     ("source_errors", "Requests that failed with 5xx", |now| of_sources(now, |counts| counts.errors)),
+    ("source_slow", "Successful requests whose response began after more than 2 s", |now| {
+        by(
+            "source",
+            now.node.usage.keys().map(|source| (source, now.node.slow.get(source).copied().unwrap_or(0) as f64)),
+        )
+    }),
     ("source_served_bytes", "Body bytes of successful responses", |now| of_sources(now, |counts| counts.served_bytes)),
     ("source_fetched_bytes", "Bytes received from origins", |now| of_sources(now, |counts| counts.fetched_bytes)),
     ("mirror_requests", "Client requests, by mirror", |now| of_mirrors(now, |counts| counts.requests)),

@@ -18,11 +18,13 @@ use super::{
 };
 use crate::{
     core::{
+        balancer::ReadReport,
         catalog::{HlcTimestamp, Page, Record},
         health::Report,
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
         router::Validated,
+        served::ServiceReport,
         updater::{Bottleneck, Demand},
         usage,
     },
@@ -295,6 +297,44 @@ pub(crate) enum FetchState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bottlenecks;
 
+/// Reports reads at the caller to another owner or holder of the keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShareReads {
+    pub(crate) reports: Vec<(Key, ReadReport)>,
+}
+
+/// Asks a node to copy a key from the draining caller, if it is worth more than what it would displace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) key: Key,
+    pub(crate) reads: ReadReport,
+}
+
+/// The reply to an [`Offer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Offered {
+    Taken,
+    NoSpace,
+}
+
+/// Like [`DrainUntil`], with more counts in the reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DrainCounted(pub(crate) DrainUntil);
+
+/// The counts of a drain that [`Drained`] lacks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DrainCounts {
+    pub(crate) unchecked: u64,
+    pub(crate) handed_off: u64,
+    pub(crate) evicted: u64,
+}
+
+/// Asks a node for the latencies and failures of its clients' requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Service {
+    pub(crate) minutes: u8,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -327,6 +367,10 @@ pub(crate) enum Call {
     LoopCheck(LoopCheck),
     EnsureFor(EnsureFor),
     Bottlenecks(Bottlenecks),
+    ShareReads(ShareReads),
+    Offer(Offer),
+    DrainCounted(DrainCounted),
+    Service(Service),
 }
 
 impl Call {
@@ -354,6 +398,7 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
+            Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) => REVISION_CAUSES,
             _ => 0,
         }
     }
@@ -389,6 +434,9 @@ pub(crate) enum Reply {
     IsLoop(bool),
     Readable(NodeName),
     Bottlenecks(Vec<Bottleneck>),
+    Offered(Offered),
+    DrainCounted((Drained, DrainCounts)),
+    Service(ServiceReport),
 }
 
 impl Reply {
@@ -459,6 +507,10 @@ requests! {
     Call::Usage(Usage) => Reply::Usage(usage::Report),
     Call::ZoneReads(ZoneReads) => Reply::Noted(()),
     Call::LoopCheck(LoopCheck) => Reply::IsLoop(bool),
+    Call::ShareReads(ShareReads) => Reply::Noted(()),
+    Call::Offer(Offer) => Reply::Offered(Offered),
+    Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),
+    Call::Service(Service) => Reply::Service(ServiceReport),
 }
 
 impl From<EnsureFor> for Call {

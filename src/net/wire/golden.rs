@@ -152,6 +152,29 @@ fn the_wire_form_of_causes_and_loop_checks_is_pinned() {
 }
 
 #[test]
+fn the_wire_form_of_service_reports_is_pinned() {
+    use crate::core::served::{Served, ServiceReport};
+    pinned(&Call::from(Service { minutes: 5 }), "2005");
+    let report = ServiceReport {
+        sources: [("s".into(), Served { requests: 2, failed: 1, ..Served::default() })].into(),
+        failures: [("s".into(), (3, "c".into()))].into(),
+        retention_seconds: Some(4),
+    };
+    pinned(&Reply::Service(report), &format!("1b010173{}02010101730301630104", "00".repeat(40)));
+}
+
+#[test]
+fn the_wire_form_of_reads_and_handoffs_is_pinned() {
+    let (key, reads) = (Key::new("k").unwrap(), crate::core::balancer::ReadReport { new: 1, count: 2, age_ms: 3 });
+    pinned(&Call::from(ShareReads { reports: vec![(key.clone(), reads)] }), "1d01016b010203");
+    pinned(&Call::from(Offer { key, reads }), "1e016b010203");
+    pinned(&Call::from(DrainCounted(DrainUntil { force: true, timeout: DrainTimeout::Total(5) })), "1f010005");
+    pinned(&[Offered::Taken, Offered::NoSpace].map(Reply::Offered), "19001901");
+    let drained = Drained { left: true, remaining: 0, keys: Vec::new() };
+    pinned(&Reply::DrainCounted((drained, DrainCounts { unchecked: 1, handed_off: 2, evicted: 3 })), "1a010000010203");
+}
+
+#[test]
 fn the_wire_form_of_validations_is_pinned() {
     use crate::core::router::{StaleReason, Validated};
     let validate = calls::Validate { key: Key::new("a/b").unwrap(), max_age_ms: 300 };

@@ -136,6 +136,11 @@ impl Provider for Mirror {
         self.engine.site.name().to_owned()
     }
 
+    /// A mirror without a name serves plain files, which outlive their deletion at the origin.
+    fn is_disposable(&self, _key: &Key) -> bool {
+        !self.engine.site.prefix.is_empty()
+    }
+
     fn kind(&self) -> Option<String> {
         Some(self.engine.kind.to_string())
     }

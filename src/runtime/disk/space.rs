@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
@@ -9,7 +10,16 @@ use std::{
     time::Duration,
 };
 
-use crate::{core::balancer::Need, key::Key, provider::Capacity, runtime::Context, util::ttl_map::TtlMap};
+use futures::FutureExt;
+use tokio::sync::Notify;
+
+use crate::{
+    core::balancer::Need,
+    key::Key,
+    provider::{Capacity, Lane},
+    runtime::Context,
+    util::ttl_map::TtlMap,
+};
 
 /// File systems allocate whole blocks, usually of this size.
 const BLOCK_BYTES: u64 = 4_096;
@@ -31,14 +41,14 @@ pub(crate) struct Space {
     large_key_at: Mutex<Option<Duration>>,
     /// Held by the update that keys are evicted for, until it has used the space.
     pub(crate) demand: tokio::sync::Mutex<()>,
-    /// Has one more reference for each running eviction.
-    evictions: Arc<()>,
+    /// Signals a new key, after which the disk is measured.
+    pub(crate) grown: Notify,
 }
 
 impl Space {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        let (sizes, used, large_key_at, demand, evictions) = Default::default();
-        Self { context, sizes, used, refused: Mutex::new(TtlMap::new(REFUSED_MAX)), large_key_at, demand, evictions }
+        let (sizes, used, large_key_at, demand, grown) = Default::default();
+        Self { context, sizes, used, refused: Mutex::new(TtlMap::new(REFUSED_MAX)), large_key_at, demand, grown }
     }
 
     /// Returns `cache_size`, if it is set.
@@ -54,27 +64,38 @@ impl Space {
         Some(Capacity { used, total: limit.min(used.saturating_add(free)) })
     }
 
-    /// Asks the provider how much space `key` takes.
-    pub(crate) async fn size_of(&self, key: &Key) -> Option<u64> {
-        let bytes = self.context.provider.as_ref()?.describe(key).await.ok()?.bytes?;
-        bytes.saturating_add(METADATA_BYTES).checked_next_multiple_of(BLOCK_BYTES)
+    /// Returns whether a client can get `key` from its origin if no node stores it.
+    pub(crate) fn can_pass_through(&self, key: &Key) -> bool {
+        self.context.provider.as_ref().is_some_and(|provider| matches!(provider.lane(key), Lane::Small | Lane::Large))
+    }
+
+    /// Estimates the space that removing `key` frees, given the `average` of all keys.
+    pub(crate) async fn estimate(&self, key: &Key, average: u64) -> u64 {
+        if let Some(bytes) = self.sizes().get(key) {
+            return *bytes;
+        }
+        // A small average shows that the provider does not allocate blocks.
+        let allocated = |bytes| if average < BLOCK_BYTES { bytes } else { on_disk(bytes) };
+        self.content_bytes(key).await.map_or(average, allocated).max(1)
+    }
+
+    async fn content_bytes(&self, key: &Key) -> Option<u64> {
+        AssertUnwindSafe(self.context.provider.as_ref()?.describe(key)).catch_unwind().await.ok()?.ok()?.bytes
     }
 
     /// Records that `key` was found or updated.
     pub(crate) async fn stored(&self, key: &Key) {
         self.refused().remove(key);
         if self.limit().is_some() {
-            let bytes = self.size_of(key).await.unwrap_or(BLOCK_BYTES);
+            let bytes = on_disk(self.content_bytes(key).await.unwrap_or(0));
             self.used.fetch_add(bytes, Ordering::Relaxed);
             self.used.fetch_sub(self.sizes().insert(key.clone(), bytes).unwrap_or(0), Ordering::Relaxed);
         }
     }
 
-    /// Records the arrival of `bytes` on a disk of `total` bytes.
-    pub(crate) fn note_arrival(&self, bytes: u64, total: u64) {
-        if bytes as f64 > (self.context.config.disk_high - self.context.config.disk_low) * total as f64 {
-            *self.large_key_at.lock().expect("no panic under this lock") = Some(self.context.uptime());
-        }
+    /// Records that a key has arrived or is about to that exceeds the gap between the watermarks.
+    pub(crate) fn note_large_key(&self) {
+        *self.large_key_at.lock().expect("no panic under this lock") = Some(self.context.uptime());
     }
 
     /// Returns whether a key that exceeds the gap between the watermarks has arrived within the request timeout.
@@ -109,14 +130,9 @@ impl Space {
         refused.keys().filter_map(|key| Some((key.clone(), *refused.get(key, now)?))).collect()
     }
 
-    /// Marks the node as evicting, although it may accept keys, until the guard is dropped.
-    pub(crate) fn begin_eviction(&self) -> Arc<()> {
-        self.evictions.clone()
-    }
-
-    /// Returns whether keys are being evicted, or an update has yet to use the space that was freed for it.
-    pub(crate) fn is_evicting(&self) -> bool {
-        Arc::strong_count(&self.evictions) > 1
+    /// Returns whether an update has yet to use the space that is being freed for it.
+    pub(crate) fn is_demanded(&self) -> bool {
+        self.demand.try_lock().is_err()
     }
 
     fn sizes(&self) -> MutexGuard<'_, BTreeMap<Key, u64>> {
@@ -126,6 +142,11 @@ impl Space {
     fn refused(&self) -> MutexGuard<'_, TtlMap<Key, Need>> {
         self.refused.lock().expect("no panic under this lock")
     }
+}
+
+/// Returns the space that content of this size takes on a file system.
+fn on_disk(bytes: u64) -> u64 {
+    bytes.saturating_add(METADATA_BYTES).div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES)
 }
 
 /// Bytes that count as used until this is dropped.

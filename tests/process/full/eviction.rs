@@ -41,7 +41,7 @@ async fn a_warm_cache_evicts_until_a_large_file_fits_and_wait_accepts_that() {
 
     // This is smaller than a disk, but does not fit beside the pinned key.
     upstream.put_file("huge", noise(2, 31 * MIB + MIB / 2), "text/plain");
-    assert!(get(node.http, "/huge").await.unwrap().status.is_server_error());
+    assert_eq!(get(node.http, "/huge").await.unwrap().status, 200, "it streams from the origin");
     for number in 0..24 {
         assert_eq!(node.ready_holders(&format!("warm/{number}")).await.len(), 2, "nothing is evicted in vain");
     }
@@ -57,7 +57,7 @@ async fn a_warm_cache_evicts_until_a_large_file_fits_and_wait_accepts_that() {
 }
 
 #[tokio::test]
-async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_used_before_a_restart() {
+async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_read_before_a_restart() {
     let upstream = Upstream::start().await;
     let config = format!("{CONFIG}replicas = 1\nlast_copies = \"drop\"\ncache_size = \"10MiB\"\n");
     let mut cluster = Cluster::start(1, &config, &["--files", &upstream.files_url()]).await;
@@ -83,16 +83,15 @@ async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_used_before
     }
     node.ask(&["wait"]).await.unwrap();
     assert!(node.kept().iter().map(|(path, ..)| path.metadata().map_or(0, |file| file.len())).sum::<u64>() <= 10 << 20);
-    assert!(is_held(node, "b-pinned").await && !is_held(node, "a-used").await);
+    assert!(is_held(node, "b-pinned").await && is_held(node, "a-used").await, "a scan displaces only itself");
 
     upstream.put_file("huge", noise(2, 11 * MIB), "text/plain");
-    assert!(get(node.http, "/huge").await.unwrap().status.is_server_error());
+    assert_eq!(get(node.http, "/huge").await.unwrap().status, 200, "it streams from the origin");
     let members = node.ask(&["members"]).await.unwrap();
     assert!(members.contains("n1 has too small a disk for `huge`"), "{members}");
 }
 
 #[tokio::test]
-#[ignore = "turns three caches over twice, and needs spare CPU"]
 async fn a_replicated_pure_cache_serves_every_request_while_it_turns_over_and_then_converges() {
     let upstream = Upstream::start().await;
     let config = format!("{CONFIG}last_copies = \"drop\"\ncache_size = \"4MB\"\n");
