@@ -24,8 +24,8 @@ use crate::{
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
 /// each takes a stream to the node that fetches, and a connection has 1,024.
 const LONG_WAITS_MAX: usize = 256;
-/// Concurrent HEAD requests to origins.
-const ORIGIN_HEADS_MAX: usize = 16;
+/// Concurrent HEAD requests to origins, as many as one origin gets of the small lane. Further ones fetch their key.
+const ORIGIN_HEADS_MAX: usize = 128;
 
 /// The statistics and the limits of routing.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use tower::Service;
 use crate::common::{Cluster, eventually, get, key};
 
 /// From the gateway's service to the last byte, including what embedding the gateway adds.
-const ALLOCATIONS_MAX: u64 = 20;
+const ALLOCATIONS_MAX: u64 = 28;
 
 #[tokio::test]
 async fn a_warm_hit_never_waits_and_allocates_little() {

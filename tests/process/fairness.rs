@@ -65,6 +65,8 @@ async fn a_client_gets_its_bytes_at_the_rate_of_a_flag_a_variable_or_a_file() {
         _ => node.with("--client-bytes-per-second", "500000"),
     };
     let cluster = Cluster::start_with(3, &config, &["--files", &upstream.files_url()], limited).await;
+    // A download from a slow origin would stay below the limit by itself.
+    cluster.nodes[0].ask(&["update", "a", "--wait"]).await.unwrap();
     for (node, per_second) in cluster.nodes.iter().zip([2_000_000.0, 1_000_000.0, 500_000.0]) {
         let began = Instant::now();
         assert_eq!(get(node.http, "/a").await.unwrap().body.len(), FILE_BYTES);
