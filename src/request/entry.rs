@@ -57,7 +57,9 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         let mut response = with_blocks(shared, key, &parts, response).await?;
         age::publish(lifetime, &copy, &parts, response.headers_mut());
         // `Age` would claim that the response came from a cache (RFC 9111, section 5.1).
-        if response.extensions().get::<ServedBy>().is_some_and(|served| served.outcome == CacheOutcome::Bypass) && copy.meta.initial_age.is_zero() {
+        if response.extensions().get::<ServedBy>().is_some_and(|served| served.outcome == CacheOutcome::Bypass)
+            && copy.meta.initial_age.is_zero()
+        {
             response.headers_mut().remove(http::header::AGE);
         }
         Ok(response)

@@ -134,6 +134,8 @@ fn media_types(kind: Option<&str>, path: &str) -> &'static [&'static str] {
 async fn discard(mut response: Response) -> anyhow::Result<()> {
     let is_bypassed = header_text(&response, "cache-status").contains("datad-gossip; fwd=bypass");
     ensure!(!is_bypassed, "the origin does not allow caching it; see --cache-rule");
+    let is_unstored = header_text(&response, "cache-status").ends_with("datad-gossip; fwd=miss");
+    ensure!(!is_unstored, "the cluster has no space for it");
     while response.chunk().await.context("the download was interrupted")?.is_some() {}
     Ok(())
 }

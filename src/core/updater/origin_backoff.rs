@@ -3,7 +3,7 @@
 //! | after | what is suspended | for |
 //! | --- | --- | --- |
 //! | a rate limit | all requests for the key; probes of the origin | as long as the origin asks, up to an hour |
-//! | rate limits for three keys in a row | all requests to the origin | the same, up to a minute |
+//! | rate limits for three keys in a row | all requests to the origin | the same, up to a minute; 1 to 5 s if it names no time |
 //! | "not found" or "forbidden" | fetches and HEAD requests for the key | the negative TTL |
 //! | any other failed update | the same kind of update of the key | an exponential backoff |
 //! | a refused HEAD request | HEAD requests for the key | the negative TTL |
@@ -157,7 +157,7 @@ impl OriginBackoff {
             }
             Some(UpdateError::Later { reason, after }) => {
                 let limit = |retry_after| RateLimit { reason: reason.clone(), retry_after, until: now + retry_after };
-                let after = clamp_retry_after(*after);
+                let (is_stated, after) = (!after.is_zero(), clamp_retry_after(*after));
                 self.rate_limits.insert(key.clone(), limit(after), now, after);
                 self.update_origin(now, origin, |errors| {
                     errors.no_probes_until = now + after.max(BACKOFF_MAX);
@@ -166,7 +166,12 @@ impl OriginBackoff {
                     }
                     // The origin has not said that the limit covers other keys, so they try again sooner.
                     if errors.limited_keys.len() == ORIGIN_THRESHOLD {
-                        errors.rate_limit = Some(limit(after.min(BACKOFF_MAX)));
+                        let pause = match &errors.rate_limit {
+                            Some(last) if !is_stated && now < last.until => return,
+                            Some(last) if !is_stated => (2 * last.retry_after).min(REQUEST_BACKOFF_MAX),
+                            _ => after.min(BACKOFF_MAX),
+                        };
+                        errors.rate_limit = Some(limit(pause));
                     }
                 });
             }

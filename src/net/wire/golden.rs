@@ -242,3 +242,17 @@ fn the_report_of_zone_reads_has_not_changed() {
     pinned(&StreamHeader::Call(calls::ZoneReads { reads }.into()), "011901016b02");
     pinned(&Reply::Noted(()), "15");
 }
+
+#[test]
+fn the_wire_form_of_demands_and_bottlenecks_is_pinned() {
+    use crate::core::updater::{Bottleneck, Consumer, Demand, Limit};
+    let key = Key::new("a").unwrap();
+    let demand = Demand { consumer: Consumer::Client(7), can_bypass: true, dependents: [key.clone()].into() };
+    let call = Ensure { key: key.clone(), timeout_ms: 9, hops: 1, ring: 2 };
+    let call = super::calls::EnsureFor { call, is_create: false, demand, until_readable: true };
+    pinned(&StreamHeader::Call(call.into()), "011b01610901020000070101016101");
+    pinned(&Reply::Readable(NodeName::new("n").unwrap()), "17016e");
+    let (lane, waited) = (crate::provider::Lane::Large, std::time::Duration::from_secs(3));
+    let bottleneck = Bottleneck { lane, limit: Limit::Origin(4), key, waited, is_current: true };
+    pinned(&Reply::Bottlenecks(vec![bottleneck]), "18010201040161030001");
+}

@@ -192,8 +192,8 @@ impl State {
         };
         let is_overload = self.lanes.of(key).record(self.parts.context.uptime(), key, signal);
         // An origin that names a time must not be asked earlier.
-        let may_retry =
-            is_overload && self.parts.routing.origins.rate_limit(key).is_none() && self.flights.may_retry(key);
+        let is_deferred = matches!(outcome, Outcome::Failed(UpdateError::Later { after, .. }) if !after.is_zero());
+        let may_retry = is_overload && !is_deferred && self.flights.may_retry(key);
         may_retry.then_some(Requeue::InPlace)
     }
 
