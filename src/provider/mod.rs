@@ -15,6 +15,7 @@ mod body;
 mod errors;
 pub(crate) mod expiry;
 mod freshness;
+pub(crate) mod handover;
 pub(crate) mod header_names;
 mod lane;
 mod messages;

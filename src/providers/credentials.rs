@@ -16,8 +16,7 @@ use url::Url;
 
 pub(crate) use self::entry::{Secret, basic};
 use self::{entry::Entry, parser::Parser};
-use super::origin_ca::OriginCa;
-use crate::syntax::lines::ParseError;
+use crate::{providers::origin::tls::OriginCa, syntax::lines::ParseError};
 
 /// Credentials for origins, by host, and private CAs to trust. Empty by default.
 ///
@@ -131,7 +130,7 @@ pub(crate) fn take_user(url: &mut Url) -> Result<Option<HeaderValue>, &'static s
     Ok(Some(value))
 }
 
-/// Redacts the user information and the query, which may be a signature, of every URL in `text`.
+/// Redacts the user information and the query of every URL in `text`, and the path of a web URL. Each may be a token.
 pub(crate) fn scrub(text: &str) -> String {
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '<' | '>' | '`');
     let (mut clean, mut rest) = (String::with_capacity(text.len()), text);
@@ -141,14 +140,11 @@ pub(crate) fn scrub(text: &str) -> String {
         let (url, tail) = after.split_at(after.find(ends).unwrap_or(after.len()));
         let (authority, path) = url.split_at(url.find(['/', '?', '#']).unwrap_or(url.len()));
         clean.push_str(authority.rsplit_once('@').map_or(authority, |(_, host)| host));
-        match path.split_once('?') {
-            Some((path, query)) => {
-                // Trailing punctuation belongs to the sentence, not to the URL.
-                let closing = query.len() - query.trim_end_matches([')', ',', ';', ':', '.']).len();
-                clean.extend([path, "?...", &query[query.len() - closing..]]);
-            }
-            None => clean.push_str(path),
-        }
+        // Trailing punctuation belongs to the sentence, not to the URL.
+        let (path, closing) = path.split_at(path.trim_end_matches([')', ',', ';', ':', '.']).len());
+        let is_secret =
+            path.contains('?') || (path.len() > 1 && (before.ends_with("http://") || before.ends_with("https://")));
+        clean.extend([if is_secret { "/..." } else { path }, closing]);
         rest = tail;
     }
     clean + rest
@@ -217,11 +213,11 @@ mod tests {
     #[test]
     fn texts_with_urls_are_passed_on_without_secrets() {
         for (text, expected) in [
-            ("get https://me:pw@host:81/a?sig=x&y=z: refused", "get https://host:81/a?...: refused"),
-            ("error for url (https://host/a?sig=x)", "error for url (https://host/a?...)"),
-            ("'http://tok@en@host/x' and http://b", "'http://host/x' and http://b"),
+            ("get https://me:pw@host:81/a?sig=x&y=z: refused", "get https://host:81/...: refused"),
+            ("error for url (https://host/a?sig=x)", "error for url (https://host/...)"),
+            ("'http://tok@en@host/x' and http://b", "'http://host/...' and http://b"),
             ("no url at all? user@host", "no url at all? user@host"),
-            ("\"https://host?q\"", "\"https://host?...\""),
+            ("\"https://host?q\"", "\"https://host/...\""),
         ] {
             assert_eq!(scrub(text), expected);
         }

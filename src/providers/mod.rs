@@ -12,8 +12,7 @@
 //!
 //! An [`AllowList`] restricts which keys may be fetched, and [`OriginCredentials`] authenticate the node to origins.
 //!
-//! Internally, `key_store` and `versions` define the layout on disk, and `origin_error` classifies the errors of all
-//! origins.
+//! Internally, `key_store` and `versions` define the layout on disk, and `origin` is the HTTP client.
 
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod allow;
@@ -21,11 +20,7 @@ mod allow;
 mod app_key;
 mod by_prefix;
 #[cfg(any(feature = "files", feature = "git"))]
-mod client;
-#[cfg(any(feature = "files", feature = "git"))]
 mod credentials;
-#[cfg(any(feature = "files", feature = "git"))]
-mod egress_policy;
 #[cfg(feature = "exec")]
 pub mod exec;
 #[cfg(feature = "files")]
@@ -38,17 +33,13 @@ mod memory;
 #[cfg(feature = "files")]
 pub mod mirror;
 #[cfg(any(feature = "files", feature = "git"))]
-mod origin_ca;
-#[cfg(any(feature = "files", feature = "git"))]
-mod origin_error;
+mod origin;
 #[cfg(any(feature = "files", feature = "git"))]
 mod parts;
 #[cfg(any(feature = "exec", feature = "git"))]
 mod programs;
 #[cfg(test)]
 mod testing;
-#[cfg(any(feature = "files", feature = "git"))]
-mod upstream_urls;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod versions;
 
@@ -69,7 +60,10 @@ pub use files::{Files, FilesConfig, FilesError};
 pub use git::{Git, GitConfig, GitError};
 pub use memory::{Memory, Origin};
 #[cfg(any(feature = "files", feature = "git"))]
-pub use upstream_urls::{UpstreamUrls, UpstreamUrlsError};
+pub use origin::{
+    transport::Transport,
+    upstreams::{UpstreamUrls, UpstreamUrlsError},
+};
 
 /// Converts the result of a probe into that of `Provider::is_at_origin`.
 ///

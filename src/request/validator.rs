@@ -168,8 +168,15 @@ impl Validator {
             }
             return Err(StaleReason::Timeout);
         }
-        let checked = self.ask_origin(max_age).await;
+        let (mut checked, download) = state.handovers.validate(&self.key, Box::pin(self.ask_origin(max_age))).await;
         state.count(checked);
+        // The download is as old as this check, so later requests must not join its update. They wait for the next check.
+        if download.is_some()
+            && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
+            && let Ok(Ensured::Ready(_)) = self.shared.ports.updater.refresh_changed(self.key.clone()).await
+        {
+            *target = self.version().await.ok();
+        }
         if checked == Err(StaleReason::Timeout) {
             warn!(key = %self.key, origin = self.origin, "validation timed out; copies count as stale until the origin responds");
             let probes = state.breaker().timed_out(self.now(), &self.origin, &self.key);

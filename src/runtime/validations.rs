@@ -13,7 +13,7 @@ use crate::{
     core::router::{CircuitBreaker, StaleReason, Validated},
     key::{Key, NodeName},
     net::{CallError, wire::Ensured},
-    provider::{DataVersion, Validation},
+    provider::{DataVersion, Validation, handover::Handovers},
     util::{
         sharded::{SHARDS, Sharded},
         single_flight::SingleFlight,
@@ -56,6 +56,7 @@ pub(crate) struct Validations {
     pub(crate) checks: SingleFlight<Key, Checked>,
     /// The updates that checks have caused, and when each was requested.
     pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
+    pub(crate) handovers: Handovers,
     breaker: Mutex<CircuitBreaker>,
     /// The version that the origin last confirmed, the uptime at which it was asked, and the age at that time.
     recent: Sharded<TtlMap<Key, (DataVersion, Duration, Duration)>>,
@@ -73,6 +74,7 @@ impl Default for Validations {
             calls: SingleFlight::with_concurrency(CALLS_MAX),
             checks: SingleFlight::default(),
             updates: SingleFlight::default(),
+            handovers: Handovers::default(),
             breaker: Mutex::default(),
             recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
             tickets: AtomicU64::new(0),

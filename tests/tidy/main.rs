@@ -188,7 +188,7 @@ fn decisions_name_no_runtime_no_network_and_no_files() {
 fn a_node_gets_the_version_of_its_program_from_its_world() {
     let readers = sources("src").into_iter().filter(|(_, text)| text.contains("CARGO_PKG_VERSION"));
     // No simulated client asks for metrics, or for the description of the gateway. Simulated origins have no HTTP client.
-    let allowed = ["gateway/admin/openapi.rs", "gateway/metrics/node.rs", "providers/client.rs", "world.rs"];
+    let allowed = ["gateway/admin/openapi.rs", "gateway/metrics/node.rs", "providers/origin/pool.rs", "world.rs"];
     assert_eq!(readers.map(|(file, _)| file).collect::<Vec<_>>(), allowed);
 }
 

@@ -143,6 +143,7 @@ impl State {
     }
 
     fn admit(&mut self, key: Key, work: Work, reason: UpdateReason, reply: Option<Waiter>) {
+        self.parts.routing.validations.handovers.discard(&key);
         let removes = work == Work::Remove;
         if let Some((running, waiter)) = self.running.get(&key).zip(reply.as_ref()) {
             running.add_waiter(waiter, &self.parts.context.name);

@@ -20,7 +20,10 @@ pub(super) fn update(
     let (lookup, routing) = (parts.lookup.clone(), parts.routing.clone());
     async move {
         let is_refresh = context.peers().is_empty() && lookup.own_claim(&key).is_some_and(HolderState::is_there);
-        let update = |context| call_provider(&routing.tiers, &*provider, &key, context, is_refresh);
+        let update = |context| {
+            let call = call_provider(&routing.tiers, &*provider, &key, context, is_refresh);
+            routing.validations.handovers.update(&key, call)
+        };
         let Some(source) = provider.block_source(&key) else { return update(context).await };
         // Only the node that asks the origin reports a replacement.
         let old = if is_refresh { source.block_map(&key).await } else { None };

@@ -77,6 +77,11 @@ impl OriginCall {
         });
     }
 
+    /// Continues with a response that an earlier call has received.
+    pub(crate) fn resume(upstream: UpstreamAge) {
+        let _ = CURRENT.try_with(|call| call.borrow_mut().upstream = upstream);
+    }
+
     /// Returns what the current call has observed so far.
     pub(crate) fn upstream_age() -> UpstreamAge {
         CURRENT.try_with(|call| call.borrow().upstream.clone()).unwrap_or_default()

@@ -1,8 +1,18 @@
 //! Settings and setup errors of the files provider.
 
-use std::{fmt, io, path::PathBuf};
+use std::{fmt, io, path::PathBuf, sync::Arc};
 
-use crate::providers::{AllowList, OriginCredentials};
+use url::Url;
+
+use crate::providers::{
+    AllowList, OriginCredentials,
+    credentials::{Secret, take_user},
+    origin::{
+        client::{OriginHttp, Target},
+        pool::Pool,
+        transport::{Reach, Transport},
+    },
+};
 
 /// The settings of a [`Files`](super::Files) provider. Start from [`FilesConfig::new`].
 #[derive(Clone)]
@@ -44,6 +54,26 @@ impl FilesConfig {
             key_depth: None,
             allow: AllowList::everything(),
         }
+    }
+
+    /// Creates the client for a web source, by default on the real network.
+    pub(crate) fn client(&self, mut origin: Url, transport: Option<Arc<dyn Transport>>) -> Result<OriginHttp, String> {
+        /// Covers the concurrent small requests to one origin.
+        const IDLE_MAX: usize = 256;
+        let authorization = take_user(&mut origin)?;
+        if matches!((&authorization, self.credentials.of(&origin)), (None, Some(Secret::Helper(_) | Secret::App(_)))) {
+            return Err("credential helpers and GitHub Apps are for git only".to_owned());
+        }
+        Ok(OriginHttp {
+            transport: transport.unwrap_or_else(|| Arc::new(Pool::new(self.credentials.ca(), IDLE_MAX))),
+            target: Target::File,
+            origin,
+            reach: Reach::Any,
+            authorization,
+            credentials: Some(self.credentials.clone()),
+            private_origins: self.private_origins,
+            upstreams: Arc::default(),
+        })
     }
 }
 

@@ -45,12 +45,9 @@ mod verify;
 #[cfg(test)]
 mod web_tests;
 
+pub(crate) use self::upstream::{Filter, KeptHeaders, Upstream};
 pub use self::{
     config::{BlockConfig, FilesConfig, FilesError},
     setup::Files,
     source::Symlinks,
-};
-pub(crate) use self::{
-    source::{RedirectingClient, Redirects},
-    upstream::{Filter, KeptHeaders, Upstream},
 };

@@ -6,14 +6,19 @@ use super::{
     cache::Cache,
     config::{BlockConfig, FilesConfig, FilesError},
     downloads::Downloads,
-    source::{RedirectingClient, Source, Symlinks},
+    source::{Source, Symlinks},
     upstream::Upstream,
 };
 use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
     provider::{Block, Freshness, Mount, UpdateError},
-    providers::{AllowList, Origin, UpstreamUrls, key_store::KeyStore, origin_error::Access, parts::Incoming},
+    providers::{
+        AllowList, Origin, UpstreamUrls,
+        key_store::KeyStore,
+        origin::{client::OriginHttp, error::Access},
+        parts::Incoming,
+    },
 };
 
 /// A provider of files; see the [module](super).
@@ -65,10 +70,11 @@ impl Files {
     /// Opens the cache of a mirror.
     pub(crate) fn through(
         config: FilesConfig,
-        client: RedirectingClient,
+        client: OriginHttp,
         upstream: Arc<dyn Upstream>,
+        files: Arc<dyn FileSystem>,
     ) -> Result<Self, FilesError> {
-        Self::open_with(config, Arc::new(Os), |_, _| Source::through(client, upstream))
+        Self::open_with(config, files, |_, _| Source::through(client, upstream))
     }
 
     /// Serves a directory or a bucket below the name of `mount`.

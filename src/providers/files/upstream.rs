@@ -3,18 +3,21 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
-use http::{HeaderMap, Method};
-use object_store::client::HttpResponse;
+use http::{HeaderMap, Method, Response};
 use url::Url;
 
-use crate::{key::Key, provider::UpdateError, providers::parts::ByteStream};
+use crate::{
+    key::Key,
+    provider::{Body, UpdateError},
+    providers::parts::ByteStream,
+};
 
 /// Sends the requests of a web source.
 #[async_trait]
 pub(crate) trait Upstream: Send + Sync {
     /// Returns the final URL and its response, which may have the extensions [`KeptHeaders`] and [`Filter`]. `headers` are
     /// conditions and ranges.
-    async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, HttpResponse), UpdateError>;
+    async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, Response<Body>), UpdateError>;
 }
 
 /// Additional headers to store with an object, by lowercase name.

@@ -166,7 +166,7 @@ async fn a_body_without_a_strong_tag_is_not_resumed() {
     let (_dir, files) = open(&url);
     let outcome = files.update(&key("a"), alone()).await;
     assert!(matches!(outcome, Err(UpdateError::Unavailable(_))), "{outcome:?}");
-    assert_eq!(requests.lock().unwrap().len(), 1);
+    assert!(matches!(&requests.lock().unwrap()[..], [_, again] if !again.contains("range")));
 }
 
 #[tokio::test]

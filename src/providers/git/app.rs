@@ -20,7 +20,7 @@ use url::{Position, Url};
 use super::process::tools::Tools;
 use crate::{
     provider::UpdateError,
-    providers::{app_key::AppKey, credentials::basic, origin_error::OriginError},
+    providers::{app_key::AppKey, credentials::basic, origin::error::OriginError},
     util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 

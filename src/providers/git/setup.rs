@@ -2,7 +2,6 @@
 
 use std::{fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwapOption;
 use tokio::sync::OnceCell;
 
 use super::{
@@ -106,7 +105,7 @@ impl Git {
             tokens: Tokens::default(),
             private_origins: config.private_origins,
             program: program.clone(),
-            upstreams: ArcSwapOption::empty(),
+            upstreams: Arc::default(),
             tiers: KnownTiers::default(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());

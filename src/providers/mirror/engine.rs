@@ -1,8 +1,9 @@
 //! Combines a preset with the operator's rules: which key a request has, how long it is fresh, and how it is fetched.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
-use http::{HeaderMap, HeaderName, Method, header};
-use object_store::client::HttpResponse;
+use http::{HeaderMap, HeaderName, Method, Response, header};
 use url::Url;
 
 use super::{
@@ -19,11 +20,8 @@ use super::{
 };
 use crate::{
     key::{Key, KeyError},
-    provider::{UpdateError, expiry, tier::OriginCall},
-    providers::{
-        AllowList,
-        files::{Redirects, Upstream},
-    },
+    provider::{Body, UpdateError, expiry, tier::OriginCall},
+    providers::{AllowList, Transport, files::Upstream, origin::client::Redirects},
 };
 
 /// The path of all requests that the preset does not mirror. It is not canonical, so it is never fetched.
@@ -37,9 +35,10 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new(config: &MirrorConfig) -> Result<Self, MirrorError> {
+    pub(super) fn new(config: &MirrorConfig, transport: Option<Arc<dyn Transport>>) -> Result<Self, MirrorError> {
+        let http = config.files.client(config.url()?, transport).map_err(MirrorError::Origin)?;
         let (kind, allow) = (config.kind, config.files.allow.clone());
-        Ok(Self { site: Site::new(config)?, kind, preset: presets::of(kind), allow })
+        Ok(Self { site: Site::new(config, http), kind, preset: presets::of(kind), allow })
     }
 
     /// Returns the key of a URL, before any variant is chosen.
@@ -127,7 +126,7 @@ impl Upstream for Engine {
         method: Method,
         key: &Key,
         mut headers: HeaderMap,
-    ) -> Result<(Url, HttpResponse), UpdateError> {
+    ) -> Result<(Url, Response<Body>), UpdateError> {
         self.check(key)?;
         let (site, resource) = (&self.site, self.site.resource(key));
         for (name, value) in resource.headers() {
@@ -143,7 +142,8 @@ impl Upstream for Engine {
             OriginCall::annotate(&mut headers, Some(max_age));
         }
         let is_stored = method == Method::GET && !OriginCall::is_bypass();
-        let fetch = Fetch { site, path: resource.path, query: resource.query(), method, headers, scope: None };
+        let fetch =
+            Fetch { site, path: resource.path, query: resource.query(), method, headers, scope: None, is_bulk: false };
         let mut fetched = self.preset.fetch(fetch).await?.expecting(self.preset.format(resource.path));
         self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
         let Fetched { url, mut response } = fetched;

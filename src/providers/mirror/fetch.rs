@@ -3,16 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use object_store::client::{HttpResponse, HttpResponseBody};
 use tokio::sync::Semaphore;
 use url::Url;
 
 use super::{
-    client::{read_body, request},
     digest::Digest,
     document::{Link, Stored},
     escape::to_url,
@@ -23,12 +21,16 @@ use super::{
 };
 use crate::{
     provider::{
-        UpdateError, body,
+        Body, UpdateError, body, full,
         header_names::{AGE_MS, DOCUMENT},
     },
     providers::{
-        files::{Filter, KeptHeaders, Redirects},
-        origin_error::{OriginError, transport_error},
+        files::{Filter, KeptHeaders},
+        origin::{
+            client::{Redirects, chunks, read_body, request},
+            error::OriginError,
+            transport::Bulk,
+        },
     },
 };
 
@@ -58,13 +60,15 @@ pub(super) struct Fetch<'a> {
     pub(super) headers: HeaderMap,
     /// The scope of a bearer token, if the origin may demand one.
     pub(super) scope: Option<String>,
+    /// Whether the response is probably large.
+    pub(super) is_bulk: bool,
 }
 
 /// The origin's response, whatever its status.
 pub(super) struct Fetched {
     /// After redirects.
     pub(super) url: Url,
-    pub(super) response: HttpResponse,
+    pub(super) response: Response<Body>,
 }
 
 impl Fetch<'_> {
@@ -86,7 +90,6 @@ impl Fetch<'_> {
     pub(super) async fn follow(&self, link: &Link) -> Result<Fetched, UpdateError> {
         let mut url = Url::parse(&link.url).map_err(|error| invalid(&self.url(""), format!("bad link: {error}")))?;
         url.set_fragment(None);
-        self.site.client.http.check_link(&url)?;
         Ok(self.send(&url).await?.verified(link.digest.clone()))
     }
 
@@ -144,6 +147,9 @@ impl Fetch<'_> {
 
     async fn send(&self, url: &Url) -> Result<Fetched, UpdateError> {
         let mut request = request(self.method.clone(), self.headers.clone());
+        if self.is_bulk && self.method == Method::GET {
+            request.extensions_mut().insert(Bulk);
+        }
         if self.method == Method::POST {
             let form = HeaderValue::from_static("application/x-www-form-urlencoded");
             request.headers_mut().insert(header::CONTENT_TYPE, form);
@@ -178,11 +184,10 @@ impl Fetch<'_> {
     pub(super) async fn current_link(&self, index: &Index, name: &str) -> Result<Link, UpdateError> {
         let mut fetch = self.unconditional(Method::GET);
         fetch.set(header::ACCEPT, index.variant.map_or(index.accept, |(name, _)| name));
-        let Fetched { url, response } = fetch.document(index).await?.successful()?;
+        let Fetched { response, .. } = fetch.document(index).await?.successful()?;
         let (mut head, content) = response.into_parts();
         let Filter(rewrite) = head.extensions.remove().expect("a successful document has a filter");
-        let failed = move |error| UpdateError::Unavailable(transport_error(&url, &error));
-        let stored = rewrite(content.bytes_stream().map_err(failed).boxed()).map_ok(Frame::data);
+        let stored = rewrite(chunks(content)).map_ok(Frame::data);
         let found = async { Stored::open(body(StreamBody::new(stored))).await?.find(name).await };
         found.await.map_err(|error| UpdateError::Unavailable(error.to_string()))?.ok_or(UpdateError::NotFound)
     }
@@ -264,8 +269,7 @@ impl Fetched {
         for value in headers.get_all(header::CACHE_CONTROL).iter().filter(|_| headers.contains_key(AGE_MS)) {
             response = response.header(header::CACHE_CONTROL, value);
         }
-        let response =
-            response.body(HttpResponseBody::from(target.to_owned())).map_err(|error| invalid(&url, error))?;
+        let response = response.body(full(target.to_owned())).map_err(|error| invalid(&url, error))?;
         Ok(Self { url, response })
     }
 

@@ -8,7 +8,7 @@ use url::Url;
 use super::rewrite::{invalid, json};
 use crate::{
     provider::UpdateError,
-    providers::{origin_error::host, parts::ByteStream},
+    providers::{origin::error::host, parts::ByteStream},
 };
 
 /// The size limit of metadata that is checked but not rewritten.

@@ -6,7 +6,6 @@ use http::{HeaderMap, HeaderValue, header};
 use url::Url;
 
 use super::{
-    client::token_url,
     config::MirrorKind::{Apt, Cargo, Conda, Go, Hf, Maven, Npm, Oci, Pypi},
     document::Editor,
     escape,
@@ -15,7 +14,7 @@ use super::{
     rewrite::Rewrite,
     rules::CacheRule,
 };
-use crate::provider::expiry;
+use crate::{provider::expiry, providers::origin::tokens::token_url};
 
 pub(crate) const SAMPLES: &[&str] = &[
     "<base href=/x/><a href='a-1.whl#md5=00000000000000000000000000000000' data-core-metadata=true>a</a>",

@@ -18,7 +18,7 @@
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission`, `counters` | a client's request |
-//! | `fetch`, `client` | a request to the origin; bearer tokens |
+//! | `fetch` | a request to the origin |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `digest`, `format` | verification of downloads |
 //! | `store` | a directory or a bucket as the origin |
@@ -26,7 +26,6 @@
 
 mod accept;
 mod admission;
-mod client;
 mod config;
 mod digest;
 mod document;

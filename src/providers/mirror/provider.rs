@@ -19,6 +19,7 @@ use super::{
     rules::Lifetime,
 };
 use crate::{
+    durable::{FileSystem, Os},
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy,
@@ -26,7 +27,7 @@ use crate::{
         expiry::HEURISTIC_MIN,
         header_names::{DOCUMENT, MAX_AGE},
     },
-    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, parts::plain},
+    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, parts::plain},
 };
 
 /// A mirror of one origin; see the [module](super). Send requests through the gateway or the
@@ -56,11 +57,23 @@ impl Mirror {
     /// # Errors
     /// See [`MirrorError`].
     pub fn open(config: MirrorConfig) -> Result<Self, MirrorError> {
+        Self::open_on(config, Arc::new(Os), None)
+    }
+
+    /// Like [`Mirror::open`], on a custom file system and optionally with a custom transport.
+    ///
+    /// # Errors
+    /// See [`MirrorError`].
+    pub fn open_on(
+        config: MirrorConfig,
+        disk: Arc<dyn FileSystem>,
+        transport: Option<Arc<dyn Transport>>,
+    ) -> Result<Self, MirrorError> {
         config.check()?;
-        let engine = Arc::new(Engine::new(&config)?);
+        let engine = Arc::new(Engine::new(&config, transport)?);
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
-        let files = Files::through(storage, engine.site.client.http.clone(), engine.clone())?;
+        let files = Files::through(storage, engine.site.client.http.clone(), engine.clone(), disk)?;
         Ok(Self { mount: Mount(Arc::new(MirrorFrontend { engine: engine.clone() })), engine, files })
     }
 

@@ -3,7 +3,7 @@
 use http::Uri;
 
 use super::site::Site;
-use crate::{key::KeyError, providers::origin_error::host};
+use crate::{key::KeyError, providers::origin::error::host};
 
 pub(super) struct Registries(Vec<Registry>);
 

@@ -11,7 +11,7 @@ use url::Url;
 use super::document::{BYTES_MAX, Document, Editor};
 use crate::{
     provider::UpdateError,
-    providers::{origin_error::host, parts::ByteStream},
+    providers::{origin::error::host, parts::ByteStream},
 };
 
 /// Edits a document, given its path below the mirror and its final URL at the origin.

@@ -11,17 +11,11 @@ use percent_encoding::utf8_percent_encode;
 use tokio::sync::Semaphore;
 use url::Url;
 
-use super::{
-    client::OriginClient,
-    config::{MirrorConfig, MirrorError},
-    escape::IN_PATH,
-    resource::Resource,
-    rules::CacheRule,
-};
+use super::{config::MirrorConfig, escape::IN_PATH, resource::Resource, rules::CacheRule};
 use crate::{
     key::{Key, KeyError},
     provider::{Body, Cluster, empty, header_names::MAX_AGE},
-    providers::files::RedirectingClient,
+    providers::origin::{client::OriginHttp, tokens::TokenClient},
 };
 
 /// Bounds the CPU time and the memory that rewriting takes.
@@ -30,7 +24,7 @@ const REWRITES_MAX: usize = 2;
 pub(super) struct Site {
     /// `NAME/`, or empty.
     pub(super) prefix: String,
-    pub(super) client: OriginClient,
+    pub(super) client: TokenClient,
     pub(super) rules: Vec<CacheRule>,
     pub(super) public_url: Option<Url>,
     pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
@@ -38,25 +32,24 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(config: &MirrorConfig) -> Result<Self, MirrorError> {
-        let http = RedirectingClient::new(config.url()?, &config.files).map_err(MirrorError::Origin)?;
-        Ok(Self {
+    pub(super) fn new(config: &MirrorConfig, http: OriginHttp) -> Self {
+        Self {
             prefix: config.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default(),
-            client: OriginClient::new(http),
+            client: TokenClient::new(http),
             rules: config.rules.clone(),
             public_url: config.public_url.clone(),
             cluster: ArcSwapOption::empty(),
             rewrites: Semaphore::new(REWRITES_MAX).into(),
-        })
+        }
     }
 
     pub(super) fn name(&self) -> &str {
         self.prefix.trim_end_matches('/')
     }
 
-    /// Returns the origin's URL without credentials or a final slash.
+    /// Returns the origin's scheme and host, for messages. Its path may contain a token.
     pub(super) fn origin(&self) -> &str {
-        self.client.http.origin[..url::Position::AfterPath].trim_end_matches('/')
+        &self.client.http.origin[..url::Position::BeforePath]
     }
 
     /// Returns the node, once it has started.

@@ -1,5 +1,6 @@
 //! How a node treats each kind of origin, mostly against scripted servers.
 
+mod client;
 mod directory;
 mod lfs;
 pub(crate) mod mock;

@@ -16,6 +16,7 @@ use crate::{
         content::{Content, Metadata, Representation},
         manifest::Object,
         setup::Files,
+        validate::take_change,
     },
 };
 
@@ -50,6 +51,9 @@ impl Files {
     }
 
     async fn read_unless_current(&self, name: &Key, held: Option<&Object>) -> Result<Option<Content>, UpdateError> {
+        if let Some(content) = held.and_then(|held| take_change(name, &held.metadata())) {
+            return Ok(Some(content));
+        }
         match (held, held.and_then(|held| stub::map_of(name, held))) {
             (_, Some(map)) if self.serves_ranges(map.version()).await? => Ok(None),
             (Some(whole), None) => self.source.read_if_changed(name, &whole.metadata()).await,

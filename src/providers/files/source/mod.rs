@@ -3,19 +3,16 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `directory` | a local directory, and its rules for links and hidden files |
-//! | `web`, `redirects` | a web server |
+//! | `web` | a web server |
 //! | `range` | byte ranges of one version of a file |
-//! | `wrong_content` | successful responses that are not the requested file (pure) |
 //! | `store` | what goes through `object_store`: S3, and WebDAV listings |
 //! | `s3` | S3's URLs, queries and XML (pure) |
 
 mod directory;
 mod range;
-mod redirects;
 mod s3;
 mod store;
 mod web;
-mod wrong_content;
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +24,6 @@ use futures::{FutureExt, StreamExt, stream};
 use url::Url;
 
 pub use self::directory::Symlinks;
-pub(crate) use self::redirects::{RedirectingClient, Redirects};
 use self::{directory::Directory, store::Store, web::Web};
 use super::{
     config::{FilesConfig, FilesError},
@@ -38,7 +34,12 @@ use super::{
 use crate::{
     key::Key,
     provider::UpdateError,
-    providers::{Origin, UpstreamUrls, credentials::scrub, parts::resumable},
+    providers::{
+        Origin, UpstreamUrls,
+        credentials::scrub,
+        origin::client::OriginHttp,
+        parts::{restartable, resumable},
+    },
 };
 
 /// A source of objects. Each method fails with [`UpdateError::NotFound`] only if the source definitely lacks the object.
@@ -68,7 +69,9 @@ impl Source {
                 _ if s3::is_bucket(&url) => Store::s3(url, config.credentials.ca())
                     .map(|store| Self::Store(store.into()))
                     .map_err(|error| error.to_string()),
-                "http" | "https" => Web::open(url, config).map(|web| Self::Web(web.into())),
+                "http" | "https" => {
+                    config.client(url, None).and_then(|http| Web::new(http, None)).map(|web| Self::Web(web.into()))
+                }
                 _ => Store::other(url).map(|store| Self::Store(store.into())),
             },
         };
@@ -76,7 +79,7 @@ impl Source {
     }
 
     /// Creates the source of a mirror.
-    pub(super) fn through(client: RedirectingClient, upstream: Arc<dyn Upstream>) -> Result<Self, FilesError> {
+    pub(super) fn through(client: OriginHttp, upstream: Arc<dyn Upstream>) -> Result<Self, FilesError> {
         let source_name = scrub(client.origin.as_str());
         let web = Web::new(client, Some(upstream)).map_err(|reason| FilesError::Source { source_name, reason })?;
         Ok(Self::Web(web.into()))
@@ -94,7 +97,7 @@ impl Source {
     /// Enables failover for a web server.
     pub(super) fn set_upstreams(&self, upstreams: &UpstreamUrls) {
         if let Self::Web(web) = self {
-            web.client.set_upstreams(upstreams);
+            web.client.upstreams.store(Some(Arc::new(upstreams.clone())));
         }
     }
 
@@ -174,11 +177,11 @@ impl Source {
         Ok(content.filter(|content| !content.metadata.matches(held)))
     }
 
-    /// Makes a download resume after an interruption, if it has a strong `ETag`.
+    /// Makes a download resume after an interruption.
     fn resumable(&self, path: &Key, content: Content) -> Content {
         let etag = content.metadata.validator.clone();
         if !etag.starts_with('"') {
-            return content;
+            return self.restartable(path, content);
         }
         let (source, path, name) = (self.clone(), path.clone(), path.to_string());
         let rest = move |offset| {
@@ -186,6 +189,14 @@ impl Source {
             async move { source.read_from(&path, offset, &etag).await.map(|rest| rest.bytes) }.boxed()
         };
         Content { bytes: resumable(name, content.bytes, rest), ..content }
+    }
+
+    /// Repeats an interrupted download of a web server once, and continues if it starts with the same bytes.
+    fn restartable(&self, path: &Key, content: Content) -> Content {
+        let Self::Web(web) = self.clone() else { return content };
+        let (path, metadata) = (path.clone(), content.metadata.clone());
+        let again = async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) };
+        Content { bytes: restartable(content.bytes, again.boxed()), ..content }
     }
 
     async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {

@@ -18,7 +18,7 @@ use crate::{
     provider::{FileVersion, UpdateError},
     providers::{
         files::content::Content,
-        origin_error::OriginError,
+        origin::error::OriginError,
         parts::{ByteStream, resumable},
     },
 };
@@ -65,14 +65,14 @@ impl Source {
 impl Web {
     async fn read_current_range(&self, path: &Key, range: &GetRange) -> Option<Content> {
         let headers = vec![(header::RANGE, header_value(&range.to_string()).ok()?)];
-        let (url, response) = self.send(Method::GET, path, headers).await.ok()?;
+        let (_, response) = self.send(Method::GET, path, headers).await.ok()?;
         let served = response.headers().typed_get::<ContentRange>()?;
         let size = served.bytes_len()?;
         let expected = range.as_range(size).ok().filter(|range| !range.is_empty())?;
         if response.status() != StatusCode::PARTIAL_CONTENT || served != ContentRange::bytes(expected, size).ok()? {
             return None;
         }
-        let mut content = content_of(url, response);
+        let mut content = content_of(response);
         content.metadata.size = Some(size);
         Some(content)
     }
@@ -85,7 +85,7 @@ impl Web {
         let is_requested = headers.get(header::ETAG) == Some(&etag)
             && headers.typed_get::<ContentRange>() == ContentRange::bytes(range, version.size).ok();
         match response.status() {
-            StatusCode::PARTIAL_CONTENT if is_requested => Ok(content_of(url, response).bytes),
+            StatusCode::PARTIAL_CONTENT if is_requested => Ok(content_of(response).bytes),
             StatusCode::OK
             | StatusCode::PARTIAL_CONTENT
             | StatusCode::PRECONDITION_FAILED

@@ -23,19 +23,24 @@ use object_store::{
 };
 use url::{Position, Url};
 
-use super::{s3, wrong_content::is_complete};
+use super::s3;
 use crate::{
     key::Key,
     provider::{FileVersion, UpdateError},
     providers::{
-        client::{CONNECT_TIMEOUT, READ_TIMEOUT, USER_AGENT, install_crypto_provider, lacks_system_cas},
         credentials::scrub,
         files::{
             content::{Content, Metadata, Representation},
             manifest::OBJECTS_MAX,
         },
-        origin_ca::OriginCa,
-        origin_error::{OriginError, causes, host, transport_error},
+        origin::{
+            client::{OriginHttp, read_body},
+            connections::{CONNECT_TIMEOUT, READ_TIMEOUT},
+            error::{OriginError, causes, host, transport_error},
+            pool::USER_AGENT,
+            tls::{OriginCa, SYSTEM_CAS, install_crypto_provider},
+            wrong_content::is_complete,
+        },
         parts::ByteStream,
     },
 };
@@ -74,7 +79,8 @@ impl Store {
         Ok(Self { store: Arc::new(store), url, prefix, skipped: 0, is_signed })
     }
 
-    pub(super) fn webdav(url: Url, client: HttpClient) -> object_store::Result<Self> {
+    pub(super) fn webdav(http: OriginHttp) -> object_store::Result<Self> {
+        let (url, client) = (http.origin.clone(), HttpClient::new(http));
         let builder = HttpBuilder::new().with_url(&url[..Position::BeforePath]).with_retry(retries());
         let store = builder.with_http_connector(ClassifyingClient(client)).build()?;
         Ok(Self { store: Arc::new(store), prefix: Path::from_url_path(url.path())?, url, skipped: 0, is_signed: false })
@@ -204,6 +210,21 @@ impl HttpService for ClassifyingClient {
     }
 }
 
+#[async_trait]
+impl HttpService for OriginHttp {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        /// A million objects with ordinary names.
+        const LISTING_BYTES_MAX: usize = 1 << 30;
+        let failed =
+            |error: UpdateError| HttpError::new(HttpErrorKind::Unknown, OriginError::Unavailable(error.to_string()));
+        let url =
+            Url::parse(&request.uri().to_string()).map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        let request = request.map(|body| body.as_bytes().cloned().unwrap_or_default());
+        let (head, body) = self.send(&url, request).await.map_err(failed)?.1.into_parts();
+        Ok(HttpResponse::from_parts(head, read_body(&url, body, LISTING_BYTES_MAX).await.map_err(failed)?.into()))
+    }
+}
+
 async fn read_document(body: HttpResponseBody) -> Option<Bytes> {
     Some(Limited::new(body, DOCUMENT_BYTES_MAX).collect().await.ok()?.to_bytes())
 }
@@ -260,7 +281,7 @@ fn s3_options(ca: &OriginCa) -> object_store::Result<ClientOptions> {
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_read_timeout(READ_TIMEOUT)
         .with_user_agent(USER_AGENT)
-        .with_no_system_certificates(lacks_system_cas());
+        .with_no_system_certificates(SYSTEM_CAS.is_empty());
     for certificate in ca.certificates() {
         options = options.with_root_certificate(Certificate::from_der(certificate)?);
     }

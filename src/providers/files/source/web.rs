@@ -5,42 +5,38 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt};
 use headers::{ContentLength, ContentRange, Header, HeaderMapExt, LastModified};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use object_store::client::{HttpClient, HttpRequestBody, HttpResponse};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use url::Url;
 
-use super::{redirects::RedirectingClient, store::Store, wrong_content::is_complete};
+use super::store::Store;
 use crate::{
     key::Key,
-    provider::UpdateError,
+    provider::{Body, UpdateError},
     providers::{
         files::{
-            config::FilesConfig,
             content::{Content, Metadata, Representation, seconds_of},
             upstream::{KeptHeaders, Upstream},
         },
-        origin_error::{OriginError, host, transport_error},
+        origin::{
+            client::{OriginHttp, chunks, request},
+            error::{OriginError, host},
+            wrong_content::is_complete,
+        },
     },
 };
 
 /// A folder on a web server.
 pub(in crate::providers::files) struct Web {
-    pub(super) client: RedirectingClient,
+    pub(super) client: OriginHttp,
     pub(super) webdav: Store,
     /// Sends the requests instead of `client`, if this is the source of a mirror.
     upstream: Option<Arc<dyn Upstream>>,
 }
 
 impl Web {
-    pub(super) fn open(url: Url, config: &FilesConfig) -> Result<Self, String> {
-        Self::new(RedirectingClient::new(url, config)?, None)
-    }
-
-    pub(super) fn new(client: RedirectingClient, upstream: Option<Arc<dyn Upstream>>) -> Result<Self, String> {
-        let webdav =
-            Store::webdav(client.origin.clone(), HttpClient::new(client.clone())).map_err(|error| error.to_string())?;
+    pub(super) fn new(client: OriginHttp, upstream: Option<Arc<dyn Upstream>>) -> Result<Self, String> {
+        let webdav = Store::webdav(client.clone()).map_err(|error| error.to_string())?;
         Ok(Self { client, webdav, upstream })
     }
 
@@ -91,7 +87,7 @@ impl Web {
         if !is_rest || response.headers().get(header::ETAG) != Some(&etag) {
             return Err(UpdateError::Unavailable(format!("{} cannot resume the download", host(&url))));
         }
-        Ok(content_of(url, response))
+        Ok(content_of(response))
     }
 
     /// Returns the final URL and its response.
@@ -100,14 +96,11 @@ impl Web {
         method: Method,
         path: &Key,
         headers: Vec<(HeaderName, HeaderValue)>,
-    ) -> Result<(Url, HttpResponse), UpdateError> {
+    ) -> Result<(Url, Response<Body>), UpdateError> {
         if let Some(upstream) = &self.upstream {
             return upstream.send(method, path, headers.into_iter().collect()).await;
         }
-        let (url, mut request) = (self.url(path), Request::new(HttpRequestBody::empty()));
-        *request.method_mut() = method;
-        request.headers_mut().extend(headers);
-        self.client.fetch(&url, request).await
+        self.client.send(&self.url(path), request(method, headers.into_iter().collect())).await
     }
 
     fn url(&self, path: &Key) -> Url {
@@ -124,9 +117,9 @@ impl Web {
 }
 
 /// Returns the content of a response that has a whole object.
-fn complete(url: Url, response: HttpResponse) -> Result<Content, UpdateError> {
+fn complete(url: Url, response: Response<Body>) -> Result<Content, UpdateError> {
     match response.status() {
-        status if is_complete(status, response.headers()) => Ok(content_of(url, response)),
+        status if is_complete(status, response.headers()) => Ok(content_of(response)),
         status if status.is_success() => Err(UpdateError::Unavailable(format!(
             "{} responded with {status}, but not with the whole file",
             host(&url)
@@ -135,13 +128,11 @@ fn complete(url: Url, response: HttpResponse) -> Result<Content, UpdateError> {
     }
 }
 
-pub(super) fn content_of(url: Url, response: HttpResponse) -> Content {
+pub(super) fn content_of(response: Response<Body>) -> Content {
     let (mut head, body) = response.into_parts();
-    let bytes =
-        body.bytes_stream().map_err(move |error| UpdateError::Unavailable(transport_error(&url, &error))).boxed();
     let mut representation = Representation { filter: head.extensions.remove(), ..representation_of(&head.headers) };
     representation.headers.extend(head.extensions.remove::<KeptHeaders>().unwrap_or_default().0);
-    Content { metadata: metadata_of(&head.headers), representation, bytes }
+    Content { metadata: metadata_of(&head.headers), representation, bytes: chunks(body) }
 }
 
 fn metadata_of(headers: &HeaderMap) -> Metadata {

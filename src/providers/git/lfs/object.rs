@@ -28,7 +28,7 @@ use crate::{
             resource::{Caller, Resource},
         },
         key_store::{KEY_FILE, KeyStore},
-        origin_error::Access,
+        origin::error::Access,
         parts::{
             ByteStream, Expected, Incoming, STREAM_AFTER, Written, are_valid, checked, passed_through, resumable,
             sums_of, write,

@@ -10,10 +10,8 @@
 //! of a link only to the link's host.
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use headers::{ContentRange, HeaderMapExt};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::BodyDataStream;
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use url::Url;
 
 use super::{
@@ -25,18 +23,17 @@ use crate::{
     provider::{Body, UpdateError},
     providers::{
         credentials::take_user,
-        egress_policy::{REDIRECTS_MAX, is_same_host, redirect_refusal},
         git::{
-            origin::{
-                client::{OriginClient, pin},
-                template::Remote,
-            },
+            origin::{client::OriginClient, template::Remote},
             path::lfs_url,
         },
-        origin_error::{OriginError, host},
+        origin::{
+            client::{Target, chunks, read_body, request},
+            error::{OriginError, host, parse_url, successful},
+            transport::Bulk,
+        },
         parts::ByteStream,
     },
-    util::body::buffer_prefix,
 };
 
 /// The size limit of a batch response: a thousand signed links with their headers.
@@ -60,7 +57,8 @@ impl<'a> Server<'a> {
         if !remote.scheme.is_http() {
             return Err(UpdateError::Forbidden("Git LFS needs an HTTP or HTTPS origin".to_owned()));
         }
-        let url = origin.prepare(&mut remote).await?;
+        let url = origin.pin_host(&mut remote).await?;
+        origin.authenticate(&mut remote, &url).await?;
         Ok(Self { origin, remote, url })
     }
 
@@ -69,19 +67,15 @@ impl<'a> Server<'a> {
     /// # Errors
     /// The request fails as a whole.
     pub(super) async fn batch(&self, objects: &[Pointer]) -> Result<Vec<Result<Download, ObjectError>>, UpdateError> {
-        let request = Request::post(lfs_url(self.url.as_str(), "objects/batch"))
-            .header(header::ACCEPT, MEDIA_TYPE)
-            .header(header::CONTENT_TYPE, MEDIA_TYPE)
-            .body(Bytes::from(messages::request(objects)));
-        let request = request.map_err(|error| UpdateError::Failed(error.to_string()))?;
-        let (url, response) = self.origin.exchange(request, &self.remote).await?;
+        let headers = [header::ACCEPT, header::CONTENT_TYPE].map(|name| (name, MEDIA_TYPE));
+        let request =
+            request(Method::POST, HeaderMap::from_iter(headers)).map(|_| Bytes::from(messages::request(objects)));
+        let http = self.origin.http(self.url.clone(), &self.remote, Target::Repository);
+        let (url, response) = http.send(&parse_url(&lfs_url(self.url.as_str(), "objects/batch"))?, request).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
             self.origin.tokens.invalidate(&self.url);
         }
-        let body = buffer_prefix(successful(&url, response)?.into_body(), RESPONSE_BYTES_MAX).await;
-        let body =
-            body.map_err(|error| UpdateError::Unavailable(format!("LFS batch response interrupted: {error}")))?;
-        let bytes = body.into_bytes().map_err(|_| self.unusable("a batch response that is too large"))?;
+        let bytes = read_body(&self.url, successful((url, response))?.into_body(), RESPONSE_BYTES_MAX).await?;
         messages::parse_response(&bytes, objects).map_err(|_| self.unusable("an invalid batch response"))
     }
 
@@ -104,8 +98,7 @@ impl<'a> Server<'a> {
         if range.map_or(0, |(first, _)| first) != offset {
             return Err(self.unusable("the wrong range of an object"));
         }
-        let interrupted = |error| UpdateError::Unavailable(format!("LFS download interrupted: {error}"));
-        Ok(BodyDataStream::new(response.into_body()).map_err(interrupted).boxed())
+        Ok(chunks(response.into_body()))
     }
 
     async fn follow(&self, download: &Download, offset: u64) -> Result<Response<Body>, UpdateError> {
@@ -115,42 +108,14 @@ impl<'a> Server<'a> {
         if let Some(user) = take_user(&mut link).map_err(|_| invalid())? {
             headers.insert(header::AUTHORIZATION, user);
         }
-        if let Some(upstreams) = self.origin.upstreams_of(link.as_str()) {
-            link = upstreams.normalize(&link, &self.url);
-        }
-        let (mut previous, mut url) = (self.url.clone(), link.clone());
-        for _ in 0..=REDIRECTS_MAX {
-            if let Some(reason) = redirect_refusal(&previous, &url, &self.url, self.origin.private_origins) {
-                return Err(UpdateError::Forbidden(format!("cannot follow the LFS server's link: {reason}")));
-            }
-            let headers = if is_same_host(&link, &url) { headers.clone() } else { HeaderMap::new() };
-            let response = self.get(&url, headers, offset).await?;
-            let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
-            let Some(location) = location else { return Ok(successful(&url, response)?) };
-            let next = location.to_str().ok().and_then(|location| url.join(location).ok());
-            previous = std::mem::replace(&mut url, next.ok_or_else(invalid)?);
-        }
-        Err(self.unusable("a link with too many redirects"))
-    }
-
-    async fn get(&self, url: &Url, mut headers: HeaderMap, offset: u64) -> Result<Response<Body>, UpdateError> {
-        let is_origin = is_same_host(&self.url, url);
-        let addresses = match is_origin {
-            true => self.remote.addresses.clone(),
-            false if self.origin.private_origins => Vec::new(),
-            false => pin(url).await?,
-        };
-        if let Some(own) = self.remote.authorization.as_ref().filter(|_| is_origin) {
-            headers.entry(header::AUTHORIZATION).or_insert_with(|| own.clone());
-        }
+        headers.values_mut().for_each(|value| value.set_sensitive(true));
         if offset > 0 {
-            headers
-                .insert(header::RANGE, HeaderValue::from_str(&format!("bytes={offset}-")).expect("digits are valid"));
+            headers.insert(header::RANGE, format!("bytes={offset}-").try_into().expect("digits are valid"));
         }
-        let mut request =
-            Request::get(url.as_str()).body(Bytes::new()).map_err(|_| self.unusable("an invalid link"))?;
-        *request.headers_mut() = headers;
-        self.origin.send(request, &addresses).await.map_err(UpdateError::Unavailable)
+        let mut request = request(Method::GET, headers);
+        request.extensions_mut().insert(Bulk);
+        let http = self.origin.http(self.url.clone(), &self.remote, Target::LfsObject);
+        Ok(successful(http.send(&link, request).await?)?)
     }
 
     fn unusable(&self, what: &str) -> UpdateError {
@@ -161,11 +126,4 @@ impl<'a> Server<'a> {
 fn headers_of(download: &Download) -> Option<HeaderMap> {
     let parse = |(name, value): (&String, &String)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?));
     download.header.iter().flatten().map(parse).collect()
-}
-
-fn successful(url: &Url, response: Response<Body>) -> Result<Response<Body>, OriginError> {
-    match response.status() {
-        status if status.is_success() => Ok(response),
-        status => Err(OriginError::from_response(url, status, response.headers())),
-    }
 }

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::BodyExt;
+use futures::TryStreamExt;
+use http::{HeaderValue, Method, Response, StatusCode, header};
 use url::Url;
 
-use super::{
-    client::{OriginClient, SIGN_IN},
-    template::Remote,
-};
+use super::{client::OriginClient, template::Remote};
 use crate::{
     provider::{Admission, Body, UpdateError},
     providers::{
@@ -19,7 +15,10 @@ use crate::{
             listing::{Listing, ListingBuilder, Source},
             ref_filter::RefFilter,
         },
-        origin_error::OriginError,
+        origin::{
+            client::{Target, chunks, request},
+            error::{OriginError, parse_url, successful},
+        },
     },
 };
 
@@ -37,13 +36,14 @@ impl OriginClient {
         if !remote.scheme.is_http() {
             return Ok(None);
         }
-        let response = self.discover_checked(remote).await?;
+        let response = successful(self.discover(remote).await?)?;
         if !is_smart(&response) {
             return Ok(None);
         }
         let mut builder = ListingBuilder::new(filter, Source::Origin);
-        let (mut body, mut parser, mut stage) = (response.into_body(), AdvertisementParser::default(), Stage::Start);
-        while let Some(chunk) = next_chunk(&mut body).await? {
+        let (mut body, mut parser, mut stage) =
+            (chunks(response.into_body()), AdvertisementParser::default(), Stage::Start);
+        while let Some(chunk) = body.try_next().await? {
             let Ok(reached) = parser.push(&chunk, |line| _ = builder.push(line)) else { return Ok(None) };
             stage = reached;
         }
@@ -56,7 +56,7 @@ impl OriginClient {
     /// # Errors
     /// It is not, or the request failed.
     pub(crate) async fn confirm_repository(&self, remote: &Remote) -> Result<(), UpdateError> {
-        if !remote.scheme.is_http() || is_advertisement(self.discover_checked(remote).await?).await? {
+        if !remote.scheme.is_http() || is_advertisement(successful(self.discover(remote).await?)?).await? {
             return Ok(());
         }
         Err(UpdateError::Denied(format!(
@@ -85,7 +85,7 @@ impl OriginClient {
         });
         // A sign-in page counts as 401, because git sends credentials only after that status.
         let (url, response) = match self.discover(&remote).await {
-            Err(UpdateError::Forbidden(reason)) if reason == SIGN_IN => return Ok(Admission::Unauthorized),
+            Err(UpdateError::Forbidden(_)) => return Ok(Admission::Unauthorized),
             result => result?,
         };
         if response.status().is_success() {
@@ -100,11 +100,11 @@ impl OriginClient {
 
     /// Requests the advertisement. Returns the final URL and its response.
     pub(super) async fn discover(&self, remote: &Remote) -> Result<(Url, Response<Body>), UpdateError> {
-        let request = Request::get(format!("{}{INFO_REFS}", remote.url.trim_end_matches('/')));
+        let url = parse_url(&format!("{}{INFO_REFS}", remote.url.trim_end_matches('/')))?;
         // git sends this too, to bypass caching proxies.
-        let request = request.header(header::PRAGMA, "no-cache").body(Bytes::new());
-        let request = request.map_err(|error| UpdateError::Failed(error.to_string()))?;
-        self.exchange(request, remote).await.inspect(|(_, response)| self.tiers.record(remote, response))
+        let headers = [(header::PRAGMA, HeaderValue::from_static("no-cache"))].into_iter().collect();
+        let sent = self.http(url.clone(), remote, Target::Repository).send(&url, request(Method::GET, headers)).await;
+        sent.inspect(|(_, response)| self.tiers.record(remote, response))
     }
 
     /// Lets the current update observe whether an upstream tier is stale, which git would not report. Errors are left to git.
@@ -112,13 +112,6 @@ impl OriginClient {
         /// Longer than the upstream's validation. If it takes longer still, it is fetching, and will not be stale.
         const TIMEOUT: Duration = Duration::from_secs(5);
         let _ = tokio::time::timeout(TIMEOUT, self.discover(remote)).await;
-    }
-
-    async fn discover_checked(&self, remote: &Remote) -> Result<Response<Body>, UpdateError> {
-        match self.discover(remote).await? {
-            (_, response) if response.status().is_success() => Ok(response),
-            (url, response) => Err(OriginError::from_response(&url, response.status(), response.headers()).into()),
-        }
     }
 }
 
@@ -131,10 +124,10 @@ fn is_smart(response: &Response<Body>) -> bool {
 
 /// Reads a response up to its first reference. The content type is not proof: servers also use it for error packets.
 async fn is_advertisement(response: Response<Body>) -> Result<bool, UpdateError> {
-    let (is_smart, mut body) = (is_smart(&response), response.into_body());
+    let (is_smart, mut body) = (is_smart(&response), chunks(response.into_body()));
     if is_smart {
         let mut parser = AdvertisementParser::default();
-        while let Some(chunk) = next_chunk(&mut body).await? {
+        while let Some(chunk) = body.try_next().await? {
             match parser.push(&chunk, |_| {}) {
                 Ok(stage) if stage < Stage::References => {}
                 result => return Ok(result.is_ok()),
@@ -144,14 +137,9 @@ async fn is_advertisement(response: Response<Body>) -> Result<bool, UpdateError>
     }
     let mut start = Vec::new();
     while start.len() < SNIFF_BYTES
-        && let Some(chunk) = next_chunk(&mut body).await?
+        && let Some(chunk) = body.try_next().await?
     {
         start.extend_from_slice(&chunk);
     }
     Ok(is_dumb_advertisement(&start))
-}
-
-async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, UpdateError> {
-    let frame = body.frame().await.transpose().map_err(|error| UpdateError::Unavailable(error.to_string()))?;
-    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }

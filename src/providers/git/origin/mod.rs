@@ -3,7 +3,6 @@
 pub(super) mod client;
 mod discovery;
 mod operation;
-pub(super) mod pool;
 pub(super) mod template;
 pub(super) mod templates;
 pub(super) mod tiers;

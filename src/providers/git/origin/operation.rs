@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode};
 use url::{Position, Url};
 
 use super::{
-    client::{OriginClient, SIGN_IN, redact, redirected},
+    client::{OriginClient, redact},
     discovery::INFO_REFS,
     template::{Remote, Scheme},
 };
@@ -20,9 +20,8 @@ use crate::{
     key::Key,
     provider::UpdateError,
     providers::{
-        egress_policy::{REDIRECTS_MAX, REFUSED},
         git::process::stderr::http_status,
-        origin_error::{Access, OriginError},
+        origin::error::{Access, OriginError},
     },
 };
 
@@ -43,15 +42,17 @@ impl OriginClient {
         let mut remote = self.allowed(key)?;
         let host_from_key = remote.host_from_key;
         let redacted = |error| if host_from_key { redact(key, error) } else { error };
-        let url = self.prepare(&mut remote).await.map_err(|error| match error {
+        let url = self.pin_host(&mut remote).await.map_err(redacted)?;
+        self.authenticate(&mut remote, &url).await.map_err(|error| match error {
             // The GitHub App that fetched the mirror has been uninstalled.
-            UpdateError::Forbidden(reason) if holds_copy && reason != REFUSED => UpdateError::Denied(reason),
+            UpdateError::Forbidden(reason) if holds_copy => UpdateError::Denied(reason),
             error => redacted(error),
         })?;
         let access =
             Access { sent_credentials: remote.authorization.is_some() || remote.scheme == Scheme::Ssh, holds_copy };
         self.follow(&url, remote, operation).await.map_err(|error| match error {
-            UpdateError::Forbidden(reason) if reason == SIGN_IN && access.is_expected() => UpdateError::Denied(reason),
+            // A sign-in page.
+            UpdateError::Forbidden(reason) if access.is_expected() => UpdateError::Denied(reason),
             UpdateError::Denied(_) => {
                 self.tokens.invalidate(&url);
                 access.resolve(error)
@@ -84,7 +85,8 @@ impl OriginClient {
     where
         F: Future<Output = Result<T, UpdateError>>,
     {
-        for _ in 0..REDIRECTS_MAX {
+        // The client follows all redirects, so git runs at most once more.
+        for _ in 0..2 {
             let reason = match self.with_failover(&remote, &operation).await {
                 Err(UpdateError::Unavailable(reason)) if remote.scheme.is_http() => reason,
                 result => return result,
@@ -105,8 +107,8 @@ impl OriginClient {
             remote.url = moved.ok_or_else(by_status)?.to_owned();
             remote.origin = format!("{}/", &at[..Position::BeforePath]);
             remote.scheme = if at.scheme() == "https" { Scheme::Https } else { Scheme::Http };
-            tracing::debug!(from = %url, to = remote.url, "the repository has moved");
+            tracing::debug!(to = remote.origin, "the repository has moved");
         }
-        Err(redirected("too many redirects"))
+        Err(UpdateError::Unavailable("the repository keeps moving: too many redirects".to_owned()))
     }
 }

@@ -14,8 +14,8 @@ use crate::{
     key::{Key, KeyError},
     providers::{
         credentials::take_user,
-        egress_policy::{REFUSED, is_private_host},
         git::config::GitError,
+        origin::egress::{REFUSED, is_private_host},
     },
 };
 

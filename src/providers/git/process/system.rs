@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, header};
 use tokio::process::Command;
 
 use super::{
@@ -21,9 +21,10 @@ use super::{
 use crate::{
     provider::Body,
     providers::{
-        git::{
-            config::{GitConfig, GitError},
-            origin::pool::ConnectionPool,
+        git::config::{GitConfig, GitError},
+        origin::{
+            pool::Pool,
+            transport::{Reach, Transport},
         },
         programs::{Group, Port, Supervisor, listen},
     },
@@ -36,13 +37,15 @@ const CA_DEFAULTS: [(&str, &str); 2] = [("GIT_SSL_CAINFO", "SSL_CERT_FILE"), ("G
 /// The variables that git inherits when it contacts an origin: proxies and the ssh agent.
 const INHERITED_FOR_ORIGINS: &[&str] =
     &["SSH_AUTH_SOCK", "http_proxy", "https_proxy", "all_proxy", "no_proxy", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
+/// Idle connections to each host. Clients may name many hosts.
+const IDLE_MAX: usize = 8;
 
 /// The installed git.
 #[derive(Debug)]
 pub(crate) struct System {
     program: PathBuf,
     supervisor: Option<Supervisor>,
-    connections: ConnectionPool,
+    connections: Pool,
 }
 
 impl System {
@@ -59,7 +62,7 @@ impl System {
             return Err(GitError::Incomplete { part, folder });
         }
         let supervisor = config.supervisor.clone().map(Supervisor::new).transpose().map_err(failed)?;
-        let connections = ConnectionPool::new(config.credentials.ca().clone());
+        let connections = Pool::new(config.credentials.ca(), IDLE_MAX);
         Ok(Self { program: config.program.clone(), supervisor, connections })
     }
 }
@@ -107,8 +110,11 @@ impl Tools for System {
         listen().await
     }
 
-    async fn ask(&self, request: Request<Bytes>, addresses: &[SocketAddr]) -> Result<Response<Body>, String> {
-        self.connections.send(request, addresses).await
+    async fn ask(&self, mut request: Request<Bytes>, addresses: &[SocketAddr]) -> Result<Response<Body>, String> {
+        // Some forges serve the smart protocol only to user agents that start with `git/`.
+        request.headers_mut().entry(header::USER_AGENT).or_insert(HeaderValue::from_static("git/2 (datad-gossip)"));
+        request.extensions_mut().insert(Reach::pinned(addresses));
+        self.connections.send(request).await.map_err(|error| error.to_string())
     }
 }
 

@@ -108,7 +108,7 @@ impl Preset for Hf {
         match location.section {
             _ if !is_repository(location.repository) => Err(UpdateError::NotFound),
             "resolve" if is_hex(location.revision, 40) => {
-                Ok(describe_file(request_file(&fetch, &path).await?, location.revision))
+                Ok(describe_file(request_file(&Fetch { is_bulk: true, ..fetch }, &path).await?, location.revision))
             }
             "resolve" => resolve_branch(request_file(&fetch.unconditional(Method::HEAD), &path).await?),
             section if section.is_empty() || API_SECTIONS.contains(&section) => {

@@ -108,6 +108,7 @@ impl Preset for Oci {
 
     async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (repository, section, reference) = split(fetch.path);
+        fetch.is_bulk = section == "blobs";
         fetch.scope = Some(format!("repository:{repository}:pull"));
         if matches!(section, "tags" | "manifests") && !fetch.headers.contains_key(header::ACCEPT) {
             fetch.set(header::ACCEPT, &MANIFEST_TYPES.join(", "));

@@ -16,9 +16,6 @@ use url::{Host, Url};
 /// The only reason given for a blocked host, so that clients cannot probe the network.
 pub(crate) const REFUSED: &str = "its host is in a private network";
 
-/// The maximum number of redirects for one request.
-pub(crate) const REDIRECTS_MAX: usize = 5;
-
 /// Typical path components and first host labels of sign-in pages.
 const SIGN_IN: &[&str] = &[
     "login",
@@ -150,41 +147,25 @@ pub(crate) fn is_same_host(from: &Url, to: &Url) -> bool {
 pub(crate) fn redirect_refusal(from: &Url, to: &Url, origin: &Url, private: bool) -> Option<&'static str> {
     let is_origins = |url: &Url| url == origin || is_same_host(origin, url);
     if from.scheme() == "https" && to.scheme() != "https" {
-        return Some("it redirects from HTTPS to an insecure scheme");
+        return Some("it leads from HTTPS to an insecure scheme");
     }
     if private || is_origins(to) {
         return None;
     }
     // The source's name may resolve to any address, so its other ports would be reachable, too.
     if to.host() == origin.host() {
-        return Some("it redirects to another port of its host");
+        return Some("it leads to another port of its host");
     }
     // Names are checked when they are resolved.
-    to.host().is_none_or(|host| is_private_host(&host)).then_some("it redirects to a private network")
+    to.host().is_none_or(|host| is_private_host(&host)).then_some("it leads to a private network")
 }
 
-/// Resolves the operator's hosts to any address, and other hosts to public addresses only.
-pub(crate) struct GuardedResolver {
-    trusted: Vec<String>,
-}
-
-impl GuardedResolver {
-    /// Trusts `host`, and the proxies of the environment.
-    pub(crate) fn new(host: &str) -> Self {
-        let proxies = ["http_proxy", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
-        let proxies = proxies.iter().filter_map(|name| {
-            let text = std::env::var(name).ok()?;
-            let url =
-                Url::parse(&text).ok().filter(Url::has_host).or_else(|| Url::parse(&format!("http://{text}")).ok())?;
-            url.host_str().map(str::to_owned)
-        });
-        Self { trusted: proxies.chain([host.to_owned()]).collect() }
-    }
-}
+/// Resolves this host to public addresses only. Any other name is that of a proxy, which the operator has configured.
+pub(super) struct GuardedResolver(pub(super) String);
 
 impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let trusted = self.trusted.iter().any(|host| host.eq_ignore_ascii_case(name.as_str()));
+        let trusted = !self.0.eq_ignore_ascii_case(name.as_str());
         Box::pin(async move {
             let found: Vec<SocketAddr> = match trusted {
                 true => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
@@ -260,9 +241,9 @@ mod tests {
     async fn a_name_is_checked_by_the_addresses_that_it_resolves_to() {
         let refused = public_addresses("localhost", 80).await.unwrap_err();
         assert_eq!((refused.kind(), refused.to_string().as_str()), (io::ErrorKind::PermissionDenied, REFUSED));
-        let guarded = GuardedResolver::new("localhost");
+        let guarded = GuardedResolver("other.example".into());
         assert!(guarded.resolve("LocalHost".parse().unwrap()).await.is_ok());
-        let guarded = GuardedResolver::new("other.example");
+        let guarded = GuardedResolver("LocalHost".into());
         assert!(guarded.resolve("localhost".parse().unwrap()).await.is_err());
     }
 

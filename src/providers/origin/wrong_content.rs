@@ -9,13 +9,13 @@ use headers::{ContentRange, HeaderMapExt};
 use http::{HeaderMap, StatusCode, header};
 use url::Url;
 
-use crate::providers::egress_policy::leads_to_sign_in;
+use super::egress::leads_to_sign_in;
 
 /// File extensions for which HTML is expected.
 const PAGE_EXTENSIONS: [&str; 8] = ["html", "htm", "xhtml", "shtml", "php", "asp", "aspx", "jsp"];
 
 /// Returns whether a response has a whole object, which 202, 204 and 206 do not.
-pub(super) fn is_complete(status: StatusCode, headers: &HeaderMap) -> bool {
+pub(crate) fn is_complete(status: StatusCode, headers: &HeaderMap) -> bool {
     let covers_all = |range: ContentRange| {
         range.bytes_range().is_some_and(|(first, last)| first == 0 && last.checked_add(1) == range.bytes_len())
     };

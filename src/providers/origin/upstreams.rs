@@ -12,15 +12,11 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use http::Response;
-use reqwest::redirect::Policy;
+use http::{Request, Response};
 use url::{Position, Url};
 
-use super::{
-    client,
-    credentials::{OriginCredentials, scrub},
-    origin_error::host,
-};
+use super::{error::host, pool::Pool, transport::Transport};
+use crate::providers::credentials::{OriginCredentials, scrub};
 
 /// The first interval and timeout of the probes during a request. Failover then fits into the default validation timeout.
 const PROBE_MIN: Duration = Duration::from_millis(750);
@@ -36,8 +32,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct UpstreamUrls {
     urls: Arc<[Url]>,
     current: Arc<AtomicUsize>,
-    /// Trusts all addresses, so it must be used only for these hosts.
-    pub(super) client: reqwest::Client,
+    probes: Arc<Pool>,
 }
 
 /// Invalid upstream URLs. The message contains no password.
@@ -55,12 +50,7 @@ impl UpstreamUrls {
         if urls.iter().any(|url| url.scheme() != urls[0].scheme()) {
             return Err(UpstreamUrlsError("use either http or https for all of them".to_owned()));
         }
-        let client = client::builder(credentials.ca()).redirect(Policy::none()).build();
-        Ok(Self {
-            urls,
-            current: Arc::default(),
-            client: client.map_err(|error| UpstreamUrlsError(error.to_string()))?,
-        })
+        Ok(Self { urls, current: Arc::default(), probes: Pool::new(credentials.ca(), 1).into() })
     }
 
     /// Returns whether `url` is on one of the nodes.
@@ -76,7 +66,7 @@ impl UpstreamUrls {
 
     /// Runs `attempt` with `url` at the current node. Repeats it at another one if the node hangs, or if the result `is_failure`
     /// and the node is not ready.
-    pub(super) async fn run<T, F: Future<Output = T>>(
+    pub(crate) async fn run<T, F: Future<Output = T>>(
         &self,
         url: &Url,
         attempt: impl Fn(Url) -> F,
@@ -133,7 +123,8 @@ impl UpstreamUrls {
     async fn probe(&self, node: usize, path: &str, timeout: Duration) -> bool {
         let mut url = self.urls[node].clone();
         url.set_path(path);
-        self.client.get(url).timeout(timeout).send().await.is_ok_and(|response| !response.status().is_server_error())
+        let Ok(request) = Request::get(url.as_str()).body(Default::default()) else { return false };
+        tokio::time::timeout(timeout, self.probes.send(request)).await.is_ok_and(|result| !is_server_failure(&result))
     }
 }
 

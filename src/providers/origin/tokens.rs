@@ -1,23 +1,21 @@
-//! Sends requests to a mirror's origin, with the token exchange of container registries.
+//! Adds the token exchange of container registries to the client.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use object_store::client::{HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use quick_cache::sync::Cache;
 use serde::Deserialize;
 use tokio::time::Instant;
 use url::Url;
 
+use super::{
+    client::{OriginHttp, read_body, request},
+    egress::is_same_host,
+    error::{OriginError, host},
+};
 use crate::{
-    provider::UpdateError,
-    providers::{
-        egress_policy::is_same_host,
-        files::RedirectingClient,
-        origin_error::{OriginError, host, transport_error},
-    },
+    provider::{Body, UpdateError},
     util::single_flight::SingleFlight,
 };
 
@@ -26,8 +24,8 @@ const TOKEN_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The lifetime of a token without `expires_in`, by the distribution specification.
 const TOKEN_SECONDS: u32 = 60;
 
-pub(super) struct OriginClient {
-    pub(super) http: RedirectingClient,
+pub(crate) struct TokenClient {
+    pub(crate) http: OriginHttp,
     /// Bearer tokens and their expiry, by scope.
     tokens: Cache<String, (HeaderValue, Instant)>,
     exchanges: SingleFlight<String, Result<HeaderValue, UpdateError>>,
@@ -40,23 +38,23 @@ struct TokenResponse {
     expires_in: Option<u32>,
 }
 
-impl OriginClient {
-    pub(super) fn new(http: RedirectingClient) -> Self {
+impl TokenClient {
+    pub(crate) fn new(http: OriginHttp) -> Self {
         Self { http, tokens: Cache::new(TOKENS_MAX), exchanges: SingleFlight::default() }
     }
 
     /// Returns the final URL and its response. With a `scope`, it answers a bearer challenge of the origin.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         url: &Url,
-        mut request: HttpRequest,
+        mut request: Request<Bytes>,
         scope: Option<&String>,
-    ) -> Result<(Url, HttpResponse), UpdateError> {
-        let Some(scope) = scope else { return self.http.fetch(url, request).await };
+    ) -> Result<(Url, Response<Body>), UpdateError> {
+        let Some(scope) = scope else { return self.http.send(url, request).await };
         if let Some((token, _)) = self.tokens.get(scope).filter(|(_, expiry)| Instant::now() < *expiry) {
             request.headers_mut().insert(header::AUTHORIZATION, token);
         }
-        let (responder, response) = self.http.fetch(url, request.clone()).await?;
+        let (responder, response) = self.http.send(url, request.clone()).await?;
         // Only the configured origin may name a realm, because the realm receives its credentials.
         let is_challenge = response.status() == StatusCode::UNAUTHORIZED && is_same_host(&self.http.origin, &responder);
         let Some(realm) = token_url(response.headers(), scope).filter(|_| is_challenge) else {
@@ -64,14 +62,13 @@ impl OriginClient {
         };
         let token = self.exchanges.join_running(scope, Box::pin(self.exchange(&realm, scope))).await?;
         request.headers_mut().insert(header::AUTHORIZATION, token);
-        self.http.fetch(url, request).await
+        self.http.send(url, request).await
     }
 
     async fn exchange(&self, realm: &Url, scope: &str) -> Result<HeaderValue, UpdateError> {
-        self.http.check_link(realm)?;
         let credentials = self.http.authorization().filter(|_| realm.scheme() == "https");
         let headers = credentials.map(|value| (header::AUTHORIZATION, value)).into_iter().collect();
-        let (url, response) = self.http.fetch(realm, request(Method::GET, headers)).await?;
+        let (url, response) = self.http.send(realm, request(Method::GET, headers)).await?;
         let no_token = || UpdateError::Unavailable(format!("the token service {} returned no token", host(realm)));
         if !response.status().is_success() {
             return Err(match OriginError::from_response(&url, response.status(), response.headers()) {
@@ -90,26 +87,8 @@ impl OriginClient {
     }
 }
 
-pub(super) fn request(method: Method, headers: HeaderMap) -> HttpRequest {
-    let mut request = Request::new(HttpRequestBody::empty());
-    *request.method_mut() = method;
-    *request.headers_mut() = headers;
-    request
-}
-
-/// Reads a body of at most `limit` bytes.
-pub(super) async fn read_body(url: &Url, body: HttpResponseBody, limit: usize) -> Result<Bytes, UpdateError> {
-    match Limited::new(body, limit).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => {
-            Err(UpdateError::Unavailable(format!("the metadata from {} exceeds {} MiB", host(url), limit >> 20)))
-        }
-        Err(error) => Err(UpdateError::Unavailable(transport_error(url, &*error))),
-    }
-}
-
 /// Returns the URL at which a `Bearer` challenge offers a token for `scope`.
-pub(super) fn token_url(headers: &HeaderMap, scope: &str) -> Option<Url> {
+pub(crate) fn token_url(headers: &HeaderMap, scope: &str) -> Option<Url> {
     let mut challenges = headers.get_all(header::WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
     let parameters = challenges.find_map(|text| text.get(text.to_ascii_lowercase().find("bearer ")? + 7..))?;
     let mut url = Url::parse(parameter(parameters, "realm")?).ok()?;

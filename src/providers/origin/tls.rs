@@ -1,11 +1,29 @@
-//! Private certificate authorities that the node trusts for origins, in addition to those of the system.
+//! The certificate authorities that the node trusts for origins: the system's, and private ones.
+
+use std::sync::LazyLock;
 
 use rustls::{
-    RootCertStore,
+    ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
 
 use crate::syntax::decode_pem;
+
+/// Many containers have none.
+pub(crate) static SYSTEM_CAS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
+    let found = rustls_native_certs::load_native_certs().certs;
+    if found.is_empty() {
+        tracing::warn!(
+            "no system CA certificates found; for HTTPS origins, install ca-certificates or set --origin-ca"
+        );
+    }
+    found
+});
+
+/// Installs ring as the process's rustls provider, unless it has one. Building a client requires it.
+pub(crate) fn install_crypto_provider() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
 
 /// Validated CA certificates. Empty by default.
 #[derive(Debug, Clone, Default)]
@@ -13,7 +31,7 @@ pub(crate) struct OriginCa(Vec<CertificateDer<'static>>);
 
 impl OriginCa {
     /// Parses one or more PEM certificates.
-    pub(super) fn parse(pem: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(pem: &[u8]) -> Result<Self, String> {
         let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&decode_pem(pem)).collect();
         let certificates = certificates.map_err(|_| "the CA file is not valid PEM")?;
         if certificates.is_empty() {
@@ -24,6 +42,13 @@ impl OriginCa {
             added.map_err(|_| format!("certificate {number} of the CA file is malformed"))?;
         }
         Ok(Self(certificates))
+    }
+
+    pub(super) fn client_config(&self) -> ClientConfig {
+        install_crypto_provider();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.0.iter().chain(&*SYSTEM_CAS).cloned());
+        ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
     }
 
     pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
@@ -44,7 +69,6 @@ impl OriginCa {
         if self.0.is_empty() {
             return None;
         }
-        let system = rustls_native_certs::load_native_certs().certs;
-        Some(self.0.iter().chain(&system).map(to_pem).collect())
+        Some(self.0.iter().chain(&*SYSTEM_CAS).map(to_pem).collect())
     }
 }

@@ -16,11 +16,10 @@ use std::{
 };
 
 use headers::{Date, Header, HeaderMapExt};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, Response, StatusCode, header};
 use url::{Position, Url};
 
-use super::credentials::scrub;
-use crate::provider::UpdateError;
+use crate::{provider::UpdateError, providers::credentials::scrub};
 
 /// The backoff after a rate limit that names no time.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(60);
@@ -93,6 +92,16 @@ impl From<OriginError> for UpdateError {
     }
 }
 
+pub(crate) fn parse_url(text: &str) -> Result<Url, UpdateError> {
+    Url::parse(text).map_err(|error| UpdateError::Failed(format!("invalid origin URL: {error}")))
+}
+
+/// Turns an error status into an error.
+pub(crate) fn successful<B>((url, response): (Url, Response<B>)) -> Result<Response<B>, OriginError> {
+    let status = response.status();
+    if status.is_success() { Ok(response) } else { Err(OriginError::from_response(&url, status, response.headers())) }
+}
+
 /// The facts that decide what a denial means.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Access {
@@ -138,7 +147,7 @@ fn responded(url: &Url, status: StatusCode) -> String {
 }
 
 /// Returns how long to wait, if the response is a rate limit.
-fn backoff(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn backoff(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     let stated = || retry_after(headers).or_else(|| quota_reset(headers));
     match status {
         StatusCode::TOO_MANY_REQUESTS => Some(stated().unwrap_or(DEFAULT_BACKOFF)),

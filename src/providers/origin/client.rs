@@ -1,0 +1,178 @@
+//! Sends the requests for one origin. It follows redirects itself, to apply the egress policy to each one and to send credentials
+//! to their own host only, also after an upgrade to HTTPS.
+
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use url::Url;
+
+use super::{
+    egress::{is_same_host, redirect_refusal},
+    error::host,
+    transport::{Reach, Transport},
+    upstreams::{UpstreamUrls, is_server_failure},
+    wrong_content::is_substitute_page,
+};
+use crate::{
+    provider::{Body, UpdateError, tier::OriginCall},
+    providers::credentials::{OriginCredentials, Secret},
+};
+
+const REDIRECTS_MAX: usize = 5;
+
+/// A response extension: the headers of the redirects that led to it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Redirects(pub(crate) Vec<HeaderMap>);
+
+/// What is requested, which decides what a redirect means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    File,
+    Repository,
+    LfsObject,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct OriginHttp {
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) target: Target,
+    /// The configured URL, without user and password. Its path may be secret too.
+    pub(crate) origin: Url,
+    /// The addresses of its host.
+    pub(crate) reach: Reach,
+    /// Takes precedence over `credentials`.
+    pub(crate) authorization: Option<HeaderValue>,
+    pub(crate) credentials: Option<OriginCredentials>,
+    pub(crate) private_origins: bool,
+    /// Shared by all clones.
+    pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
+}
+
+impl OriginHttp {
+    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
+        self.authorization.clone().or_else(|| match self.credentials.as_ref()?.of(&self.origin)? {
+            Secret::Header(header) => Some(header),
+            Secret::Helper(_) | Secret::App(_) => None,
+        })
+    }
+
+    /// Returns the final URL and its response, whatever the status. `url` may be an untrusted link. Headers that are marked as
+    /// sensitive go only to its host.
+    ///
+    /// # Errors
+    /// For a file or a repository, [`UpdateError::Forbidden`] means a sign-in page.
+    pub(crate) async fn send(&self, url: &Url, request: Request<Bytes>) -> Result<(Url, Response<Body>), UpdateError> {
+        let (url, mut visited, mut hops) = (&self.normalize(url), Vec::new(), Vec::new());
+        self.check_egress(&self.origin, url)?;
+        while visited.len() <= REDIRECTS_MAX {
+            let (current, mut hop) = (visited.last().unwrap_or(url), request.clone());
+            for (name, value) in request.headers().iter().filter(|_| !is_same_host(url, current)) {
+                if value.is_sensitive() || name == header::AUTHORIZATION {
+                    hop.headers_mut().remove(name);
+                }
+            }
+            let mut response = self.send_once(current, hop).await?;
+            let Some(next) = location(&response, current).map(|next| self.normalize(&next)) else {
+                let is_file = self.target == Target::File && response.status().is_success();
+                if is_file && is_substitute_page(url, &visited, response.status(), response.headers()) {
+                    let reason = "returned HTML instead of the file, probably a sign-in page";
+                    return Err(UpdateError::Forbidden(format!("{} {reason}", host(url))));
+                }
+                response.extensions_mut().insert(Redirects(hops));
+                return Ok((current.clone(), response));
+            };
+            self.check_redirect(request.method(), current, &next)?;
+            hops.push(std::mem::take(response.headers_mut()));
+            visited.push(next);
+        }
+        Err(UpdateError::Unavailable(self.refusal("too many redirects")))
+    }
+
+    fn check_redirect(&self, method: &Method, from: &Url, to: &Url) -> Result<(), UpdateError> {
+        const SIGN_IN: &str = "the origin redirects to a sign-in page, or to another URL that is not a repository";
+        let is_directory = to.path().strip_suffix('/') == Some(from.path()) && to.host() == from.host();
+        match self.target {
+            Target::File if is_directory && matches!(*method, Method::GET | Method::HEAD) => Err(UpdateError::NotFound),
+            // The URL of a repository that has moved ends in the same endpoint.
+            Target::Repository if to.path().rsplit('/').next() != from.path().rsplit('/').next() => {
+                Err(UpdateError::Forbidden(SIGN_IN.to_owned()))
+            }
+            Target::Repository if !is_same_host(from, to) || to.authority().contains('@') => {
+                Err(UpdateError::Unavailable(self.refusal("it leads to another host or port")))
+            }
+            _ => self.check_egress(from, to),
+        }
+    }
+
+    fn check_egress(&self, from: &Url, to: &Url) -> Result<(), UpdateError> {
+        let error = if self.target == Target::LfsObject { UpdateError::Forbidden } else { UpdateError::Unavailable };
+        redirect_refusal(from, to, &self.origin, self.private_origins)
+            .map_or(Ok(()), |why| Err(error(self.refusal(why))))
+    }
+
+    fn refusal(&self, reason: &str) -> String {
+        format!("{}: the origin redirects or links to an unusable URL: {reason}", host(&self.origin))
+    }
+
+    async fn send_once(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
+        let is_origin = is_same_host(&self.origin, url);
+        if is_origin && let Some(authorization) = self.authorization() {
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert(authorization);
+        }
+        OriginCall::annotate(request.headers_mut(), (self.target != Target::File).then_some(Duration::ZERO));
+        let attempt = |url: Url, reach: Reach| {
+            let mut request = request.clone();
+            request.extensions_mut().insert(reach);
+            async move {
+                let invalid = |_| UpdateError::Unavailable(self.refusal("its URL is invalid"));
+                *request.uri_mut() = url.as_str().parse().map_err(invalid)?;
+                self.transport.send(request).await
+            }
+        };
+        let mut response = match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
+            Some(nodes) => Box::pin(nodes.run(url, |url| attempt(url, Reach::Any), is_server_failure)).await?,
+            None if is_origin => attempt(url.clone(), self.reach.clone()).await?,
+            None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await?,
+        };
+        OriginCall::observe(response.headers_mut());
+        Ok(response)
+    }
+
+    /// Maps a URL on any upstream node to the origin's host.
+    fn normalize(&self, url: &Url) -> Url {
+        self.upstreams.load().as_ref().map_or_else(|| url.clone(), |upstreams| upstreams.normalize(url, &self.origin))
+    }
+}
+
+fn location(response: &Response<Body>, base: &Url) -> Option<Url> {
+    let is_redirect = response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED;
+    let location = response.headers().get(header::LOCATION).filter(|_| is_redirect)?;
+    base.join(str::from_utf8(location.as_bytes()).ok()?).ok()
+}
+
+pub(crate) fn request(method: Method, headers: HeaderMap) -> Request<Bytes> {
+    let mut request = Request::default();
+    *request.method_mut() = method;
+    *request.headers_mut() = headers;
+    request
+}
+
+/// Streams the body of a response.
+pub(crate) fn chunks(body: Body) -> BoxStream<'static, Result<Bytes, UpdateError>> {
+    body.into_data_stream().map_err(|error| UpdateError::Unavailable(error.to_string())).boxed()
+}
+
+/// Reads a body of at most `limit` bytes.
+pub(crate) async fn read_body(url: &Url, body: Body, limit: usize) -> Result<Bytes, UpdateError> {
+    match Limited::new(body, limit).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(UpdateError::Unavailable(format!("the metadata from {} exceeds {} MiB", host(url), limit >> 20)))
+        }
+        Err(error) => Err(UpdateError::Unavailable(error.to_string())),
+    }
+}
