@@ -1,4 +1,4 @@
-//! Runs the real files provider on simulated disks.
+//! Runs the real files provider on simulated disks, alone or as the store of a mirror.
 //!
 //! The disks are inspected with a separate parser, so that a bug in the provider cannot hide itself. Keys that a script
 //! places on a disk have the layout of earlier releases, so nodes convert them.
@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Data, changed,
+    mirror::{WebOrigin, version_in_map},
     upstream::{Upstream, named},
 };
 use crate::{
@@ -41,6 +42,7 @@ const PIECE_BYTES: usize = 128 << 10;
 /// The file caches of all machines.
 pub(crate) struct FileCaches {
     upstream: Upstream,
+    web: Option<WebOrigin>,
     disks: Vec<SimDisk>,
     /// The machines whose journal has yet to be replayed.
     crashed: BTreeSet<usize>,
@@ -122,8 +124,8 @@ fn blob_of(files: &dyn FileSystem, key: &Key) -> Option<PathBuf> {
 }
 
 impl FileCaches {
-    pub(crate) fn new(upstream: Upstream, disks: Vec<SimDisk>) -> Self {
-        Self { upstream, disks, crashed: BTreeSet::new(), rotten: BTreeSet::new() }
+    pub(crate) fn new(upstream: Upstream, web: Option<WebOrigin>, disks: Vec<SimDisk>) -> Self {
+        Self { upstream, web, disks, crashed: BTreeSet::new(), rotten: BTreeSet::new() }
     }
 
     /// Puts the current value of a key on a machine's disk, unless that is full or fails.
@@ -158,6 +160,11 @@ impl Data for FileCaches {
     }
 
     fn provider(&mut self, machine: usize) -> io::Result<Arc<dyn Provider>> {
+        if let Some(web) = &self.web {
+            let mirror = web.mirror(FOLDER, self.disks[machine].files())?;
+            self.crashed.remove(&machine);
+            return Ok(Arc::new(mirror));
+        }
         let upstream = self.upstream.clone();
         let origin = move |key: Key| {
             let upstream = upstream.clone();
@@ -202,7 +209,9 @@ impl Data for FileCaches {
     }
 
     fn version_at(&self, machine: usize, key: &Key) -> Option<usize> {
-        self.upstream.version_of(key, &self.value(machine, key)?)
+        let stored = self.value(machine, key)?;
+        let split = version_in_map(&stored).and_then(|version| self.upstream.value_of(key, version));
+        self.upstream.version_of(key, &split.unwrap_or(stored))
     }
 
     fn may_hang(&self, _key: &Key, within: Duration) -> bool {

@@ -5,6 +5,7 @@ pub mod builtin;
 pub mod custom;
 pub mod files;
 pub mod git;
+pub(crate) mod mirror;
 pub mod upstream;
 mod web;
 

@@ -97,6 +97,11 @@ impl Upstream {
         self.state().values.get(key)?.last().cloned()
     }
 
+    /// The value of the version with this number.
+    pub(super) fn value_of(&self, key: &Key, version: usize) -> Option<Bytes> {
+        self.state().values.get(key)?.get(version).cloned()
+    }
+
     /// Whether this was ever the value.
     #[must_use]
     pub fn was_published(&self, key: &Key, bytes: &Bytes) -> bool {

@@ -13,6 +13,7 @@ use crate::{
         builtin::{Builtin, Habits},
         files::FileCaches,
         git::Mirrors,
+        mirror::WebOrigin,
         upstream::Upstream,
     },
     machine::disk::SimDisk,
@@ -33,7 +34,8 @@ pub(super) fn builtin(script: &Script, seed: u64, disks: &[SimDisk], clock: &Clo
         return Box::new(mirrors);
     }
     if script.data.files {
-        let caches = FileCaches::new(upstream, disks.to_vec());
+        let web = || WebOrigin { upstream: upstream.clone(), ages_ms: script.data.max_age_ms.clone() };
+        let caches = FileCaches::new(upstream.clone(), script.data.is_mirror().then(web), disks.to_vec());
         owned(script, &keys, |machine, key| caches.place(machine, key));
         return Box::new(caches);
     }

@@ -5,18 +5,44 @@ use std::{collections::BTreeMap, time::Duration};
 use datad_gossip::key::Key;
 use http::{HeaderMap, HeaderValue};
 
-use super::asked::Asked;
+use super::{asked::Asked, wishes};
 use crate::{
     cluster::Cluster,
-    data::builtin::{ANY_AGE, MAX_AGE},
+    data::{
+        builtin::{ANY_AGE, MAX_AGE},
+        mirror,
+    },
     invariants::s35_max_age,
     model::{RequestKind, Violation},
+    script,
 };
 
-/// Returns the maximum age that a request of this kind states for `key`.
-pub(super) fn of(cluster: &Cluster, ages_ms: &BTreeMap<String, u64>, key: &Key, kind: RequestKind) -> Option<Duration> {
-    let applies = kind == RequestKind::HttpNewest && cluster.data.upstream().is_some();
-    ages_ms.get(key.as_str()).filter(|_| applies).copied().map(Duration::from_millis)
+/// No run lasts long enough for a copy with this lifetime to expire.
+const LASTING: Duration = Duration::from_secs(24 * 3_600);
+
+/// Returns the maximum ages that apply to this data.
+pub(super) fn by_key(data: &script::Data) -> BTreeMap<String, u64> {
+    let applies = |name: &String| data.is_mirror() || (!data.files && name != script::OTHER_KEYS);
+    data.max_age_ms.clone().into_iter().filter(|(name, _)| applies(name)).collect()
+}
+
+/// Returns the maximum age of a request, the kind as which it is judged, and the kind as which it is sent.
+pub(super) fn plan(
+    cluster: &Cluster,
+    ages_ms: &BTreeMap<String, u64>,
+    has_provider: bool,
+    key: &Key,
+    kind: RequestKind,
+) -> (Option<Duration>, RequestKind, RequestKind) {
+    use RequestKind::{Get, Http1, HttpNewest};
+    let stated = ages_ms.get(key.as_str()).filter(|_| kind == HttpNewest && cluster.data.upstream().is_some());
+    let possible = wishes::possible(cluster, has_provider, kind);
+    // The clients of a mirror use its gateway, and each read is subject to expiry.
+    match mirror::lifetime(ages_ms, key).filter(|_| possible.is_read() || kind == HttpNewest) {
+        Some(lifetime) if lifetime >= LASTING => (None, Http1, Http1),
+        Some(lifetime) => (Some(lifetime), HttpNewest, Http1),
+        None => stated.map_or((None, possible, possible), |ms| (Some(Duration::from_millis(*ms)), kind, Get)),
+    }
 }
 
 /// Adds the maximum age to a request. A user's own provider decides by itself.

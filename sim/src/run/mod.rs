@@ -262,7 +262,7 @@ impl Run {
         let mut requests = Requests::default();
         requests.sicknesses = sickness::judged(&script);
         requests.may_be_misordered = script.may_misorder_versions();
-        requests.max_age_ms = if script.data.files { Default::default() } else { script.data.max_age_ms.clone() };
+        requests.max_age_ms = max_age::by_key(&script.data);
         oracle.truth().validated_apart.extend(requests.max_age_ms.keys().filter(|_| script.cluster.upgrade).cloned());
         requests.has_wrong_clocks =
             script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));

@@ -127,9 +127,7 @@ impl Requests {
         let (leaving, since) = target.leaving().filter(|_| kind == K::HttpReady).unzip();
         let Some(client) = target.client().filter(|_| target.is_serving()).cloned().or(leaving) else { return };
         let Some(front) = target.front().cloned() else { return };
-        let max_age = max_age::of(cluster, &self.max_age_ms, key, kind);
-        let kind = if max_age.is_some() { kind } else { wishes::possible(cluster, target.is_node, kind) };
-        let sent = if max_age.is_some() { K::Get } else { kind };
+        let (max_age, kind, sent) = max_age::plan(cluster, &self.max_age_ms, target.is_node, key, kind);
         if self.under_way.len() >= UNDER_WAY_MAX {
             return;
         }

@@ -239,9 +239,20 @@ pub struct Data {
     /// Whether the upstream has git repositories, which nodes mirror with a simulated git. Disks are then
     /// unlimited, and nodes can ask which keys there are.
     pub git: bool,
-    /// Whether nodes store the values with the real files provider. Disks are then unlimited, and maximum ages are ignored.
+    /// Whether nodes store the values with the real files provider. Disks are then unlimited. Maximum ages are ignored unless
+    /// there is one for `*`, which stands for all other keys. Then nodes mirror a web server that states these ages in whole seconds,
+    /// and split values above 1 MiB into blocks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub files: bool,
+}
+
+/// The entry of [`Data::max_age_ms`] for all other keys.
+pub(crate) const OTHER_KEYS: &str = "*";
+
+impl Data {
+    pub(crate) fn is_mirror(&self) -> bool {
+        self.files && self.max_age_ms.contains_key(OTHER_KEYS)
+    }
 }
 
 impl Default for Data {

@@ -32,6 +32,7 @@ pub const ALL: [(&str, &str); 22] = scenarios!["scenarios":
     "full-cache",
     "split-brain",
     "thundering-herd",
+    "web-mirror",
     "zone-loss",
     "zone-rollout",
 ];
