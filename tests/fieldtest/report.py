@@ -31,6 +31,7 @@ class Report:
         self.known: dict[tuple[str, str], str] = {
             (workload, situation): entry["cause"]
             for entry in listed.get("failure", [])
+            if judges_time or not entry.get("slow")
             for workload in entry["workloads"]
             for situation in entry["situations"]
         }
