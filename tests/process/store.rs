@@ -89,7 +89,6 @@ async fn clients_do_not_wait_for_a_stalled_disk_but_claims_do() {
         node.with_variable("LD_PRELOAD", library.to_str().unwrap());
         node.with_variable("STALL", stall.to_str().unwrap());
         node.with_variable("FAIL", fail.to_str().unwrap());
-        node.wrap(&["env", "-u", "DATAD_FILES_COMMIT_WAIT"]);
     };
     let mut cluster = Cluster::start_with(2, QUICK, &["--files", &upstream.files_url()], on_stalling_disk).await;
     cluster.until_converged().await;

@@ -160,8 +160,6 @@ impl Serve {
                 None => Command::new(command()),
             },
         };
-        // Many tests inspect the disk or the claims right after a response.
-        command.env("DATAD_FILES_COMMIT_WAIT", "1h");
         command.args(&self.args).envs(self.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(out).stderr(log);
         self.child = Some(command.spawn().unwrap());
