@@ -72,6 +72,10 @@ pub(crate) async fn serve(
             return Problem::overloaded(detail).into_response();
         }
     };
+    if !state.client.shared().gossip.load_shedder.admit().await {
+        state.count_throttled(&principal.caller, "node");
+        return Problem::overloaded("this node lacks CPU time; retry, or use another node").into_response();
+    }
     let routed = match LowerTier::parse(request.headers()) {
         None => internal_redirect::follow(request, |request| route(state, principal, request)).await,
         Some(tier) => Box::pin(route_for_tier(state, principal, tier, request)).await,

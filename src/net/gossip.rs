@@ -9,6 +9,8 @@ use crate::util::codec;
 
 /// A gossip message that takes longer to send is out of date.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Above all other streams, or a heartbeat would take turns with a thousand transfers on the same connection.
+const GOSSIP_PRIORITY: i32 = 1;
 
 impl Net {
     /// Sends a gossip message to `address`, or drops it. Never blocks.
@@ -23,6 +25,7 @@ impl Net {
             let sent = async {
                 let peer = net.peer(address, None).await.ok()?;
                 let mut stream = peer.connection.open_uni().await.ok()?;
+                stream.set_priority(GOSSIP_PRIORITY).ok()?;
                 let message = encode(message, peer.revision);
                 net.gossip_messages.fetch_add(1, Ordering::Relaxed);
                 net.gossip_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);

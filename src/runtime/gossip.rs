@@ -13,6 +13,7 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 
+use super::load_shedder::LoadShedder;
 use crate::{
     core::membership::{ClockDifference, LedgerDigest, Load, Observation, OriginProblem, SettingDifference},
     key::NodeName,
@@ -50,6 +51,8 @@ pub(crate) struct GossipState {
     pub(crate) identities: AtomicUsize,
     /// Where received gossip goes.
     pub(crate) inbox: ArcSwapOption<mpsc::Sender<GossipMessage>>,
+    /// Delays requests while gossip runs late.
+    pub(crate) load_shedder: LoadShedder,
     /// Digest of this node's catalog.
     pub(crate) catalog_digest: AtomicU64,
     /// Incarnation and version of this node's ledger, for the feeds.
@@ -76,6 +79,7 @@ impl Default for GossipState {
             irreplaceable: Published::new(BTreeMap::new()),
             identities: AtomicUsize::new(0),
             inbox: ArcSwapOption::empty(),
+            load_shedder: LoadShedder::default(),
             catalog_digest: AtomicU64::new(0),
             ledger_version: watch::Sender::new((0, 0)),
         }

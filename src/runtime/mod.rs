@@ -7,6 +7,7 @@
 //! | `watches` | who is told of changed keys; a part of `lookup` |
 //! | `peers` | the other nodes, by name |
 //! | `gossip` | what gossip reads from this node and shows of the others |
+//! | `load_shedder` | delays requests while gossip runs late; a part of `gossip` |
 //! | `disk` | the free disk space, and the progress of the scan of the local data |
 //! | `events` | what happened, and who reads it |
 //! | `integrity` | damage to the local data; a part of `disk` |
@@ -30,6 +31,7 @@ pub(crate) mod events;
 pub(crate) mod gossip;
 pub(crate) mod integrity;
 pub(crate) mod lifecycle;
+mod load_shedder;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
 pub(crate) mod nested;

@@ -177,6 +177,9 @@ impl PeerService for PeerServer {
             Purpose::Export | Purpose::RelayExport { .. } => &self.0.admission.exports,
         };
         let Some(place) = room.try_acquire(from) else { return Err(Rejection::Overloaded) };
+        if !self.0.gossip.load_shedder.admit().await {
+            return Err(Rejection::Overloaded);
+        }
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
         let serve = |request| async {
             match (onward, &head.purpose) {

@@ -234,3 +234,28 @@ async fn a_frozen_node_does_not_fail_requests_through_the_others() {
     cluster.until_members_are(3).await;
     cluster.until_converged().await;
 }
+
+#[tokio::test]
+async fn nodes_that_got_no_cpu_time_do_not_blame_each_other_but_still_notice_a_death() {
+    if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
+        return eprintln!("skipped: with etcd, leases decide which members are alive");
+    }
+    let upstream = Upstream::start().await;
+    let mut cluster = Cluster::start(2, &QUICK.replace("local", "lan"), &["--files", &upstream.files_url()]).await;
+    cluster.nodes.iter().for_each(|node| node.signal(Signal::STOP));
+    // The first node wakes up after more than the usual detection time, and the second one is silent for a while longer.
+    for (node, pause) in cluster.nodes.iter().zip([3000, 500]) {
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        node.signal(Signal::CONT);
+    }
+    upstream.put_file("file", "content", "text/plain");
+    assert_eq!(get(cluster.nodes[0].http, "/file").await.unwrap().text(), "content");
+    cluster.until_held("file", 2).await;
+    let saw_a_death = async |port| get(port, "/-/metrics").await.unwrap().text().contains("member_dead");
+    for node in &cluster.nodes {
+        assert!(!saw_a_death(node.http).await, "{}", node.name);
+    }
+
+    cluster.nodes[1].kill9();
+    eventually("the death is noticed", || saw_a_death(cluster.nodes[0].http)).await;
+}

@@ -28,7 +28,9 @@ use super::{
 };
 use crate::{
     config::Profile,
-    core::membership::{AdvertisedState, GONE_GRACE, MemberState, NodeInfo, Observation},
+    core::membership::{
+        AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Suspicions,
+    },
     key::NodeName,
     net::Net,
     runtime::{gossip::SharedMark, ports::membership::Request},
@@ -38,6 +40,8 @@ use crate::{
 const GONE_TICKS: u32 = 5;
 /// Rounds of gossip in which a goodbye can spread.
 const GOODBYE_ROUNDS: u32 = 2;
+/// The gossip key of a late node's grace period, in seconds. A node that has never been late does not set it.
+const GRACE_KEY: &str = "grace";
 
 pub(crate) struct Arguments {
     pub(crate) parts: Parts,
@@ -57,6 +61,8 @@ pub(crate) struct State {
     seed_discovery: SeedDiscovery,
     departed: DepartedSync,
     reaper: Reaper,
+    health: LocalHealth,
+    suspicions: Suspicions,
 }
 
 impl Actor for Membership {
@@ -73,11 +79,13 @@ impl Actor for Membership {
         let pairs = facts.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let chitchat = spawn_chitchat(chitchat_config(identity, profile), pairs, &transport).await?;
         let interval = parts.context.config.profile.gossip_interval;
-        myself.send_interval(interval, || Message::Tick);
+        let (health, suspicions) = (LocalHealth::new(parts.context.uptime(), interval), Suspicions::default());
+        myself.send_after(interval, || Message::Tick);
         let rng = parts.context.rng();
         let local_view = LocalView::new(parts, incarnation, facts, mark);
         let (seed_discovery, departed, reaper) = (SeedDiscovery::default(), DepartedSync::default(), Reaper::default());
-        let mut state = State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper };
+        let mut state =
+            State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper, health, suspicions };
         state.poll().await;
         Ok(state)
     }
@@ -114,6 +122,7 @@ impl Drop for State {
     fn drop(&mut self) {
         // This also runs when the actor was killed or panicked, where `post_stop` does not run.
         self.chitchat.abort();
+        self.local_view.parts.gossip.load_shedder.set_quota(None);
     }
 }
 
@@ -172,11 +181,30 @@ impl State {
 
     async fn tick(&mut self, myself: &ActorRef<Message>) {
         self.ticks = self.ticks.wrapping_add(1);
+        myself.send_after(self.local_view.parts.context.config.profile.gossip_interval, || Message::Tick);
+        self.check_own_health().await;
         self.refresh().await;
         self.seed_discovery.seek(&self.local_view.parts, self.ticks, myself);
         self.seek_gone();
         self.departed.ask(&self.local_view, self.ticks, GONE_TICKS, &mut self.rng, myself);
         self.reaper.poll(&self.local_view);
+    }
+
+    /// Measures how late this round is, limits requests accordingly, and tells the other members.
+    async fn check_own_health(&mut self) {
+        let Parts { context, gossip, .. } = &self.local_view.parts;
+        let now = context.uptime();
+        self.health.start_round(now, gossip.load_shedder.unused_quota());
+        gossip.load_shedder.set_quota(self.health.quota());
+        let seconds = self.health.grace(now).as_millis().div_ceil(1000);
+        self.chitchat
+            .with_chitchat(|chitchat| {
+                let own = chitchat.self_node_state();
+                if seconds > 0 || own.contains_key(GRACE_KEY) {
+                    own.set(GRACE_KEY, seconds);
+                }
+            })
+            .await;
     }
 
     /// Occasionally gossips to a departed member, so that a partition heals. As in chitchat, the probability grows with
@@ -240,11 +268,12 @@ impl State {
 
     /// Observes the members as gossip shows them now.
     async fn poll(&mut self) {
-        let observations = self.observations().await;
+        let detections = self.detections().await;
+        let observations = self.suspicions.review(self.local_view.parts.context.uptime(), detections);
         self.local_view.take_in(observations);
     }
 
-    async fn observations(&self) -> Vec<Observation> {
+    async fn detections(&self) -> Vec<Detection> {
         self.chitchat
             .with_chitchat(|chitchat| {
                 let silent = chitchat.scheduled_for_deletion_nodes().count();
@@ -252,9 +281,15 @@ impl State {
                 self.local_view.parts.gossip.identities.store(told, Ordering::Relaxed);
                 let live: BTreeSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
                 let states = chitchat.node_states().iter();
-                states.filter_map(|(id, state)| observation(id, state, live.contains(id))).collect()
+                states.filter_map(|(id, state)| self.detection(id, state, live.contains(id))).collect()
             })
             .await
+    }
+
+    fn detection(&self, id: &ChitchatId, state: &NodeState, alive: bool) -> Option<Detection> {
+        let announced = state.get(GRACE_KEY).and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
+        let grace = self.health.grace_for(self.local_view.parts.context.uptime(), Duration::from_secs(announced));
+        Some(Detection { seen: observation(id, state, alive)?, heartbeat: state.heartbeat().into(), grace })
     }
 
     /// Contacts all seeds if the node is alone, otherwise one, which is enough to join separate

@@ -8,12 +8,13 @@
 //!
 //! `mass_failure` pauses repairs after large losses, and `seeds` decides when a node has joined. `clocks`, `settings`
 //! and `serves` detect members with clock skew, different settings or a different kind of data. `load` and
-//! `origin_problem` are reports for operators.
+//! `origin_problem` are reports for operators. `local_health` and `suspicions` keep slow members from counting as dead.
 
 mod capabilities;
 pub(crate) mod clocks;
 mod gone;
 mod load;
+mod local_health;
 mod mass_failure;
 pub(crate) mod node_info;
 mod observation;
@@ -24,12 +25,14 @@ mod seeds;
 mod serves;
 mod services;
 mod settings;
+mod suspicions;
 mod view;
 
 pub(crate) use self::{
     capabilities::Capability,
     clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
+    local_health::LocalHealth,
     mass_failure::MassFailure,
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},
     observation::{Departed, Observation},
@@ -39,6 +42,7 @@ pub(crate) use self::{
     serves::Serves,
     services::{ServiceId, Services},
     settings::SharedSettings,
+    suspicions::{Detection, Suspicions},
 };
 pub use self::{
     clocks::ClockDifference,
