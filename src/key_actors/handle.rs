@@ -87,7 +87,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
                 order => order,
             };
             note(attempts, &node, AttemptError::Timeout);
-            let sent = self.send(&group, &node, text_of(&order)?, has_window);
+            let sent = Box::pin(self.send(&group, &node, text_of(&order)?, has_window));
             let outcome = deadlock::watch(shared, || (node.clone(), task_id::<A>(&self.key)), sent).await;
             match outcome.map_err(MessageError::Cycle)? {
                 Ok(Ok(Outcome::Reply(reply))) => return Ok(reply),

@@ -215,7 +215,7 @@ impl NodeBuilder {
             None => Arc::new(Machine::default()),
         });
         let plan = Plan { name, config, coordination, credentials, provider, handlers, services, world, http };
-        let node = Node::new(plan.launch().await?);
+        let node = Node::new(Box::pin(plan.launch()).await?);
         let (shared, supervisor) = (node.running.shared.clone(), node.running.supervisor.get_cell());
         let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };
         self.services.into_iter().for_each(|service| service.start(home.clone()));

@@ -267,6 +267,7 @@ pub(crate) async fn for_older_peer(shared: &Arc<Shared>, call: calls::Drain) -> 
 
 /// Announces a permanent departure, and waits for that to spread.
 async fn leave(shared: &Arc<Shared>) {
+    shared.context.services.hand_off().await;
     say(shared, AdvertisedState::Left).await;
 }
 

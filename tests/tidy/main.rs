@@ -51,8 +51,20 @@ const LIBRARY: [&str; 30] = [
 ];
 
 /// The rooms of the decisions, in the same order.
-const CORE: [&str; 10] =
-    ["placement", "membership", "registry", "catalog", "events", "balancer", "updater", "refresh", "router", "health"];
+const CORE: [&str; 12] = [
+    "placement",
+    "membership",
+    "registry",
+    "catalog",
+    "events",
+    "balancer",
+    "updater",
+    "refresh",
+    "router",
+    "health",
+    "services",
+    "served",
+];
 
 /// The rooms of the simulator: each may import only from rooms above it.
 const SIMULATOR: [&str; 13] = [
