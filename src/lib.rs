@@ -12,8 +12,8 @@
 //! ([`serve`](provider::Provider::serve)). The node decides which keys to hold and when to fetch them. See
 //! [`providers`] for the built-in ones; [`providers::Memory`] is the simplest.
 //!
-//! - If the provider reports its disk usage ([`capacity`](provider::Provider::capacity)), the node stops accepting keys
-//!   while its disk is full.
+//! - If the provider reports its disk usage ([`capacity`](provider::Provider::capacity)), the node evicts the least
+//!   read copies as its disk fills up.
 //! - If it can check that the origin has a key ([`is_at_origin`](provider::Provider::is_at_origin)), the node may evict
 //!   last replicas when all nodes are full.
 //! - [`testing::provider_suite`] tests your own provider against the contract.

@@ -34,7 +34,8 @@ impl Run {
         let may_be_hot = rate < usual || self.cluster.machines.len() >= rate as usize;
         let may_move = may_be_hot || self.script.data.disk_bytes.is_some() || self.script.cluster.zoneless > 0;
         let has_zone_copies = self.script.cluster.zones > 0 && !self.script.node.zone_copy_ttl.is_zero();
-        if may_move || !self.faults.were_short_absences() {
+        let were_short_absences = self.faults.were_short_absences();
+        if may_move || !were_short_absences {
             in_place.disturb();
         }
         self.requests.take_changed().iter().for_each(|key| in_place.touch(key));
@@ -84,9 +85,7 @@ impl Run {
             )?;
             let may_return = |(number, machine): &(usize, &cluster::Machine)| {
                 let is_recent = |gone: Duration| gone <= begun.at && begun.at < gone + self.cluster.config.repair_delay;
-                machine.gone.is_some_and(is_recent)
-                    && truth.holds(*number, &begun.key)
-                    && self.faults.were_short_absences()
+                machine.gone.is_some_and(is_recent) && truth.holds(*number, &begun.key) && were_short_absences
             };
             // A node also asks for the version that it has lost with a damaged copy.
             if !self.faults.has_harmed_disks {

@@ -11,7 +11,7 @@ macro_rules! scenarios {
 }
 
 /// Name and text of each.
-pub const ALL: [(&str, &str); 22] = scenarios!["scenarios":
+pub const ALL: [(&str, &str); 23] = scenarios!["scenarios":
     "all-disks-full",
     "cascading-full-disks",
     "cut-of-ten-seconds",

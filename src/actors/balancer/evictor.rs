@@ -42,7 +42,7 @@ const RANKED_SHARE: usize = 16;
 const RANKING_TTL: Duration = Duration::from_secs(2);
 /// After a ranking without candidates, the pause is this multiple of its duration.
 const IDLE_FACTOR: u32 = 20;
-/// How long a key is skipped after its eviction was refused.
+/// How long a key is skipped after its eviction was refused or has failed.
 const REFUSED_TTL: Duration = Duration::from_secs(5);
 /// The range of the pause while evictions free nothing, because something else is filling the disk.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -135,7 +135,7 @@ impl Evictor<'_> {
             self.paused_until = parts.context.uptime() + self.backoff;
         }
         // Replicas that move to other nodes are paced, because those have to copy them.
-        scope == Scope::All
+        scope == Scope::All && evicted > 0
     }
 
     fn may_evict(&self, scope: Scope) -> bool {
@@ -145,6 +145,7 @@ impl Evictor<'_> {
         let is_known = || view.is_full(&context.name) && context.uptime() >= lookup.settled_at();
         context.uptime() >= self.paused_until
             && disk.scanned.load(Ordering::Acquire)
+            && disk.degraded().is_none()
             && !(is_joining(&view) || lifecycle.is_on_its_way_out())
             && (scope == Scope::All || is_known())
     }
@@ -241,11 +242,10 @@ impl Evictor<'_> {
         let (victims, (reply, approved)) = (batch.iter().filter(is_cleared).cloned().collect(), oneshot::channel());
         let _ = self.actor.send_message(Message::Approve { victims, until, scope, reply });
         let approved = approved.await.unwrap_or_default();
-        for one in batch.iter().filter(|one| !approved.contains(one) && candidates::is_current(parts, one, scope, None))
-        {
+        remove(parts, &approved).await;
+        for one in batch.iter().filter(|one| candidates::is_current(parts, one, scope, None)) {
             self.refused.set(&one.key, parts.context.uptime() + REFUSED_TTL);
         }
-        remove(parts, &approved).await;
         measure(&parts.context, &parts.disk, &parts.membership, false).await;
         debug!(evicted = approved.len(), chosen = batch.len(), ?scope, "evicted a batch");
         approved.len()

@@ -317,12 +317,6 @@ impl View {
         self.ring.nodes().iter().filter(|name| self.is_staying(name) && self.has_space(name))
     }
 
-    /// Returns whether no member on the ring accepts new keys by its last announcement, including members that are away
-    /// or died recently.
-    pub(crate) fn are_all_full(&self) -> bool {
-        self.ring.nodes().iter().all(|name| !self.has_space(name))
-    }
-
     fn eligible<'a>(
         &'a self,
         key: &Key,
@@ -411,7 +405,6 @@ mod tests {
             if let Some(member) = view.members.get_mut(&name(dead)) {
                 member.state = MemberState::Dead;
             }
-            prop_assert_eq!(view.are_all_full(), (0..members).all(|number| full.contains(&number)));
         }
 
         #[test]
