@@ -80,9 +80,10 @@ impl Provider for Watched {
         Some(&*self.inner)
     }
 
-    /// Scripts draw `updaters`, and the properties count on that one pool.
-    fn lane(&self, _key: &Key) -> Lane {
-        Lane::Updaters
+    /// Scripts draw `updaters`, and the properties count on that one pool. Only a mirror keeps its lanes, so its
+    /// script needs an updater for each key and block.
+    fn lane(&self, key: &Key) -> Lane {
+        if self.mount_of(key).is_some() { self.inner.lane(key) } else { Lane::Updaters }
     }
 
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {

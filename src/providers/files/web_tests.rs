@@ -174,7 +174,7 @@ async fn an_origin_that_limits_the_rate_is_reported_as_such() {
     for (lines, expected) in [
         ("403 Forbidden\r\nretry-after: 30", Some(30)),
         ("429 Too Many Requests\r\nretry-after: 7", Some(7)),
-        ("429 Too Many Requests", Some(60)),
+        ("429 Too Many Requests", Some(0)),
         ("503 Service Unavailable\r\nretry-after: 120", Some(120)),
         ("503 Service Unavailable", None),
     ] {

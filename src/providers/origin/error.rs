@@ -21,7 +21,7 @@ use url::{Position, Url};
 
 use crate::{provider::UpdateError, providers::credentials::scrub};
 
-/// The backoff after a rate limit that names no time.
+/// The backoff after an exhausted quota whose end is unknown. For a bare 429, the node chooses a short one.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(60);
 /// A quota's reset header counts seconds from now or, from this value on, from the Unix epoch.
 const EPOCH_SECONDS_MIN: u64 = 1_000_000_000;
@@ -150,7 +150,7 @@ fn responded(url: &Url, status: StatusCode) -> String {
 pub(super) fn backoff(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     let stated = || retry_after(headers).or_else(|| quota_reset(headers));
     match status {
-        StatusCode::TOO_MANY_REQUESTS => Some(stated().unwrap_or(DEFAULT_BACKOFF)),
+        StatusCode::TOO_MANY_REQUESTS => Some(stated().unwrap_or_default()),
         StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE => stated(),
         _ => None,
     }
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn a_rate_limit_lasts_as_long_as_the_origin_says() {
         for (status, headers, seconds) in [
-            (429, &[][..], 60),
+            (429, &[][..], 0),
             (403, &[("retry-after", "30")], 30),
             (503, &[("retry-after", "0")], 0),
             (429, &[("retry-after", "99999999999999999999999")], u64::MAX),
