@@ -16,6 +16,7 @@ use crate::{
         registry::KeyHasher,
     },
     key::Key,
+    util::sharded::Sharded,
 };
 
 /// Statistics of the requests that this node has answered.
@@ -23,8 +24,8 @@ pub(crate) struct Traffic {
     context: Arc<Context>,
     /// When keys were last used.
     pub(crate) last_access: LastAccess,
-    /// Keys with reads that `reads` lacks. Only the first such read of a key takes this lock.
-    read_keys: Mutex<Vec<Key>>,
+    /// Keys with reads that `reads` lacks. Only the first such read of a key takes a lock.
+    read_keys: Sharded<Vec<Key>>,
     reads: Mutex<ReadHistory>,
     /// Which keys are used so often that more nodes should keep them.
     heat: Mutex<HotKeys>,
@@ -44,7 +45,7 @@ impl Traffic {
         let heat = HotKeys::new(&context.config, context.limits.hot_keys);
         Self {
             last_access,
-            read_keys: Mutex::default(),
+            read_keys: Sharded::default(),
             reads: Mutex::default(),
             heat: Mutex::new(heat),
             zone_copies: Mutex::new(ZoneCopies::new(context.config.zone_copy_ttl)),
@@ -63,7 +64,7 @@ impl Traffic {
         let (now, rate) = (self.context.uptime(), self.context.config.hot_rate);
         let hits = self.last_access.touch(key, now);
         if self.last_access.add_read(key) {
-            self.read_keys.lock().expect("no panic under this lock").push(key.clone());
+            self.read_keys.of(key).push(key.clone());
         }
         if HotKeys::is_notable(rate, hits) {
             self.heat().note(now, key, hits);
@@ -72,7 +73,7 @@ impl Traffic {
 
     /// Moves the latest reads into the history.
     pub(crate) fn count_reads(&self) {
-        let keys = std::mem::take(&mut *self.read_keys.lock().expect("no panic under this lock"));
+        let keys: Vec<_> = self.read_keys.each().flat_map(|mut keys| std::mem::take(&mut *keys)).collect();
         let (now, mut history) = (self.context.uptime(), self.reads());
         for key in keys {
             history.count_reads(now, &key, self.last_access.take_reads(&key));

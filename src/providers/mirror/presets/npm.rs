@@ -118,7 +118,8 @@ fn split(path: &str) -> Option<(&str, &str)> {
     let (package, rest) =
         path.match_indices('/').nth(slashes).map_or((path, ""), |(at, _)| (&path[..at], &path[at + 1..]));
     let is_valid = package.matches('/').count() == slashes && package != DASH && !package.starts_with('_');
-    (is_valid && !path.contains("%2F") && !package.replace(DASH, "").contains('%')).then_some((package, rest))
+    let has_escapes = || path.contains("%2F") || package.split(DASH).any(|part| part.contains('%'));
+    (is_valid && !(path.contains('%') && has_escapes())).then_some((package, rest))
 }
 
 fn is_tarball(path: &str) -> bool {
