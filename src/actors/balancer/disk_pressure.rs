@@ -1,6 +1,6 @@
 //! Measures the free space: periodically, and soon after each new key.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::{
     sync::Notify,
@@ -8,7 +8,11 @@ use tokio::{
 };
 
 use super::Parts;
-use crate::operations::disk_watch::{measure, members_with_space};
+use crate::{
+    core::membership::MemberState,
+    key::NodeName,
+    operations::disk_watch::{measure, members_with_space},
+};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const CROWDED_INTERVAL: Duration = Duration::from_millis(250);
@@ -18,8 +22,14 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Measures forever, and signals each result to `measured`.
 pub(super) async fn monitor(parts: &Parts, measured: &Notify) {
     let Parts { context, lookup, gossip, disk, membership, .. } = parts;
+    let mut spacious = BTreeSet::new();
     loop {
-        disk.set_space_elsewhere(!members_with_space(context, lookup, gossip).is_empty());
+        // The space of a member that is down counts while it is expected back, so that its restart evicts no last copies.
+        let view = lookup.view.snapshot();
+        let is_absent = |name: &NodeName| view.member(name).is_some_and(|member| member.state != MemberState::Serving);
+        spacious.retain(|name| is_absent(name) && view.ring().nodes().contains(name));
+        spacious.extend(members_with_space(context, lookup, gossip));
+        disk.set_space_elsewhere(!spacious.is_empty());
         measure(context, disk, membership, false).await;
         measured.notify_one();
         sleep(INTERVAL_MIN).await;

@@ -60,7 +60,7 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
         }
         let need = announced.map_or(Need::Unknown, Need::Bytes);
         if is_passed_through(parts, task) {
-            if is_large {
+            if is_large && parts.lookup.fetchers(key).first() == Some(&parts.context.name) {
                 store_later(parts, key.clone(), need);
             }
         } else if may_evict_for(parts, key, *reason) && evictions.next().is_some() {
@@ -104,10 +104,9 @@ fn is_passed_through(parts: &Parts, task: &Task) -> bool {
 fn store_later(parts: &Parts, key: Key, need: Need) {
     let (context, parts) = (&parts.context, parts.clone());
     context.spawn(async move {
-        let is_first = parts.lookup.fetchers(&key).first() == Some(&parts.context.name);
-        let Some(demand) = is_first.then(|| parts.disk.space.demand.try_lock().ok()).flatten() else { return };
         // Meanwhile, the fetch fails over to the nodes that may have space.
         tokio::time::sleep(CLEANUP_DELAY).await;
+        let Ok(demand) = tokio::time::timeout(DEMAND_TIMEOUT, parts.disk.space.demand.lock()).await else { return };
         let is_missing = || parts.lookup.live_holders(&key).iter().all(|(_, state)| *state == HolderState::Failed);
         if is_missing() && make_room(&parts, &key, need, true).await && is_missing() {
             drop(demand);

@@ -29,7 +29,7 @@ impl Source {
     async fn cluster(&self, nodes: usize, options: &[&str]) -> Cluster {
         let (mirror, url) = (self.mirror(), self.origin.files_url());
         let source = if self.prefix.is_empty() { ["--files", &url] } else { ["--mirror", &mirror] };
-        Cluster::start(nodes, CONFIG, &[&source, options].concat()).await
+        Cluster::start(nodes, CONFIG, &[&source, options, &["--log", "info"]].concat()).await
     }
 
     /// Creates the files, and reads each once.
@@ -43,9 +43,10 @@ impl Source {
     }
 
     /// Counts the files that have at least this many copies.
-    async fn held(&self, node: &Serve, folder: &str, copies: u64) -> usize {
+    async fn held(&self, node: &Serve, folder: &str, copies: usize) -> usize {
         let keys = json(node, &format!("/-/keys?state=any&limit=1000&prefix={}{folder}/", self.prefix)).await;
-        keys.as_array().unwrap().iter().filter(|key| key["ready"].as_u64().unwrap() >= copies).count()
+        let ready = |key: &Value| key["holders"].as_array().unwrap().iter().filter(|it| it["state"] == "ready").count();
+        keys.as_array().unwrap().iter().filter(|key| ready(key) >= copies).count()
     }
 
     /// Reads 30 files several times, and then scans more files than the cluster can hold.
