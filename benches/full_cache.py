@@ -21,6 +21,7 @@ from contextlib import ExitStack
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.request import urlopen
 
 BODY = bytes(3_500)
 STORED_BYTES = 4_096
@@ -72,7 +73,7 @@ class Cluster:
             own = [f"--name=n{number}", f"--data={folder}/{number}", f"--listen={address}", f"--http={address}"]
             node = subprocess.Popen([self.program, "serve", *flags, *own], stdout=subprocess.DEVNULL)
             stack.callback(stack.enter_context(node).kill)
-        self.ask("wait", f"--members={options.nodes}")
+        self.ask("wait", f"--members={options.nodes}", "--timeout=30s")
 
     def ask(self, *command: str) -> bytes:
         arguments = [self.program, *command, f"--at=http://{self.addresses[0]}"]
@@ -96,7 +97,14 @@ class Cluster:
             return [seconds for times in pool.map(client, range(CLIENTS)) for seconds in times]
 
     def copies(self) -> dict[int, int]:
-        return {int(key["key"][2:]): key["ready"] for key in json.loads(self.ask("keys", "--json")) if key["ready"]}
+        """Returns the number of copies of each held file."""
+        copies: Counter[int] = Counter()
+        query = f"http://{self.addresses[0]}/-/keys?state=any&limit=1000"
+        after = ""
+        while page := json.load(urlopen(query + after)):
+            copies.update(int(key["key"][2:]) for key in page for one in key["holders"] if one["state"] == "ready")
+            after = f"&after={page[-1]['key']}"
+        return copies
 
 
 def miss(stack: ExitStack, options: argparse.Namespace, origin: str) -> None:

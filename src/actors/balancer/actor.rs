@@ -469,6 +469,9 @@ impl State {
             Action::Nothing if !saves_space && zones::should_copy(&self.parts, key, &situation) => Action::Copy,
             action => action,
         };
+        if !situation.are_owners_ready() && self.parts.lookup.own_claim(key) == Some(HolderState::Ready) {
+            self.parts.traffic.reads().repeat_report(key);
+        }
         if backoff == Backoff::Nothing {
             self.withdraw_failure(key, &observation);
         }
@@ -581,7 +584,8 @@ impl State {
             && self.queue.is_empty()
             && self.trim_at.is_empty()
             && self.relays.is_empty()
-            && self.sweep.is_idle();
+            && self.sweep.is_idle()
+            && !self.sweep.is_due(self.parts.context.uptime());
         Summary {
             under_replicated: self.shortages.len(),
             tally: self.shortages.tally(self.parts.context.uptime(), |key| self.parts.lookup.ready_holders(key).len()),

@@ -154,6 +154,13 @@ impl ReadHistory {
         }
     }
 
+    /// Includes `key` in the next reports if it was read more than once, because a new owner may not know that.
+    pub(crate) fn repeat_report(&mut self, key: &Key) {
+        if self.of(key).count > 1 && self.unshared.len() < UNSHARED_MAX {
+            self.unshared.entry(key.clone()).or_default();
+        }
+    }
+
     /// Returns reports about the keys that were read here since the last call.
     pub(crate) fn take_reports(&mut self, now: Duration) -> Vec<(Key, ReadReport)> {
         let unshared = std::mem::take(&mut self.unshared).into_iter();
