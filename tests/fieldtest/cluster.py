@@ -7,9 +7,10 @@ import json
 import os
 import re
 import subprocess
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from urllib.parse import urlencode
 
 from .client import Site
 from .lab import DEADLINE_SECONDS, KIB, REPOSITORY, Command, Failure, Lab, Process, eventually, kill, until_listening
@@ -60,8 +61,14 @@ class Node:
             return False
         return True
 
-    def keys(self) -> list[dict[str, Any]]:
-        return list(json.loads(self.ask("keys", "--json")))
+    def copies(self) -> Counter[str]:
+        """Returns the number of ready copies of each key that the cluster holds."""
+        copies: Counter[str] = Counter()
+        query = {"state": "any"}
+        while page := json.loads(self.get(f"keys?{urlencode(query)}")):
+            copies.update(key["key"] for key in page for holder in key["holders"] if holder["state"] == "ready")
+            query["after"] = page[-1]["key"]
+        return copies
 
     def events(self, kind: str) -> int:
         counts = re.findall(rf'^datad_events_total{{event="{kind}"}} (\d+)', self.get("metrics"), re.MULTILINE)

@@ -140,7 +140,7 @@ class Load:
         with self._lock:
             node, started = random.choice(self._rotation), monotonic()
             self._in_flight[node] += 1
-            self.requested[f"{origin.name}/{path}"] += 1
+            self.requested[origin.key(path)] += 1
         try:
             yield node
         except Failure as failure:

@@ -74,6 +74,10 @@ class Origin:
               }}
             }}"""
 
+    def key(self, path: str) -> str:
+        """Returns the cluster's key for a repository, a plain file or an npm tarball."""
+        return path if self.kind == "git" else f"{self.name}/{path.replace('/-/', '/')}"
+
     def put(self, path: str, size: int) -> File:
         """Publishes a file with content of its own."""
         generator, digest = random.Random(path), sha256()

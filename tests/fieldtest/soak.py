@@ -9,6 +9,7 @@ from .load import Load, WorkingSet
 from .report import Report
 
 NODES = 3
+REPLICAS = 2
 DISK_BYTES = 48 * MIB
 
 
@@ -26,9 +27,9 @@ def soak(lab: Lab, report: Report) -> None:
     with load.phase("full", 2 * tenth):
         pass
     with report.row("soak", "replicas of popular keys") as row:
-        held = sorted((key for key in first.keys() if key["ready"]), key=lambda key: -load.requested[key["key"]])
-        popular = held[: len(held) // 10]
-        lacking = [key["key"] for key in popular if key["ready"] < key["replicas"]]
+        held = first.copies()
+        popular = [key for key, _ in load.requested.most_common() if key in held][: len(held) // 10]
+        lacking = [key for key in popular if held[key] < REPLICAS]
         row.note = f"the most requested {len(popular)} of {len(held)} keys"
         if lacking or not popular:
             raise Failure(f"{len(lacking)} lack a replica\n{lacking}")

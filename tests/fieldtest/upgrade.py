@@ -34,5 +34,5 @@ def upgrade(lab: Lab, report: Report) -> None:
     with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
         for origin in content.origins:
             outages.enter_context(origin.outage("503"))
-            held = [file for at, file in content.files if at is origin and load.requested[f"{at.name}/{file.path}"]]
+            held = [file for at, file in content.files if at is origin and load.requested[at.key(file.path)]]
             download(lab, cluster.sites(origin), held, clients=6)
