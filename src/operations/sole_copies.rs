@@ -44,7 +44,7 @@ fn only_with<'a>(view: &View, claims: &'a [(NodeName, HolderState)]) -> impl Ite
 
 #[cfg(test)]
 mod tests {
-    use std::{net::SocketAddr, sync::Arc, time::Duration};
+    use std::{sync::Arc, time::Duration};
 
     use proptest::prelude::*;
 
@@ -59,21 +59,8 @@ mod tests {
     }
 
     fn view(alive: &[bool]) -> View {
-        let member = |(number, alive): (usize, &bool)| Member {
-            name: name(number),
-            incarnation: 1,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: if *alive { MemberState::Serving } else { MemberState::Dead },
-            weight: 100,
-            zone: None,
-            accepting: true,
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Default::default(),
-            degraded: None,
-            version: None,
+        let member = |(number, alive): (usize, &bool)| {
+            Member::example(name(number), if *alive { MemberState::Serving } else { MemberState::Dead })
         };
         let members = alive.iter().enumerate().map(|one| (name(one.0), member(one))).collect();
         View::new(name(0), members, Arc::new(Ring::build([], RingOptions::default())), Duration::ZERO)

@@ -163,7 +163,6 @@ impl Sweep {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
 
     use proptest::prelude::*;
 
@@ -176,22 +175,7 @@ mod tests {
 
     /// Returns members in these states, of which this node is the first. Those that serve are on the ring.
     fn view(since: Duration, states: &[MemberState]) -> View {
-        let member = |(number, state): (usize, &MemberState)| Member {
-            name: name(number),
-            incarnation: 1,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: *state,
-            weight: 100,
-            zone: None,
-            accepting: true,
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Default::default(),
-            degraded: None,
-            version: None,
-        };
+        let member = |(number, state): (usize, &MemberState)| Member::example(name(number), *state);
         let members: Vec<Member> = states.iter().enumerate().map(member).collect();
         let on_ring = members.iter().filter(|member| member.state == MemberState::Serving);
         let options = RingOptions { virtual_nodes: 8, depth: 4 };

@@ -338,6 +338,27 @@ mod tests {
     use super::*;
     use crate::core::placement::RingOptions;
 
+    impl Member {
+        pub(crate) fn example(name: NodeName, state: MemberState) -> Self {
+            Self {
+                name,
+                incarnation: 1,
+                address: SocketAddr::from(([127, 0, 0, 1], 1)),
+                http: None,
+                state,
+                weight: 100,
+                zone: None,
+                accepting: true,
+                observer: false,
+                serves: Default::default(),
+                serves_other: false,
+                capabilities: Capabilities::of(Capability::OWN),
+                degraded: None,
+                version: None,
+            }
+        }
+    }
+
     fn name(number: usize) -> NodeName {
         NodeName::new(format!("n{number}")).unwrap()
     }
@@ -349,20 +370,8 @@ mod tests {
     /// A view with this number of live members on the ring, of which these are full.
     fn view(members: usize, full: &BTreeSet<usize>) -> View {
         let member = |number| Member {
-            name: name(number),
-            incarnation: 1,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: MemberState::Serving,
-            weight: 100,
-            zone: None,
             accepting: !full.contains(&number),
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Capabilities::of(Capability::OWN),
-            degraded: None,
-            version: None,
+            ..Member::example(name(number), MemberState::Serving)
         };
         let members: BTreeMap<NodeName, Member> = (0..members).map(|number| (name(number), member(number))).collect();
         let options = RingOptions { virtual_nodes: 8, depth: 4 };

@@ -196,7 +196,7 @@ impl Arrival {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+    use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
     use proptest::prelude::*;
 
@@ -212,21 +212,8 @@ mod tests {
 
     /// A view of node `n0` with members of these numbers, each alive or gone.
     fn view(members: &[(u8, bool)]) -> View {
-        let member = |&(number, alive): &(u8, bool)| Member {
-            name: name(number),
-            incarnation: 1,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: if alive { MemberState::Serving } else { MemberState::Dead },
-            weight: 100,
-            zone: None,
-            accepting: true,
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Default::default(),
-            degraded: None,
-            version: None,
+        let member = |&(number, alive): &(u8, bool)| {
+            Member::example(name(number), if alive { MemberState::Serving } else { MemberState::Dead })
         };
         let members = members.iter().map(|each| (name(each.0), member(each))).collect();
         View::new(name(0), members, Arc::new(Ring::build([], RingOptions::default())), Duration::ZERO)

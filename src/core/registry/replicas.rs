@@ -107,7 +107,7 @@ impl Replicas {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::SocketAddr, sync::Arc, time::Duration};
+    use std::{sync::Arc, time::Duration};
 
     use super::*;
     use crate::core::{
@@ -122,22 +122,7 @@ mod tests {
 
     /// Returns the view of a node `a`, in which `b` is a member or not.
     fn view(lists_b: bool) -> View {
-        let b = Member {
-            name: name("b"),
-            incarnation: 1,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: MemberState::Dead,
-            weight: 100,
-            zone: None,
-            accepting: true,
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Default::default(),
-            degraded: None,
-            version: None,
-        };
+        let b = Member::example(name("b"), MemberState::Dead);
         let members = lists_b.then(|| (name("b"), b)).into_iter().collect();
         View::new(name("a"), members, Arc::new(Ring::build([], RingOptions::default())), Duration::ZERO)
     }

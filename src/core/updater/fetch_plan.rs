@@ -196,7 +196,7 @@ pub(crate) fn is_fetched(view: &View, holders: &[(NodeName, HolderState)], other
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+    use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
     use proptest::prelude::*;
 
@@ -213,20 +213,8 @@ mod tests {
     /// Returns the view of node `me`: live members, each with this incarnation.
     fn view(me: usize, incarnations: &[u64]) -> View {
         let member = |(number, incarnation): (usize, &u64)| Member {
-            name: name(number),
             incarnation: *incarnation,
-            address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            http: None,
-            state: MemberState::Serving,
-            weight: 100,
-            zone: None,
-            accepting: true,
-            observer: false,
-            serves: Default::default(),
-            serves_other: false,
-            capabilities: Default::default(),
-            degraded: None,
-            version: None,
+            ..Member::example(name(number), MemberState::Serving)
         };
         let members: BTreeMap<NodeName, Member> =
             incarnations.iter().enumerate().map(|each| (name(each.0), member(each))).collect();

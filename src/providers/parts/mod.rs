@@ -27,7 +27,7 @@ pub(crate) use self::{
     head::{head_of, plain},
     incoming::{Incoming, STREAM_AFTER},
     passed::passed_through,
-    resume::{ByteStream, restartable, resumable},
+    resume::{ByteStream, resumable},
     stored::{checked, sums_of},
     written::{Expected, Written, write},
 };

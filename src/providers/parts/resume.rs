@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use crc32fast::Hasher;
 use futures::{
     StreamExt, TryStreamExt,
     future::BoxFuture,
@@ -44,32 +43,6 @@ where
         |mut download| async move { Ok(download.next().await?.map(|bytes| (bytes, download))) },
     )
     .boxed()
-}
-
-/// Wraps `bytes` so that after an error they continue with the rest of `again`, if its start has the same checksum.
-pub(crate) fn restartable<'a>(bytes: ByteStream<'a>, again: BoxFuture<'a, Option<ByteStream<'a>>>) -> ByteStream<'a> {
-    let state = (bytes, Some(again), Hasher::new(), 0);
-    let chunks = stream::try_unfold(state, |(mut bytes, mut again, mut sum, length)| async move {
-        let chunk = match bytes.try_next().await {
-            Ok(None) => return Ok::<_, UpdateError>(None),
-            Ok(Some(chunk)) => chunk,
-            Err(error) => {
-                bytes = again.take().ok_or(error.clone())?.await.ok_or(error.clone())?;
-                let (mut repeated, mut rest, mut missing): (_, _, u64) = (Hasher::new(), Bytes::new(), length);
-                while missing > 0 {
-                    rest = bytes.try_next().await?.ok_or_else(|| error.clone())?;
-                    let known = rest.split_to(missing.min(rest.len() as u64) as usize);
-                    repeated.update(&known);
-                    missing -= known.len() as u64;
-                }
-                (repeated.finalize() == sum.clone().finalize()).then_some(rest).ok_or(error)?
-            }
-        };
-        sum.update(&chunk);
-        let length = length + chunk.len() as u64;
-        Ok(Some((chunk, (bytes, again, sum, length))))
-    });
-    chunks.boxed()
 }
 
 impl<'a, F> Download<'a, F>

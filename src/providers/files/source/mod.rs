@@ -34,12 +34,8 @@ use super::{
 use crate::{
     key::Key,
     provider::UpdateError,
-    providers::{
-        Origin, UpstreamUrls,
-        credentials::scrub,
-        origin::client::OriginHttp,
-        parts::{restartable, resumable},
-    },
+    providers::{Origin, UpstreamUrls, credentials::scrub, origin::client::OriginHttp, parts::resumable},
+    util::body::restarting,
 };
 
 /// A source of objects. Each method fails with [`UpdateError::NotFound`] only if the source definitely lacks the object.
@@ -196,7 +192,7 @@ impl Source {
         let Self::Web(web) = self.clone() else { return content };
         let (path, metadata) = (path.clone(), content.metadata.clone());
         let again = async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) };
-        Content { bytes: restartable(content.bytes, again.boxed()), ..content }
+        Content { bytes: restarting(content.bytes, again.boxed(), 0), ..content }
     }
 
     async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {
