@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
     key::Key,
-    provider::{Body, UpdateError, empty},
+    provider::{Body, Provider, UpdateError, empty},
     providers::{
         FilesConfig, Transport,
         files::BlockConfig,
@@ -27,6 +27,19 @@ pub(crate) fn lifetime(ages_ms: &BTreeMap<String, u64>, key: &Key) -> Option<Dur
 /// Returns the number of the version that a block map stands for. The map ends with the file's `ETag`.
 pub(super) fn version_in_map(stored: &[u8]) -> Option<usize> {
     str::from_utf8(stored).ok()?.strip_suffix('"')?.split_once(" \"version-")?.1.parse().ok()
+}
+
+/// Returns the keys of the blocks of `file`, if `provider` holds it split.
+pub(crate) async fn blocks_of(provider: &dyn Provider, file: &Key) -> Vec<Key> {
+    let Some(source) = provider.block_source(file) else { return Vec::new() };
+    let map = source.block_map(file).await.map(|map| map.to_string()).unwrap_or_default();
+    let size = map.split(' ').next().and_then(|size| size.parse::<u64>().ok());
+    let Some((size, version)) = size.zip(version_in_map(map.as_bytes())) else { return Vec::new() };
+    let block = |start: u64| {
+        let end = size.min(start + BlockConfig::BLOCK_BYTES_MIN);
+        Key::new(format!("{file}/%62lock/{size}.version-{version}/{start}-{end}")).expect("a valid key")
+    };
+    (0..size).step_by(BlockConfig::BLOCK_BYTES_MIN as usize).map(block).collect()
 }
 
 #[derive(Debug, Clone)]

@@ -20,7 +20,10 @@ use http::{Request, Response, request::Parts};
 
 use super::Oracle;
 use crate::{
-    data::builtin::{ANY_AGE, MAX_AGE},
+    data::{
+        builtin::{ANY_AGE, MAX_AGE},
+        mirror::blocks_of,
+    },
     machine::trap::Trap,
     model::{Moment, Violation},
 };
@@ -100,8 +103,15 @@ impl Provider for Watched {
         }
         let (reason, is_fetch) = (context.reason(), context.peers().is_empty());
         let guard = self.oracle.begin(self.machine, key, &context);
+        let blocks = blocks_of(&*self.inner, key).await;
         let outcome = self.inner.update(key, context).await;
         self.oracle.ended(&guard, reason, &outcome);
+        if is_fetch && outcome.is_ok() && blocks != blocks_of(&*self.inner, key).await {
+            // The node that replaces a file forgets its old blocks, as a client would.
+            let truth = &mut *self.oracle.truth();
+            let now = truth.clock.now();
+            truth.forgotten.extend(blocks.into_iter().map(|block| (block, now)));
+        }
         match &outcome {
             _ if !is_fetch => {}
             Err(UpdateError::Unavailable(_)) => {
