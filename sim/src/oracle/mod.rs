@@ -39,6 +39,8 @@ use crate::{
     trace::Trace,
 };
 
+/// Within this time, all nodes of a calm cluster know whether one accepts keys.
+const ANNOUNCED: Duration = Duration::from_secs(2);
 /// Longer than any request waits.
 const REQUESTED: Duration = Duration::from_secs(30);
 
@@ -82,6 +84,8 @@ pub struct Truth {
     above_high: BTreeMap<usize, Duration>,
     /// When each node last measured its disk above the target of eviction.
     above_target: BTreeMap<usize, Duration>,
+    /// When a node last measured its disk on the other side of the high watermark.
+    crossed_high: Option<Duration>,
     last_copies: LastCopies,
     has_disposable_keys: bool,
     /// When a node last dropped a copy of each key that could have been the last.
@@ -228,6 +232,7 @@ impl Oracle {
             full: BTreeMap::new(),
             above_high: BTreeMap::new(),
             above_target: BTreeMap::new(),
+            crossed_high: None,
             last_copies: node.last_copies,
             has_disposable_keys: script.data.vouches,
             released: BTreeMap::new(),
@@ -395,7 +400,9 @@ impl Oracle {
                 return Ok(());
             }
             let validates = truth.validated_apart.contains(key.as_str()) && truth.holds(machine, key);
-            let calm = truth.calm_for(key, truth.chosen(machine, key)).filter(|_| !validates);
+            // A node that fills up or has space again changes the leaders of keys, as one that leaves or joins does.
+            let leaders_change = truth.crossed_high.is_some_and(|at| now < at + ANNOUNCED);
+            let calm = truth.calm_for(key, truth.chosen(machine, key)).filter(|_| !validates && !leaders_change);
             s06_one_fetch::check(&truth.running, machine, key, calm)
         });
         truth.blame(judged);

@@ -403,6 +403,9 @@ impl Truth {
         if room.used >= (self.low.midpoint(self.high) * room.total as f64) as u64 {
             self.above_target.insert(machine, self.clock.now());
         }
+        if self.above_high.contains_key(&machine) != (room.share() >= self.high) {
+            self.crossed_high = Some(self.clock.now());
+        }
         let since = self.above_high.remove(&machine).unwrap_or(self.clock.now());
         if room.share() >= self.high {
             self.above_high.insert(machine, since);

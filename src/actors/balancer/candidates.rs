@@ -31,7 +31,8 @@ pub(crate) enum Scope {
 /// Why a last copy has to stay for another moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Busy {
-    /// It has just arrived. Eviction waits for it, or a fast scan would displace more valuable keys.
+    /// It is a file that has just arrived. Eviction waits for it, so that a fast scan is passed through instead of
+    /// displacing more valuable keys.
     New,
     /// Clients are reading it. Eviction skips it.
     InUse,
@@ -83,10 +84,10 @@ pub(super) fn busy(parts: &Parts, Candidate { key, reason, reads }: &Candidate) 
     let used = parts.traffic.last_use(key).filter(|_| *reason == EvictionReason::LastCopy)?;
     let (unused, unread) = (now.saturating_sub(used), reads.idle(now));
     // A long download keeps using a key after its read was counted.
-    let is_new = reads.count() <= 1 && unread <= unused + NEW_FILE;
+    let is_new = reads.count() <= 1 && unread <= unused + NEW_FILE && parts.disk.space.can_pass_through(key);
     let is_busy = match config.last_copies {
         LastCopies::Evict if !parts.disk.space.has_recent_large_key() => unused < config.request_patience.max(IN_USE),
-        _ if is_new && parts.disk.space.can_pass_through(key) => unread < NEW_FILE,
+        _ if is_new => unread < NEW_FILE,
         _ => unused < IN_USE,
     };
     is_busy.then_some(if is_new { Busy::New } else { Busy::InUse })
