@@ -20,3 +20,5 @@ mod state;
 mod steps;
 
 pub(super) use self::state::{Router, Waiting};
+#[cfg(test)]
+pub(super) use self::steps::refetch;

@@ -145,7 +145,7 @@ impl Router {
 }
 
 /// Returns a function that requests the rest of a response that `node` started. It avoids the node that was last interrupted.
-fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch {
+pub(in crate::request) fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch {
     let last = Arc::new(Mutex::new(node));
     Box::new(move |request| {
         let (shared, key, last) = (shared.clone(), key.clone(), last.clone());
