@@ -72,6 +72,6 @@ mod tests {
             seen.note(&key(number), version(1), true);
         }
         assert!(!seen.is_older(&key(0), version(1)));
-        assert!(seen.0.iter().all(|shard| shard.lock().unwrap().iter().all(|seen| seen.len() <= SEEN_MAX)));
+        assert!(seen.0.each().all(|shard| shard.iter().all(|seen| seen.len() <= SEEN_MAX)));
     }
 }

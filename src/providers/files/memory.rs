@@ -196,7 +196,7 @@ mod tests {
             let read = memory.read(cache_key(&object).unwrap(), &range).unwrap().concat();
             assert_eq!(read, bytes[range.start as usize..range.end as usize], "{range:?}");
         }
-        assert!(memory.read(&self::object(300_000, "b"), &(0..1)).is_none());
+        assert!(memory.read(cache_key(&self::object(300_000, "b")).unwrap(), &(0..1)).is_none());
         assert!(cache_key(&self::object(CONTENT_BYTES_MAX + 1, "a")).is_none());
     }
 
