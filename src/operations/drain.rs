@@ -211,6 +211,7 @@ async fn wait_for_replicas(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut dead
         }
         let is_stuck = handoff.has_offered_all()
             && !a_node_may_take_them(shared)
+            && !shared.lookup.view.load().is_a_member_arriving()
             && at_risk.only_here.iter().any(|key| !handoff.is_released(key));
         if at_risk.is_clear() || is_stuck || deadline.has_passed() {
             return at_risk;
