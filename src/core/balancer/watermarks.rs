@@ -47,7 +47,7 @@ pub(crate) struct DiskWatermarks {
     reserved_until: Option<Duration>,
     /// Whether it has moved replicas to other nodes. If it fills up again, its share exceeds its disk, and it stays full.
     has_shed: bool,
-    /// How many measurements have found it crowded.
+    /// How many measurements have found it above the low watermark.
     shortages: u64,
 }
 
@@ -86,7 +86,7 @@ impl DiskWatermarks {
         let is_near_low = share >= self.near_low();
         self.has_shed = is_near_low && (self.has_shed || was_full && self.pressure == DiskPressure::Low);
         self.reserved_until = self.reserved_until.filter(|until| now < *until && is_near_low);
-        self.shortages += u64::from(self.is_crowded());
+        self.shortages += u64::from(self.pressure != DiskPressure::Low);
     }
 
     /// Records whether another node is not crowded. With `drop`, each node evicts regardless.
@@ -122,9 +122,10 @@ impl DiskWatermarks {
         self.reserved_until.is_some() || self.is_crowded() && !self.has_space_elsewhere
     }
 
-    /// Returns whether there is space for everything now, and was not at some time since `before`.
+    /// Returns whether the disk is below the low watermark now, and was not at some time since `before`.
     pub(crate) fn is_relieved_since(&self, before: &Self) -> bool {
-        !self.is_crowded() && (before.is_crowded() || self.shortages != before.shortages)
+        self.pressure == DiskPressure::Low
+            && (before.pressure != DiskPressure::Low || self.shortages != before.shortages)
     }
 
     /// Returns the bytes to evict now.
