@@ -14,6 +14,7 @@
 //! | `scrub` | which local data is checked for damage |
 //! | `router` | which node a request goes to |
 //! | `usage` | how the members' traffic of the last hour adds up |
+//! | `served` | how their latencies and failures add up |
 //! | `services` | where key actors run, and whether a cache has missed an invalidation |
 //! | `health` | what is wrong with the cluster, and what to do about it |
 //!

@@ -73,7 +73,7 @@ impl PeerService for PeerServer {
     }
 
     async fn call(&self, from: &Peer, call: Call) -> Reply {
-        let shared = &self.0;
+        let (shared, ports) = (&self.0, &self.0.ports);
         match call {
             Call::Ensure(calls::Ensure { key, timeout_ms, hops, ring }) => {
                 let wanted = Wanted { hops, ..Wanted::for_request(&key, timeout_ms) };
@@ -85,17 +85,12 @@ impl PeerService for PeerServer {
             }
             Call::EnsureFor(call) => calls::EnsureFor::respond(ensure_for(shared, from, call).await),
             Call::Bottlenecks(_) => Reply::Bottlenecks(queues::bottlenecks(shared).await),
-            Call::Explain(calls::Explain { key }) => {
-                let report = local_report(shared, &key).await.map_err(|_| Rejection::Stopping);
-                calls::Explain::respond(report.map(|report| Box::new(report.into())))
-            }
+            Call::Explain(call) => explain(shared, &call.key).await,
             Call::Refresh(calls::Refresh { key, from: sources, timeout_ms }) => {
-                let timeout = Duration::from_millis(timeout_ms.into());
-                calls::Refresh::respond(refresh(&shared.as_ref().into(), key, sources, timeout).await)
+                calls::Refresh::respond(refresh(&shared.as_ref().into(), key, sources, millis(timeout_ms)).await)
             }
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
-                let timeout = Duration::from_millis(timeout_ms.into());
-                calls::Renew::respond(renew_here(shared, &key, &at_least, timeout).await)
+                calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
             Call::Validate(calls::Validate { key, max_age_ms }) => {
                 calls::Validate::respond(failover::validate(shared, &key, Duration::from_millis(max_age_ms)).await)
@@ -108,16 +103,14 @@ impl PeerService for PeerServer {
             Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),
             Call::Pull(calls::Pull { node, position }) => {
                 let delta = shared.ports.ledgers.delta_since(Some(node), position).await;
-                calls::Pull::respond(delta.map(|delta| delta.map(Box::new)).map_err(|_| Rejection::Stopping))
+                calls::Pull::respond(delta.map(|delta| delta.map(Box::new)).map_err(stopping))
             }
             Call::PullPresumed(calls::PullPresumed { node, known, after }) => {
-                let keys = shared.ports.ledgers.presumed_for(node, known, after).await;
-                calls::PullPresumed::respond(keys.map_err(|_| Rejection::Stopping))
+                calls::PullPresumed::respond(ports.ledgers.presumed_for(node, known, after).await.map_err(stopping))
             }
             Call::Intend(calls::Intend { records }) => calls::Intend::respond(intend(shared, records).await),
             Call::PullCatalog(calls::PullCatalog { after }) => {
-                let page = shared.ports.catalog.page_after(after).await;
-                calls::PullCatalog::respond(page.map(Box::new).map_err(|_| Rejection::Stopping))
+                calls::PullCatalog::respond(ports.catalog.page_after(after).await.map(Box::new).map_err(stopping))
             }
             Call::Drain(call) => Reply::Drained(drain::for_older_peer(shared, call).await),
             Call::DrainUntil(call) => {
@@ -135,19 +128,13 @@ impl PeerService for PeerServer {
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
             Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
-            Call::Progress(calls::Progress { key }) => {
-                calls::Progress::respond(Ok(shared.routing.running_updates.progress(&key)))
-            }
+            Call::Progress(call) => Reply::Progress(shared.routing.running_updates.progress(&call.key)),
             Call::Events(calls::Events { after, key, timeout_ms }) => {
-                let timeout = Duration::from_millis(timeout_ms.into());
-                calls::Events::respond(Ok(events::tell(shared, after, key.as_ref(), timeout).await))
+                Reply::Events(events::tell(shared, after, key.as_ref(), millis(timeout_ms)).await)
             }
             Call::KeyActivity(call) => Reply::Activity(activity::local(&shared.as_ref().into(), &call.key)),
             Call::FailingKeys(call) => Reply::FailingKeys(activity::local_failing_keys(&shared.as_ref().into(), &call)),
-            Call::PullGone(calls::PullGone) => {
-                let told = shared.ports.membership.gone_list().await;
-                calls::PullGone::respond(told.map_err(|_| Rejection::Stopping))
-            }
+            Call::PullGone(_) => calls::PullGone::respond(ports.membership.gone_list().await.map_err(stopping)),
             Call::ZoneReads(calls::ZoneReads { reads }) => {
                 zone_reads::receive(shared, reads);
                 Reply::Noted(())
@@ -206,6 +193,19 @@ async fn ensure_for(shared: &Arc<Shared>, peer: &Peer, call: calls::EnsureFor) -
     }
 }
 
+fn millis(ms: u32) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+/// Rejects a call whose actor is gone.
+fn stopping<E>(_gone: E) -> Rejection {
+    Rejection::Stopping
+}
+
+async fn explain(shared: &Arc<Shared>, key: &Key) -> Reply {
+    calls::Explain::respond(local_report(shared, key).await.map(|report| Box::new(report.into())).map_err(stopping))
+}
+
 /// Ensures a key for `peer`, which sent the call by the ring with this fingerprint.
 async fn ensured(shared: &Arc<Shared>, peer: &Peer, wanted: &Wanted<'_>, ring: u64) -> Result<Ensured, Rejection> {
     let ensured = match wanted.origin {
@@ -225,25 +225,19 @@ async fn copy(shared: &Arc<Shared>, key: Key) -> Result<Ensured, Rejection> {
     if shared.lifecycle.is_on_its_way_out() || !shared.disk.accepts() {
         return Err(Rejection::Overloaded);
     }
-    shared
-        .ports
-        .updater
-        .ensure(key, OriginAccess::PeersOnly, UpdateReason::Repair)
-        .await
-        .map_err(|_| Rejection::Stopping)
+    shared.ports.updater.ensure(key, OriginAccess::PeersOnly, UpdateReason::Repair).await.map_err(stopping)
 }
 
 /// Writes intents of a peer down. Returns the time of a later intent for the same key, if this node
 /// knows one.
 async fn intend(shared: &Shared, records: Vec<Record>) -> Result<Option<HlcTimestamp>, Rejection> {
     let _permit = shared.admission.intents.try_acquire().map_err(|_| Rejection::Overloaded)?;
-    shared.ports.catalog.take(records).await.map_err(|_| Rejection::Stopping)?.map_err(Rejection::Failed)
+    shared.ports.catalog.take(records).await.map_err(stopping)?.map_err(Rejection::Failed)
 }
 
 async fn vouch(shared: &Arc<Shared>, peer: &Peer, keys: Vec<Key>) -> Result<Vec<bool>, Rejection> {
     tracing::debug!(from = %peer.name, keys = keys.len(), "asked to vouch");
-    let vouched =
-        shared.ports.balancer.vouch(peer.name.clone(), keys.clone()).await.map_err(|_| Rejection::Stopping)?;
+    let vouched = shared.ports.balancer.vouch(peer.name.clone(), keys.clone()).await.map_err(stopping)?;
     Ok(without_lost(shared, &keys, vouched).await)
 }
 

@@ -61,9 +61,9 @@ const CORE: [&str; 12] = [
     "updater",
     "refresh",
     "router",
+    "served",
     "health",
     "services",
-    "served",
 ];
 
 /// The rooms of the simulator: each may import only from rooms above it.

@@ -4,7 +4,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use tracing::debug;
 
-use super::{Parts, job::Task};
+use super::Parts;
 use crate::{
     core::{
         balancer::Need,
@@ -45,10 +45,13 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
 /// Runs `attempt`. If it lacks space, evicts other keys and retries, unless its clients can be served from the origin.
 pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>(
     parts: &Parts,
-    task: &Task,
+    key: &Key,
+    work: &Work,
+    reason: UpdateReason,
+    progress: &Progress,
     attempt: impl Fn() -> F,
 ) -> Result<T, UpdateError> {
-    let (Task { key, reason, progress, .. }, space) = (task, &parts.disk.space);
+    let space = &parts.disk.space;
     let (mut demand, mut evictions) = (None, 0..EVICTIONS_MAX);
     loop {
         let (expected, received) = (progress.expected().unwrap_or(0), progress.bytes());
@@ -56,14 +59,14 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
         let announced = progress.expected().filter(|bytes| *bytes > expected).map(|bytes| bytes - expected);
         let is_large = parts.disk.watermarks().is_large(announced.unwrap_or(progress.bytes().saturating_sub(received)));
         if !matches!(result, Err(UpdateError::NoRoom(_))) {
-            return result.inspect(|_| note_arrival(parts, task, is_large));
+            return result.inspect(|_| note_arrival(parts, key, reason, is_large));
         }
         let need = announced.map_or(Need::Unknown, Need::Bytes);
-        if is_passed_through(parts, task) {
+        if is_passed_through(parts, key, work, reason) {
             if is_large && parts.lookup.fetchers(key).first() == Some(&parts.context.name) {
                 store_later(parts, key.clone(), need);
             }
-        } else if may_evict_for(parts, key, *reason) && evictions.next().is_some() {
+        } else if may_evict_for(parts, key, reason) && evictions.next().is_some() {
             if demand.is_none() {
                 demand = tokio::time::timeout(DEMAND_TIMEOUT, space.demand.lock()).await.ok();
             }
@@ -75,7 +78,7 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             }
         }
         space.refuse(key, need);
-        let is_full = need == Need::Unknown || !is_optional(parts, key, *reason);
+        let is_full = need == Need::Unknown || !is_optional(parts, key, reason);
         // This happens before the callers get the failure, so that they retry at a node with space.
         measure(&parts.context, &parts.disk, &parts.membership, is_full).await;
         return result;
@@ -83,9 +86,9 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
 }
 
 /// Wakes the evictor, and counts a miss as a read.
-fn note_arrival(parts: &Parts, task: &Task, is_large: bool) {
-    if task.reason == UpdateReason::Request && !parts.lookup.own_claim(&task.key).is_some_and(HolderState::has_it) {
-        parts.traffic.reads().count_fetch(parts.context.uptime(), &task.key);
+fn note_arrival(parts: &Parts, key: &Key, reason: UpdateReason, is_large: bool) {
+    if reason == UpdateReason::Request && !parts.lookup.own_claim(key).is_some_and(HolderState::has_it) {
+        parts.traffic.reads().count_fetch(parts.context.uptime(), key);
     }
     if is_large {
         parts.disk.space.note_large_key();
@@ -94,10 +97,10 @@ fn note_arrival(parts: &Parts, task: &Task, is_large: bool) {
 }
 
 /// Returns whether the job is a miss whose clients get the file from the origin if it fails.
-fn is_passed_through(parts: &Parts, task: &Task) -> bool {
-    task.reason == UpdateReason::Request
-        && task.work == Work::Ensure { origin: OriginAccess::Cached }
-        && parts.disk.space.can_pass_through(&task.key)
+fn is_passed_through(parts: &Parts, key: &Key, work: &Work, reason: UpdateReason) -> bool {
+    reason == UpdateReason::Request
+        && *work == Work::Ensure { origin: OriginAccess::Cached }
+        && parts.disk.space.can_pass_through(key)
 }
 
 /// Makes room for a file that exceeds the space that is kept free, and fetches it again. It would never be cached otherwise.

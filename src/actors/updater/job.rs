@@ -380,7 +380,7 @@ async fn update(
     peers: Vec<NodeName>,
 ) -> Result<Updated, UpdateError> {
     let attempt = || update_once(parts, provider, task, peers.clone());
-    with_eviction(parts, task, attempt).await
+    with_eviction(parts, &task.key, &task.work, task.reason, &task.progress, attempt).await
 }
 
 async fn update_once(

@@ -8,13 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::recency::SavedRanks;
+use super::recency::{AGE_BITS, SavedRanks};
 use crate::key::Key;
 
 /// Beyond this count, the older half of the reads is forgotten, so that past popularity fades.
 const COUNT_MAX: u32 = 32;
-/// The bits of a saved entry that hold its age in seconds, up to two years. The others hold the count.
-const AGE_BITS: u32 = 26;
 /// The request that caused a fetch is expected to be counted within this time.
 const FIRST_READ_MS: i64 = 2_000;
 /// Keys without a local copy that are remembered, in addition to two per held key.

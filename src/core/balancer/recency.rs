@@ -1,15 +1,14 @@
 //! The eviction order of a node's keys across restarts (pure).
 //!
-//! A snapshot takes 12 bytes per key: the key's hash and its *rank*, which is its [packed reads](Reads::pack). A checksum
+//! A snapshot takes 12 bytes per key: the key's hash and its *rank*, which is its packed reads. A checksum
 //! follows. Ages count only the time that the node has run, so the wall clock cannot disturb them.
-
-use std::time::Duration;
 
 use siphasher::sip::SipHasher13;
 
-use super::reads::Reads;
 use crate::key::Key;
 
+/// The low bits of a rank, which hold an age of up to two years in seconds. The others hold the count of reads.
+pub(super) const AGE_BITS: u32 = 26;
 const ENTRY_BYTES: usize = 12;
 /// The stored rank of a key that no client has used.
 const UNUSED: u32 = 0;
@@ -42,11 +41,12 @@ impl SavedRanks {
         Some(self.entries[at].1)
     }
 
-    /// Converts a snapshot of release 0.3.0, whose ranks are the seconds of the last uses.
+    /// Converts a snapshot of release 0.3.0, whose ranks are the seconds of the last uses. A packed entry without reads is
+    /// just its age in seconds.
     pub(crate) fn migrate(mut self) -> Self {
         let newest = self.entries.iter().map(|(_, rank)| *rank).max().unwrap_or(UNUSED);
         for (_, rank) in &mut self.entries {
-            *rank = Reads::new(Duration::ZERO, 1, Duration::from_secs((newest - *rank).into())).pack(Duration::ZERO);
+            *rank = (newest - *rank).min((1 << AGE_BITS) - 1);
         }
         self
     }
@@ -84,9 +84,8 @@ mod tests {
             encoder.push(key, last_use);
         }
         let mut bytes = encoder.finish();
-        let mut history = super::super::ReadHistory::default();
-        history.restore(SavedRanks::decode(&bytes).unwrap().migrate());
-        assert_eq!(keys.each_ref().map(|key| history.of(key).idle(Duration::ZERO).as_secs()), [901, 900, 0, 0]);
+        let saved = SavedRanks::decode(&bytes).unwrap().migrate();
+        assert_eq!(keys.each_ref().map(|key| saved.find(key)), [Some(901), Some(900), Some(0), None]);
         bytes[9] ^= 1;
         assert!(SavedRanks::decode(&bytes).is_none() && SavedRanks::decode(&[]).is_none());
     }
