@@ -118,11 +118,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                     None => continue,
                     // This node is full or draining. Another one leads as soon as gossip has spread that.
                     // If it has made space meanwhile, it fetches the key after the backoff.
-                    Some(Ensured::Failed { reason, kind, .. })
-                        if kind == FailureKind::NodeFull
-                            || !shared.disk.accepts()
-                            || shared.lookup.view.load().is_draining() =>
-                    {
+                    Some(Ensured::Failed { reason, kind, .. }) if is_declined(shared, kind) => {
                         debug!(%key, %reason, "this node declined the fetch");
                         declined = Some(Ensured::Later { node: name, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind });
                         seen_to = seen_to_until(seen_to, asked_at, Instant::now());
@@ -167,6 +163,10 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         }
         tokio::time::sleep(RETRY).await;
     }
+}
+
+fn is_declined(shared: &Shared, kind: FailureKind) -> bool {
+    kind == FailureKind::NodeFull || !shared.disk.accepts() || shared.lookup.view.load().is_draining()
 }
 
 /// Returns when a node last worked on a key, given that it was asked at `asked_at` and gave up at `now`. An immediate

@@ -6,15 +6,16 @@
 //! [`OriginLimits`] and [`Lanes`]; a stalled job without waiters is cancelled.
 
 mod slots;
+mod state;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use rand::{RngExt, rngs::StdRng};
+use rand::RngExt;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use self::slots::Running;
+use self::state::{Message, STALL_CHECK_INTERVAL, State};
 use super::{
     Parts, failures,
     job::{Outcome, Updated},
@@ -27,46 +28,13 @@ use crate::{
     key::Key,
     net::wire::Ensured,
     provider::UpdateReason,
-    runtime::{
-        mailbox::{Envelope, receives},
-        ports::updater::{Queues, Request, Waiter},
-    },
+    runtime::ports::updater::{Queues, Request, Waiter},
 };
 
 /// The retry delay after a request is rejected.
 const BUSY_BACKOFF: Duration = Duration::from_secs(1);
-/// How often the actor checks which updates make progress, and which callers still wait.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-pub(crate) enum Message {
-    /// A request from another actor.
-    Asked(Envelope<Request>),
-    /// The job for this key has ended.
-    Finished { key: Key, work: Work, reason: UpdateReason, outcome: Outcome },
-    /// Clients can read from the running update of this key.
-    Readable(Key),
-    /// Check for stalled and abandoned jobs.
-    CheckStalls,
-    /// Queue the jobs that their origin's rate now allows.
-    Dispatch,
-}
-
-receives!(Message: Asked(Request));
 
 pub(crate) struct Updater;
-
-pub(crate) struct State {
-    parts: Parts,
-    flights: Flights<Waiter>,
-    lanes: Lanes,
-    running: BTreeMap<Key, Running>,
-    /// The downloads that bypass the cache and wait for their origin's limits.
-    tickets: BTreeMap<Key, oneshot::Sender<()>>,
-    /// When the next `Dispatch` comes.
-    dispatch_at: Option<Duration>,
-    myself: ActorRef<Message>,
-    rng: StdRng,
-}
 
 impl Actor for Updater {
     type Msg = Message;

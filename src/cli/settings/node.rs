@@ -52,7 +52,7 @@ pub(crate) struct NodeOptions {
     /// This node's relative share of the keys, 0 to 1000 [default: 100]
     #[arg(long, env = "DATAD_WEIGHT", value_name = "N")]
     weight: Option<u32>,
-    /// Run all updates (fetches and copies) in one pool of this size, 1 to 1024 [default: a lane for each kind of work, sized for the machine]
+    /// Run all updates (fetches and copies) in one pool of this size, 1 to 1024 [default: lanes by kind of work, sized for the machine]
     #[arg(long, env = "DATAD_UPDATERS", value_name = "N")]
     updaters: Option<usize>,
     /// Maximum concurrent updates that restore or move replicas, 1 to 1024 [default: 3]

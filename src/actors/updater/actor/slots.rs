@@ -7,60 +7,16 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, Span, debug, info};
 
-use super::{Message, STALL_CHECK_INTERVAL, State};
+use super::state::{Message, Running, STALL_CHECK_INTERVAL, Slot, State};
 use crate::{
     actors::updater::job::{self, Outcome, Task},
     core::updater::{Consumer, Priority, Requeue, Signal, Work, lane_for},
-    key::{Key, NodeName},
+    key::Key,
     operations::peer_client::NotHeld,
     provider::{Lane, Progress, UpdateError, UpdateReason},
-    runtime::{nested::Enclosing, ports::updater::Waiter},
+    runtime::nested::Enclosing,
     util::trace,
 };
-
-/// A running job.
-pub(super) struct Running {
-    progress: Progress,
-    /// The progress at the last check.
-    seen: u64,
-    cancel: CancellationToken,
-    slot: Slot,
-    /// Whether the key was pinned after the job started. A failure may then be outdated.
-    pub(super) pinned: bool,
-    /// Its own key, and those whose updates wait for it.
-    dependents: watch::Sender<BTreeSet<Key>>,
-}
-
-/// Whether a running job has its slot.
-enum Slot {
-    Held,
-    /// The job is being cancelled, and is queued again afterwards.
-    Preempted,
-    /// The job has lost its slot to another origin, but continues: it cannot report progress, so it may only be slow.
-    Displaced,
-    /// The job waits for this many other keys, whose updates may need the slot.
-    Lent(usize),
-    /// The job is queued, and continues when this is dropped.
-    Reclaimed {
-        _resume: oneshot::Sender<()>,
-    },
-}
-
-impl Running {
-    pub(super) fn add_waiter(&self, waiter: &Waiter, node: &NodeName) {
-        let dependents = &waiter.interest.demand.dependents;
-        if !dependents.is_subset(&self.dependents.borrow()) {
-            self.dependents.send_modify(|all| all.extend(dependents.iter().cloned()));
-        }
-        if self.progress.is_readable() {
-            waiter.interest.notify_readable(node);
-        }
-    }
-
-    fn bytes(&self) -> u64 {
-        self.progress.expected().unwrap_or(0).max(self.progress.bytes())
-    }
-}
 
 impl State {
     /// Queues `key` for a slot, if it needs one. A ticket needs none, and is granted at once.
