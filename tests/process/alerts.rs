@@ -202,7 +202,7 @@ async fn disks_that_lose_data_are_too_small_or_turn_read_only() {
 
     node.kept().into_iter().for_each(|(path, ..)| std::fs::remove_file(path).unwrap());
     prometheus.until_alert("DatadVanishedData", true).await;
-    assert!(get(node.http, "/large").await.unwrap().status.is_server_error());
+    assert_eq!(get(node.http, "/large").await.unwrap().status, 200, "it streams from the origin");
     prometheus.until_alert("DatadDiskTooSmall", true).await;
     run("mount", &["-o", "remount,size=64m"]);
     run("mount", &["--bind", "-o", "ro", disk.path().to_str().unwrap()]);

@@ -4,12 +4,12 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use tracing::debug;
 
-use super::Parts;
+use super::{Parts, coordination::let_others_finish};
 use crate::{
     core::{
         balancer::Need,
         registry::HolderState,
-        updater::{OriginAccess, Work},
+        updater::{OriginAccess, Work, fetch_plan::Others},
     },
     key::Key,
     operations::disk_watch::measure,
@@ -109,8 +109,9 @@ fn store_later(parts: &Parts, key: Key, need: Need) {
     context.spawn(async move {
         // Meanwhile, the fetch fails over to the nodes that may have space.
         tokio::time::sleep(CLEANUP_DELAY).await;
+        let_others_finish(&parts, &key, Others::All).await;
         let Ok(demand) = tokio::time::timeout(DEMAND_TIMEOUT, parts.disk.space.demand.lock()).await else { return };
-        let is_missing = || parts.lookup.live_holders(&key).iter().all(|(_, state)| *state == HolderState::Failed);
+        let is_missing = || parts.lookup.live_holders(&key).iter().all(|(_, state)| !state.has_it());
         if is_missing() && make_room(&parts, &key, need, true).await && is_missing() {
             drop(demand);
             let _ = parts.updater.ensure(key, OriginAccess::Bypass, UpdateReason::Request).await;

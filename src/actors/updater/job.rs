@@ -441,6 +441,7 @@ async fn update_once(
             parts.disk.integrity.note_end(&parts.context, key).await;
             debug!(%key, ?reason, changed = ?context.changed(), "updated");
         }
+        Err(error @ (UpdateError::NotFound | UpdateError::NoRoom(_))) => debug!(%key, ?reason, %error, "update failed"),
         Err(error) => info!(%key, ?reason, %error, "update failed"),
     }
     outcome.map(|()| Updated { changed: context.changed() })
