@@ -1,17 +1,11 @@
-//! Measures the free space on this node's disk, and finds the members that have some.
+//! Measures the free space on this node's disk.
 
-use std::{collections::BTreeSet, panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::FutureExt;
 use tracing::warn;
 
-use crate::{
-    core::membership::MemberState,
-    key::NodeName,
-    runtime::{
-        Context, disk::DiskState, gossip::GossipState, lookup::Lookup, mailbox::Mailbox, ports::membership::Request,
-    },
-};
+use crate::runtime::{Context, disk::DiskState, mailbox::Mailbox, ports::membership::Request};
 
 /// How long a provider may take to report the free space.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,14 +24,4 @@ pub(crate) async fn measure(context: &Context, disk: &DiskState, membership: &Ma
     if disk.observe(disk.space.limited(seen), refused) {
         membership.load_changed();
     }
-}
-
-/// Returns the other serving members that can take keys without evicting any.
-pub(crate) fn members_with_space(context: &Context, lookup: &Lookup, gossip: &GossipState) -> BTreeSet<NodeName> {
-    let (view, loads) = (lookup.view.load(), gossip.loads.load());
-    let has_space = |name: &&NodeName| {
-        view.member(name).is_some_and(|member| member.state == MemberState::Serving)
-            && loads.get(*name).is_none_or(|load| load.has_space(context.config.disk_low))
-    };
-    view.accepting().filter(|name| **name != context.name).filter(has_space).cloned().collect()
 }

@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::{
-    disk_watch::members_with_space,
     handoff::{Handoff, copy_to, sort_by_value},
     last_copy::LastCopyGuard,
     pages::pages,
@@ -41,7 +40,7 @@ use crate::{
     key::{Key, NodeName},
     net::CallError,
     net::wire::calls::{self, DrainCounts, DrainTimeout},
-    runtime::{Handover, Shared},
+    runtime::{Handover, Shared, free_space::members_with_space},
 };
 
 /// The interval between checks for keys that only this node holds.

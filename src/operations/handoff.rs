@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::{disk_watch::members_with_space, last_copy::LastCopyGuard, pages::pages};
+use super::{last_copy::LastCopyGuard, pages::pages};
 use crate::{
     core::{
         balancer::{EvictionReason, LastCopyRule, Value},
@@ -35,7 +35,7 @@ use crate::{
         calls::{KeepCopy, Offer, Offered},
     },
     provider::UpdateReason,
-    runtime::Shared,
+    runtime::{Shared, free_space::members_with_space},
 };
 
 const PASS_INTERVAL: Duration = Duration::from_millis(500);

@@ -32,7 +32,7 @@ use crate::{
         },
     },
     route_error::FailureKind,
-    runtime::{Shared, ports::updater::Interest},
+    runtime::{Shared, free_space::members_with_space, ports::updater::Interest},
 };
 
 /// The hops of an `Ensure` call: to the leader, and from there to the node that *it* considers the leader.
@@ -216,7 +216,9 @@ fn no_taker(shared: &Shared) -> Option<Ensured> {
         return None;
     };
     let (node, reason) = (shared.context.name.clone(), why.to_owned());
-    Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind: FailureKind::NoRoom })
+    // A misconfigured cluster must not look like a slow cache.
+    let kind = if no_node_keeps_keys(shared) { FailureKind::Other } else { FailureKind::NoRoom };
+    Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind })
 }
 
 /// Returns whether all live members on the ring are full.
@@ -243,7 +245,23 @@ pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
 
 /// Fetches the key on this node, with failover. Returns `None` if another holder becomes ready first.
 async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
-    let local = || shared.ports.updater.ensure_for(wanted.key.clone(), wanted.origin, wanted.interest.clone());
+    let local = || async move {
+        let ensured = shared.ports.updater.ensure_for(wanted.key.clone(), wanted.origin, wanted.interest.clone()).await;
+        ensured.map(|ensured| match ensured {
+            // `Later` does not fail over, which would only delay a caller that can read from the origin.
+            Ensured::Failed {
+                node,
+                reason,
+                retry_after_ms,
+                kind: kind @ (FailureKind::NoRoom | FailureKind::NodeFull),
+            } if wanted.interest.demand.can_bypass
+                && members_with_space(&shared.context, &shared.lookup, &shared.gossip).is_empty() =>
+            {
+                Ensured::Later { node, reason, retry_after_ms, kind }
+            }
+            other => other,
+        })
+    };
     let failover = wanted.failover(shared);
     let ensured = tokio::select! {
         ensured = tokio::time::timeout_at(wanted.deadline, Box::pin(failover.run(local))) => ensured,

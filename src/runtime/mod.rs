@@ -28,6 +28,7 @@ pub(crate) mod context;
 pub(crate) mod counts;
 pub(crate) mod disk;
 pub(crate) mod events;
+pub(crate) mod free_space;
 pub(crate) mod gossip;
 pub(crate) mod integrity;
 pub(crate) mod lifecycle;

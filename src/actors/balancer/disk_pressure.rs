@@ -9,9 +9,8 @@ use tokio::{
 
 use super::Parts;
 use crate::{
-    core::membership::MemberState,
-    key::NodeName,
-    operations::disk_watch::{measure, members_with_space},
+    core::membership::MemberState, key::NodeName, operations::disk_watch::measure,
+    runtime::free_space::members_with_space,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
