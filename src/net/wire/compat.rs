@@ -14,13 +14,12 @@ use crate::{
 
 const NO_STORE: &str = "the origin forbids storing it (Cache-Control: no-store)";
 const LOOP: &str = "the origins form a loop; check --git, --files and --mirror on each tier";
-const SENTENCES: [(&str, FailureKind); 8] = [
+const SENTENCES: [(&str, FailureKind); 7] = [
     (NO_STORE, FailureKind::NoStore),
     (LOOP, FailureKind::Loop),
     ("this node's disk is full", FailureKind::NodeFull),
     ("this node accepts no new keys", FailureKind::NoRoom),
     ("none takes new keys", FailureKind::NoRoom),
-    ("no live member stores keys", FailureKind::NoRoom),
     ("No space left", FailureKind::NoRoom),
     ("quota exceeded", FailureKind::NoRoom),
 ];
