@@ -75,8 +75,11 @@ async fn a_damaged_only_copy_is_kept_until_the_origin_has_given_a_new_one() {
     let cluster = Cluster::start(1, QUICK, &["--files", &upstream.files_url()]).await;
     let node = &cluster.nodes[0];
     get(node.http, "/a").await.unwrap();
+    cluster.until_held("a", 1).await;
     rot(&contents(node)[0], 0);
     assert!(get(node.http, "/a").await.unwrap().body == bytes, "it is fetched before the answer begins");
+    eventually("the new copy is stored", async || are_sound(node) && contents(node).len() == 1).await;
+    cluster.until_held("a", 1).await;
 
     rot(&contents(node)[0], 0);
     upstream.set_down(true);
@@ -126,6 +129,7 @@ async fn one_flipped_byte_in_a_thousand_files_is_found_in_one_pass_over_the_disk
     for set in 0..10 {
         assert_eq!(get(node.http, &format!("/set-{set}/{set}")).await.unwrap().status, 200);
     }
+    cluster.until_stored().await;
     let kept = contents(node);
     assert_eq!(kept.len(), 1_000);
     assert!(node.status().await.is_some_and(|status| status["damage_found"] == 0));

@@ -101,6 +101,7 @@ async fn a_client_goes_on_after_the_last_event_that_it_has_read_and_a_node_that_
     for name in ["one", "two"] {
         upstream.put_file(name, b"x".to_vec(), "text/plain");
         assert!(get(node.http, &format!("/{name}")).await.unwrap().status.is_success());
+        eventually("it is stored", async || !node.ready_holders(name).await.is_empty()).await;
     }
     let stream = async |http: u16, fields: &str, until: &str| {
         let mut stream = TcpStream::connect(("127.0.0.1", http)).await.unwrap();

@@ -270,6 +270,7 @@ async fn a_head_of_a_cold_file_fetches_nothing_and_equals_that_of_the_held_file(
     assert_eq!((same.status, upstream.reads("large")), (StatusCode::NOT_MODIFIED, 0));
     assert_eq!(ask(port, "HEAD", "/none", &[]).await.status, StatusCode::NOT_FOUND);
     get(port, "/large").await.unwrap();
+    cluster.until_stored().await;
     let after = ask(port, "HEAD", "/large", &[]).await;
     for name in ["content-length", "content-type", "etag", "last-modified", "accept-ranges"] {
         assert!(!before.header(name).is_empty(), "{name}");

@@ -158,6 +158,7 @@ async fn files_that_do_not_fit_on_a_disk_go_elsewhere_until_there_is_space() {
     let old = of_n1(&cluster, "old", 1).await.remove(0);
     upstream.put_file(&old, "old", "text/plain");
     assert_eq!(get(n2.http, &format!("/{old}")).await.unwrap().text(), "old");
+    cluster.until_stored().await;
     disk.fill();
     until_seen(n1, false).await;
     let kept = n1.kept();

@@ -114,6 +114,7 @@ async fn a_drain_tells_unchecked_keys_from_last_copies_and_outlasts_its_timeout_
         let key = names.next().unwrap();
         if asked.locate(&key).await["owners"][0] == holders[1] {
             fetch(&key, 100_000).await;
+            eventually("it is stored", async || !asked.ready_holders(&key).await.is_empty()).await;
             keys.push(key);
         }
     }

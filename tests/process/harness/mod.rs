@@ -192,6 +192,17 @@ impl Cluster {
         self.running().next().expect("a node is running").ready_holders(key).await
     }
 
+    /// Waits until no update runs. A client can get a file before it is committed and claimed.
+    pub(crate) async fn until_stored(&self) {
+        for node in self.running() {
+            eventually(&format!("{} has finished its updates", node.name), || async {
+                let Some(status) = node.status().await else { return false };
+                status["fetching"] == 0 && status["updates"].as_array().is_none_or(Vec::is_empty)
+            })
+            .await;
+        }
+    }
+
     /// Waits until every running node has nothing left to do.
     pub(crate) async fn until_converged(&self) {
         for node in self.running() {

@@ -60,6 +60,7 @@ async fn a_query_for_another_version_or_a_part_is_refused() {
     ] {
         assert_eq!(get(cluster.nodes[0].http, &format!("/file?{query}")).await.unwrap().status, status, "{query}");
     }
+    cluster.until_stored().await;
     cluster.nodes[0].ask(&["update", "file", "--wait"]).await.unwrap();
     assert_eq!(get(cluster.nodes[0].http, "/file").await.unwrap().text(), "newest");
 }

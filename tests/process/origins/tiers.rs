@@ -66,6 +66,7 @@ async fn cold_clients_cause_one_fetch_and_a_push_is_visible_at_once() {
     let lower = join_all(upper.nodes.iter().map(|node| tier(1, urls_at(node.http), "0s", Serve::send_token))).await;
     join_all(lower.iter().cycle().take(20).map(|tier| assert_serves(tier, "one"))).await;
     assert_eq!((origin.packs("repo"), origin.reads("file")), (1, 1));
+    join_all(lower.iter().chain([&upper]).map(Cluster::until_stored)).await;
 
     publish(&origin, "second").await;
     join_all(lower.iter().map(|tier| assert_serves(tier, "second"))).await;
@@ -84,6 +85,7 @@ async fn a_stale_response_stays_marked() {
     let below = |max_age| tier(1, urls_at(upper.nodes[0].http), max_age, |_| {});
     let (current, behind, cold) = tokio::join!(below("0s"), below("0s"), below("1h"));
     assert_serves(&behind, "one").await;
+    join_all([&upper, &behind].map(Cluster::until_stored)).await;
     publish(&origin, "second").await;
     assert_serves(&current, "second").await;
 
@@ -120,8 +122,10 @@ async fn ages_do_not_add_up() {
     for path in [REFS, FILE] {
         read_with(&upper, path, "cache-control", "no-cache").await;
     }
+    upper.until_stored().await;
     eventually("the copies age", || async { age(&upper, FILE).await.as_millis() >= 1_500 }).await;
     assert_serves(&lower, "one").await;
+    lower.until_stored().await;
     publish(&origin, "second").await;
     for path in [REFS, FILE] {
         eventually("the maximum age passes", || async { age(&upper, path).await.as_secs() >= 3 }).await;

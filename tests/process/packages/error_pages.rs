@@ -58,6 +58,7 @@ async fn no_kind_keeps_an_error_page() {
         *outage.lock().unwrap() = None;
         let good = get(port, path).await;
         assert_eq!(good.status, 200, "{path}: {good:?}");
+        cluster.until_stored().await;
         let truncated =
             Some(&body[..body.len() - 1]).filter(|_| !path.starts_with("/pypi") && body.ends_with(['}', '>', '-']));
         for broken in [PAGE, "Bad gateway", r#"{"name":"Error","error":"down"}"#].into_iter().chain(truncated) {

@@ -86,6 +86,7 @@ async fn npm_metadata_names_each_clients_host_and_survives_a_broken_origin() {
         let document: Value = serde_json::from_slice(&found.body).unwrap();
         assert_eq!(document["versions"]["1"]["dist"]["tarball"], format!("http://{host}/js/@s/a/-/a-1.tgz"));
         assert_eq!(request(port, "GET", path, &[("if-none-match", found.header("etag"))]).await.status, 304);
+        cluster.until_stored().await;
         is_broken.store(true, SeqCst);
     }
     for (method, path, status, reason) in [
@@ -152,6 +153,7 @@ async fn files_that_describe_each_other_change_together() {
     let text = async |path: &str| get(cluster.nodes[0].http, path).await.text();
     for _ in 0..2 {
         assert_eq!([text("/apt/dists/s/a/Packages").await, text("/maven/g/a/maven-metadata.xml").await], [OLD; 2]);
+        cluster.until_stored().await;
         is_new.store(true, SeqCst);
     }
     assert_eq!(text("/maven/g/a/maven-metadata.xml.sha256").await, sha256(OLD));

@@ -52,6 +52,7 @@ async fn every_ordinary_url_means_the_same_at_the_origin() {
     }
     assert_eq!(get(port, &"/long".repeat(120)).await.status, 414);
     assert_eq!(origin.count(|_| true), fetches);
+    cluster.until_stored().await;
     for name in ["img/%2DQx3_a.jpg", "simple/demo/%2E"] {
         cluster.nodes[0].ask(&["update", name, "--wait"]).await.unwrap();
     }
@@ -90,6 +91,7 @@ async fn expiry_follows_the_origin_unless_the_operator_overrides_it() {
         assert_eq!((&*first.text(), first.header("set-cookie")), ("1", ""), "{path}");
         assert_eq!(first.headers.contains_key("age"), path != "/no-store", "{path}");
     }
+    cluster.until_stored().await;
     version.store(2, SeqCst);
     for node in &cluster.nodes {
         for path in validated.into_iter().chain(["/no-store"]) {
@@ -103,6 +105,7 @@ async fn expiry_follows_the_origin_unless_the_operator_overrides_it() {
         }
     }
     assert_eq!(request(port, "GET", "/public", &[("cache-control", "no-cache")]).await.text(), "2");
+    cluster.until_stored().await;
     version.store(0, SeqCst);
     for path in validated {
         let stale = get(port, path).await;
