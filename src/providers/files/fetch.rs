@@ -164,7 +164,7 @@ impl Files {
         });
         let (size, mut object) = (metadata.size, Object::announced(name, metadata.clone(), representation));
         let (known, upstream) = (object.clone(), OriginCall::upstream_age());
-        let incoming = self.incoming.begin(name, move |request| {
+        let incoming = self.incoming.begin(name, size, move |request| {
             // A document is rewritten as a whole, and clients need its `ETag`.
             let mut head =
                 announced_head(request, &known, size)?.filter(|_| !known.headers.contains_key(DOCUMENT.as_str()));

@@ -49,13 +49,15 @@ struct Download {
     memory: Vec<u8>,
     file: Option<FileReader>,
     received: u64,
+    /// Without it, only the end of the body tells a client that it has everything.
+    size: Option<u64>,
     is_verified: bool,
 }
 
 impl Download {
     /// Withholds the last byte until the download is verified.
     fn readable(&self) -> u64 {
-        self.received.saturating_sub((!self.is_verified).into())
+        self.received.saturating_sub((!self.is_verified && self.size == Some(self.received)).into())
     }
 }
 
@@ -70,10 +72,11 @@ impl Incoming {
     pub(crate) fn begin(
         &self,
         name: &Key,
+        size: Option<u64>,
         head: impl Fn(&Parts) -> io::Result<Option<Head>> + Send + Sync + 'static,
     ) -> Entry {
         let download =
-            Download { head: Box::new(head), memory: Vec::new(), file: None, received: 0, is_verified: false };
+            Download { head: Box::new(head), memory: Vec::new(), file: None, received: 0, size, is_verified: false };
         Entry { incoming: self.clone(), name: name.clone(), download: watch::Sender::new(download) }
     }
 
@@ -190,7 +193,7 @@ mod tests {
 
     fn begin(incoming: &Incoming) -> Entry {
         let known = || Validators { size: 9, etag: "\"v\"".parse().unwrap(), modified: None };
-        let entry = incoming.begin(&key("a"), move |request| Ok(Some(head_of(request, known()))));
+        let entry = incoming.begin(&key("a"), Some(9), move |request| Ok(Some(head_of(request, known()))));
         entry.offer();
         entry
     }
@@ -209,7 +212,7 @@ mod tests {
             let name = key("a");
             let mut respond = Box::pin(incoming.respond(&name, &asked));
             assert!(futures::poll!(&mut respond).is_pending());
-            entry.buffered(b"abcde");
+            entry.buffered(b"abcd");
             let response = respond.await.unwrap().unwrap();
             assert_eq!(response.headers()[header::CONTENT_RANGE], "bytes 2-5/9");
             assert_eq!(response.headers()[header::ETAG], "\"v\"");
@@ -219,7 +222,7 @@ mod tests {
                 drop(entry);
                 assert!(body.collect().await.is_err());
             } else {
-                entry.buffered(b"fghi");
+                entry.buffered(b"efghi");
                 entry.verified();
                 drop(entry);
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "ef");

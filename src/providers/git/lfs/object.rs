@@ -198,7 +198,8 @@ impl LfsObject<'_> {
     async fn store(&self, bytes: ByteStream<'_>, context: &UpdateContext) -> Result<(), UpdateError> {
         let (store, pointer) = (self.lfs.store.clone(), self.pointer.clone());
         let staging = store.staging()?;
-        let incoming = self.lfs.incoming.begin(self.key, move |request| Ok(Some(pointer.head_of(request))));
+        let incoming =
+            self.lfs.incoming.begin(self.key, Some(pointer.size), move |request| Ok(Some(pointer.head_of(request))));
         let (partial, complete) = (staging.path().join("part"), staging.path().join(OBJECT));
         let expected = Expected { size: Some(self.pointer.size), sha256: Some(&self.pointer.oid) };
         let name = |_: &str| complete.clone();
