@@ -88,6 +88,7 @@ async fn a_stale_response_stays_marked() {
     join_all([&upper, &behind].map(Cluster::until_stored)).await;
     publish(&origin, "second").await;
     assert_serves(&current, "second").await;
+    join_all([&upper, &current].map(Cluster::until_stored)).await;
 
     origin.set_down(true);
     for (name, tier) in [("current", &current), ("behind", &behind), ("cold", &cold)] {
