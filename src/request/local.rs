@@ -191,7 +191,7 @@ pub(crate) async fn serve_part(
     let asked = tokio::select! {
         biased;
         () = ended.cancelled() => return Err(Rejection::NotHeld),
-        asked = asked.catch_unwind() => asked,
+        asked = asked.catch_unwind().instrument(trace::span!("provider", %key)) => asked,
     };
     match asked {
         Ok(Ok(response)) => {
