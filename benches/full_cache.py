@@ -96,15 +96,12 @@ class Cluster:
         with ThreadPoolExecutor(CLIENTS) as pool:
             return [seconds for times in pool.map(client, range(CLIENTS)) for seconds in times]
 
-    def copies(self) -> dict[int, int]:
-        """Returns the number of copies of each held file."""
-        copies: Counter[int] = Counter()
-        query = f"http://{self.addresses[0]}/-/keys?state=any&limit=1000"
-        after = ""
-        while page := json.load(urlopen(query + after)):
-            copies.update(int(key["key"][2:]) for key in page for one in key["holders"] if one["state"] == "ready")
-            after = f"&after={page[-1]['key']}"
-        return copies
+    def held(self) -> set[int]:
+        return {int(key.removeprefix("m/")) for key in json.loads(self.ask("keys", "--json"))}
+
+    def copies(self, file: int) -> int:
+        with urlopen(f"http://{self.addresses[0]}/-/locate/m/{file}") as response:
+            return sum(holder["state"] == "ready" for holder in json.load(response)["holders"])
 
 
 def miss(stack: ExitStack, options: argparse.Namespace, origin: str) -> None:
@@ -119,7 +116,7 @@ def miss(stack: ExitStack, options: argparse.Namespace, origin: str) -> None:
     for percentile in (50, 99):
         before, after = (1000 * statistics.quantiles(measured, n=100)[percentile - 1] for measured in times.values())
         print(f"p{percentile} of a miss: empty {before:.1f} ms, full {after:.1f} ms, ratio {after / before:.2f}")
-    held = full.copies()
+    held = full.held()
     print(f"the full cache holds {len(held)} keys, and {sum(file in held for file in files)} of {len(files)} new ones")
 
 
@@ -144,10 +141,10 @@ def zipf(stack: ExitStack, options: argparse.Namespace, origin: str) -> None:
     ideal = statistics.mean(lru_hits(trace, options.keys)[half:])
     print(f"hit ratio {1 - Origin.downloads / half:.1%}, ideal LRU cache of the total size {ideal:.1%}")
     cluster.ask("wait")
-    held = cluster.copies()
+    held = cluster.held()
     popular = [file for file, _ in Counter(trace).most_common() if file in held][: len(held) // 10]
-    print(f"{len(held)} keys in {sum(held.values())} copies")
-    print(f"{sum(held[file] > 1 for file in popular)} of the {len(popular)} most requested keys have a second copy")
+    replicated = sum(cluster.copies(file) > 1 for file in popular)
+    print(f"{len(held)} keys are held; {replicated} of the {len(popular)} most requested have a second copy")
 
 
 def main() -> None:
