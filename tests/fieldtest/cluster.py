@@ -10,7 +10,6 @@ import subprocess
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from urllib.parse import urlencode
 
 from .client import Site
 from .lab import DEADLINE_SECONDS, KIB, REPOSITORY, Command, Failure, Lab, Process, eventually, kill, until_listening
@@ -34,9 +33,6 @@ class Node:
 
     def stop(self) -> None:
         self.process.terminate()
-        self.until_exited()
-
-    def until_exited(self) -> None:
         try:
             status = self.process.wait(DEADLINE_SECONDS)
         except subprocess.TimeoutExpired:
@@ -63,12 +59,8 @@ class Node:
 
     def copies(self) -> Counter[str]:
         """Returns the number of ready copies of each key that the cluster holds."""
-        copies: Counter[str] = Counter()
-        query = {"state": "any"}
-        while page := json.loads(self.get(f"keys?{urlencode(query)}")):
-            copies.update(key["key"] for key in page for holder in key["holders"] if holder["state"] == "ready")
-            query["after"] = page[-1]["key"]
-        return copies
+        keys = json.loads(self.get("keys?state=any&limit=10000"))
+        return Counter(key["key"] for key in keys for holder in key["holders"] if holder["state"] == "ready")
 
     def events(self, kind: str) -> int:
         counts = re.findall(rf'^datad_events_total{{event="{kind}"}} (\d+)', self.get("metrics"), re.MULTILINE)

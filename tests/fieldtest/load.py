@@ -113,7 +113,7 @@ class Load:
         node.stop()
         node.start()
         self.put_in(node)
-        node.ask("wait")
+        node.ask("wait", "--timeout", "2m")
 
     def _download(self, phase: Phase, stop: threading.Event, generator: random.Random) -> None:
         connections = {

@@ -49,4 +49,4 @@ def soak(lab: Lab, report: Report) -> None:
     with load.phase("drain", tenth):
         load.take_out(third)
         third.ask("drain")
-        third.until_exited()
+        third.stop()
