@@ -87,7 +87,7 @@ fn a_promise_to_a_surplus_holder_is_kept_while_another_copy_exists() {
 
 #[test]
 fn copies_go_in_one_order_of_value() {
-    let order = vec![
+    let order = [
         candidate("surplus", Surplus, reads(30, 10)),
         candidate("cold-replica", Replica, reads(2, 10)),
         candidate("once-long-ago", LastCopy, reads(1, 9_000)),
