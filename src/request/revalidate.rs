@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::{failover, stall_probe::until_lost};
 use crate::{
-    core::router::Validated,
+    core::{router::Validated, updater::Ensured},
     key::{Key, NodeName},
     net::{CallError, wire::calls},
     runtime::Shared,
@@ -31,6 +31,7 @@ pub(super) async fn revalidate(
 ) -> Option<(NodeName, Validated)> {
     let holders = shared.lookup.holders_by_preference(key);
     let unclaimed: Vec<NodeName> = candidates.iter().filter(|node| !holders.contains(node)).cloned().collect();
+    let mut unfinished = None;
     for node in holders.into_iter().chain(unclaimed) {
         let reply = if node == shared.context.name {
             failover::validate(shared, key, max_age).await.map_err(CallError::Refused)
@@ -39,11 +40,15 @@ pub(super) async fn revalidate(
             shared.routing.validations.calls.join_next(&(key.clone(), node.clone(), max_age), call).await
         };
         match reply {
+            // The holder has found a change, but stopped before it had fetched it.
+            Ok(pending @ Validated::UpdateFailed(Ensured::Pending)) => unfinished = Some((node, pending)),
+            // A known change outweighs a failed check.
+            Ok(Validated::Stale(_)) if unfinished.is_some() => {}
             Ok(validated) => return Some((node, validated)),
             Err(error) => debug!(%key, %node, %error, "holder cannot validate the key"),
         }
     }
-    None
+    unfinished
 }
 
 async fn call(shared: &Arc<Shared>, key: &Key, node: &NodeName, max_age: Duration) -> Result<Validated, CallError> {
