@@ -108,12 +108,11 @@ class Load:
             self._rotation.append(node)
 
     def restart(self, node: Node) -> None:
-        """Restarts a node as the manual describes."""
+        """Restarts a node while the others take its requests."""
         self.take_out(node)
         node.stop()
         node.start()
         self.put_in(node)
-        node.ask("wait", "--timeout", "2m")
 
     def _download(self, phase: Phase, stop: threading.Event, generator: random.Random) -> None:
         connections = {

@@ -42,6 +42,7 @@ def soak(lab: Lab, report: Report) -> None:
     with load.phase("rolling restart", 1.5 * tenth):
         for node in cluster.nodes:
             load.restart(node)
+            node.ask("wait", "--timeout", "2m")
     with load.phase("outage of one origin", 1.5 * tenth, broken=content.maven), content.maven.outage("503"):
         time.sleep(1.35 * tenth)
     with load.phase("after the outage", tenth):

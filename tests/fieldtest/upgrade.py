@@ -16,7 +16,7 @@ STEP_SECONDS = 25
 def upgrade(lab: Lab, report: Report) -> None:
     if not lab.options.previous:
         raise Failure("--previous must name the binary of the previous release")
-    content, archive = WorkingSet(lab, 256 * MIB), Origin(lab, "archive")
+    content, archive = WorkingSet(lab, 64 * MIB), Origin(lab, "archive")
     cluster = Cluster(lab, [*content.origins, archive], size=3, program=lab.options.previous)
     old_files = [archive.put("in-blocks.bin", 256 * MIB), *archive.put_small_files("small", 30)]
     download(lab, cluster.sites(archive), old_files, clients=3)
@@ -27,6 +27,8 @@ def upgrade(lab: Lab, report: Report) -> None:
         pass
     with archive.outage("503"):
         for node in cluster.nodes:
+            # This is between the phases, because nodes of 0.3.0 do not catch up with replicas under cold traffic.
+            cluster.until_converged()
             with load.phase(node.name, STEP_SECONDS):
                 node.program = lab.options.program
                 load.restart(node)
