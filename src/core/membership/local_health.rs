@@ -43,7 +43,7 @@ impl LocalHealth {
             None => (missed_round && self.missed_last_round).then_some(QUOTA_FIRST),
             Some(quota) if missed_round => Some((quota / 2).max(QUOTA_MIN)),
             // Releasing all waiting requests at once would bring the overload back.
-            Some(quota) => (unused_quota == 0).then_some(quota + quota / 2),
+            Some(quota) => (unused_quota == 0).then_some(quota.saturating_add(quota / 2)),
         };
         self.grace = self.grace(now).saturating_sub(self.interval / RECOVERY_DIVISOR);
         (self.next_round, self.missed_last_round) = (now + self.interval, missed_round);
