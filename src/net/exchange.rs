@@ -99,7 +99,12 @@ impl Peer {
         };
         // Held until the answer has been read to its end, or is dropped.
         let client = request.headers().get(CLIENT).cloned();
-        let Some(room) = room.try_acquire(&client) else { return Err(Rejection::Overloaded.into()) };
+        let room = match room.try_acquire(&client) {
+            Some(permit) => permit,
+            // A key that was just fetched has no other holder, so a refusal would reach the client.
+            None if purpose == Purpose::Serve => Box::pin(self.rooms.wait(&client)).await,
+            None => return Err(Rejection::Overloaded.into()),
+        };
         let (mut send, mut recv) = self.open().await?;
         let (mut parts, body) = request.into_parts();
         trace::pass_on(span, &mut parts.headers);

@@ -23,6 +23,7 @@ use crate::{
     util::{
         codec,
         fair_semaphore::{FairSemaphore, Permit},
+        keyed_window::KeyedWindow,
         trace,
     },
 };
@@ -59,6 +60,8 @@ pub(super) struct StreamLimits {
     pub(super) clients: FairSemaphore<Option<HeaderValue>>,
     pub(super) exports: FairSemaphore<Option<HeaderValue>>,
     pub(super) parts: FairSemaphore<Option<HeaderValue>>,
+    /// Orders the requests of each client that wait for one of `clients`.
+    queue: KeyedWindow<Option<HeaderValue>>,
 }
 
 /// A permit for a stream, held on behalf of a [`CLIENT`](crate::provider::CLIENT).
@@ -70,7 +73,16 @@ impl Default for StreamLimits {
             clients: FairSemaphore::new(CLIENT_STREAMS_MAX),
             exports: FairSemaphore::new(EXPORT_STREAMS_MAX),
             parts: FairSemaphore::new(PART_STREAMS_MAX),
+            queue: KeyedWindow::new(0, 0),
         }
+    }
+}
+
+impl StreamLimits {
+    /// Waits for a stream for a request of `client`.
+    pub(super) async fn wait(&self, client: &Option<HeaderValue>) -> StreamPermit {
+        let _turn = self.queue.enter(client.clone()).await;
+        self.clients.acquire(client).await
     }
 }
 

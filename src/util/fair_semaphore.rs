@@ -5,7 +5,7 @@
 //!                  any caller     only callers that hold less than a sixteenth of all
 //! ```
 //!
-//! One caller may use most of an idle node, and the next caller still gets a permit. Callers are refused, never queued.
+//! One caller may use most of an idle node, and the next caller still gets a permit.
 
 use std::{
     collections::BTreeMap,
@@ -16,6 +16,8 @@ use std::{
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
+
+use tokio::sync::Notify;
 
 use super::sharded::Sharded;
 
@@ -40,17 +42,34 @@ struct Held<K> {
     permits: AtomicUsize,
     taken: AtomicUsize,
     by: Sharded<BTreeMap<K, usize>>,
+    released: Notify,
 }
 
 impl<K: Ord + Hash + Clone> FairSemaphore<K> {
     /// Creates a semaphore with this many permits.
     pub(crate) fn new(permits: usize) -> Self {
-        Self(Arc::new(Held { permits: permits.into(), taken: 0.into(), by: Sharded::default() }))
+        Self(Arc::new(Held {
+            permits: permits.into(),
+            taken: 0.into(),
+            by: Sharded::default(),
+            released: Notify::new(),
+        }))
     }
 
     /// Acquires a permit for `caller`, if it may have one.
     pub(crate) fn try_acquire(&self, caller: &K) -> Option<Permit<K>> {
         self.try_acquire_within(caller, usize::MAX).ok()
+    }
+
+    /// Waits for a permit. Each release wakes all waiters, so a long queue belongs in front of this. Cancel safe.
+    pub(crate) async fn acquire(&self, caller: &K) -> Permit<K> {
+        loop {
+            let released = self.0.released.notified();
+            match self.try_acquire(caller) {
+                Some(permit) => return permit,
+                None => released.await,
+            }
+        }
     }
 
     /// As [`try_acquire`](Self::try_acquire), with a limit for this caller.
@@ -112,6 +131,8 @@ impl<K: Ord + Hash> Drop for Permit<K> {
                 by.remove(&self.caller);
             }
         }
+        drop(by);
+        self.permits.released.notify_waiters();
     }
 }
 

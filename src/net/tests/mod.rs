@@ -433,14 +433,23 @@ async fn answers_from_parts_leave_room_for_other_requests_and_those_of_one_clien
         let request = Request::builder().header(CLIENT, client).body(full("x")).unwrap();
         peer.exchange(&key("x"), purpose, request).await
     };
-    for purpose in [Purpose::Part, Purpose::Serve] {
-        let mut held = Vec::new();
-        while let Ok(response) = ask(purpose.clone(), "1").await {
-            held.push(response);
-        }
-        assert!(held.len() > PART_STREAMS_MAX / 2, "{purpose:?}: {}", held.len());
-        ask(purpose.clone(), "2").await.unwrap();
+    let mut held = Vec::new();
+    while let Ok(response) = ask(Purpose::Part, "1").await {
+        held.push(response);
     }
+    assert!(held.len() > PART_STREAMS_MAX / 2, "{}", held.len());
+    ask(Purpose::Part, "2").await.unwrap();
+
+    // An ordinary request waits for a stream.
+    while peer.rooms.clients.try_acquire(&Some(1.into())).is_some() {
+        held.push(ask(Purpose::Serve, "1").await.unwrap());
+    }
+    let (taken, mut waiting) = (peer.rooms.clients.taken(), Box::pin(ask(Purpose::Serve, "1")));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    assert_eq!(peer.rooms.clients.taken(), taken);
+    ask(Purpose::Serve, "2").await.unwrap();
+    held.pop();
+    waiting.await.unwrap();
 }
 
 #[tokio::test]
