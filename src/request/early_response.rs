@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use http::{Request, Response, header};
+use http::{Request, Response, Version, header};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -118,12 +118,17 @@ async fn part(
         };
         let Some(node) = node else { continue };
         if let Some(mut response) = part_of(shared, key, &node, request).await {
+            // Without a length, an HTTP/1.0 client would take an aborted download for a complete one.
+            if request.version() == Version::HTTP_10 && !response.headers().contains_key(header::CONTENT_LENGTH) {
+                break;
+            }
             debug!(%key, %node, "served from a running update");
             response.extensions_mut().insert(ServedBy { node, outcome: CacheOutcome::Miss });
             return restartable(shared, key, request, response);
         }
         delay = (2 * delay).min(BACKOFF_MAX);
     }
+    std::future::pending().await
 }
 
 async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {

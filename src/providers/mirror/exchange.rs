@@ -145,6 +145,7 @@ impl Exchange<'_> {
         admit(&*self.cluster, self.site.name(), key, self.request.extensions.get())?;
         let mut request = request_for(key);
         *request.method_mut() = method;
+        *request.version_mut() = self.request.version;
         request.extensions_mut().clone_from(&self.request.extensions);
         request.extensions_mut().insert(lifetime);
         for (name, value) in &self.request.headers {

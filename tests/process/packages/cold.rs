@@ -188,3 +188,22 @@ async fn metadata_that_does_not_fit_is_still_rewritten() {
     assert_eq!(index.header("cache-status"), "datad-gossip; fwd=miss");
     assert!(index.text().contains(&format!("http://127.0.0.1:{port}/npm/demo/-/demo-1.0.0.tgz")));
 }
+
+/// Sends `start`, and aborts after a pause.
+fn interrupted(start: &'static str) -> Body {
+    let error = stream::once(async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        Err(std::io::Error::other("interrupted"))
+    });
+    Body::from_stream(stream::iter([Ok(Bytes::from(start))]).chain(error))
+}
+
+#[tokio::test]
+async fn an_http_1_0_client_gets_an_error_status_for_an_aborted_download() {
+    let origin = Mock::start(None, |_| Some(response(200, &[], interrupted("start")))).await;
+    let cluster = Cluster::start(1, &config(), &["--files", &origin.url]).await;
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].http)).await.unwrap();
+    stream.write_all(b"GET /file HTTP/1.0\r\nhost: localhost\r\n\r\n").await.unwrap();
+    let received = read_rest(stream).await;
+    assert!(received.starts_with("HTTP/1.0 502"), "{received}");
+}
