@@ -61,11 +61,11 @@ async fn read(shared: &Shared, key: &Key, mut request: Parts) -> Result<Option<R
     let LowerTier { chain, max_age } = LowerTier::of(&request).cloned().unwrap_or_default();
     let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).bypassing();
     request.extensions.insert(PassThrough);
-    match call.run(provider.serve(key, Request::from_parts(request, provider::empty()))).await {
+    match call.clone().run(provider.serve(key, Request::from_parts(request, provider::empty()))).await {
         (Ok(mut response), upstream) if response.extensions().get::<PassThrough>().is_some() => {
             origins.record(key, None);
             upstream.mark(response.headers_mut());
-            Ok(Some(response.map(|body| provider::body(GuardedBody::new(body, permit)))))
+            Ok(Some(response.map(|body| provider::body(GuardedBody::new(call.scope_body(body), permit)))))
         }
         (Err(ServeError::Failed(error)), _) => {
             let Ok(error) = error.downcast::<UpdateError>() else { return Ok(None) };

@@ -3,13 +3,21 @@
 //! Like a tracing span, it is task-local. The node sets it and the HTTP clients read it, so the providers in between, including
 //! an application's wrappers, need not pass it on.
 
-use std::{cell::RefCell, time::Duration};
+use std::{
+    cell::RefCell,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
+use bytes::Bytes;
 use headers::{CacheControl, HeaderMapExt};
 use http::{HeaderMap, HeaderValue, header};
+use http_body::{Frame, SizeHint};
 
 use super::chain::{CDN_LOOP, Chain};
 use crate::provider::{
+    self, Body,
     freshness::FRESH,
     header_names::{AGE_MS, VALIDATION},
 };
@@ -54,6 +62,11 @@ impl OriginCall {
         CURRENT.scope(RefCell::new(self), async { (work.await, Self::upstream_age()) }).await
     }
 
+    /// Reads `body` in this context, because it may resume its download.
+    pub(crate) fn scope_body(self, body: Body) -> Body {
+        provider::body(ScopedBody { call: self, body })
+    }
+
     /// Adds the headers of the current call to a request. `default_max_age` applies if the call has none.
     pub(crate) fn annotate(request: &mut HeaderMap, default_max_age: Option<Duration>) {
         let call = CURRENT.try_with(|call| call.borrow().clone()).unwrap_or_default();
@@ -85,6 +98,31 @@ impl OriginCall {
     /// Returns what the current call has observed so far.
     pub(crate) fn upstream_age() -> UpstreamAge {
         CURRENT.try_with(|call| call.borrow().upstream.clone()).unwrap_or_default()
+    }
+}
+
+struct ScopedBody {
+    call: OriginCall,
+    body: Body,
+}
+
+impl http_body::Body for ScopedBody {
+    type Data = Bytes;
+    type Error = <Body as http_body::Body>::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        CURRENT.sync_scope(RefCell::new(self.call.clone()), || Pin::new(&mut self.body).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use http::{Response, request::Parts};
+use http::{Response, header, request::Parts};
 
 use super::{
     content::Content,
@@ -38,6 +38,11 @@ impl Files {
             bytes = stream::iter([Ok(content)]).boxed();
             head_of(&request, &object)?
         } else if let Some(head) = announced_head(&request, &object, size)? {
+            head
+        } else if size.is_some() {
+            // Ranges and dates need no tag, and none matches the placeholder.
+            let mut head = head_of(&request, &object)?;
+            head.0.headers_mut().remove(header::ETAG);
             head
         } else {
             CONDITIONS.iter().for_each(|name| _ = request.headers.remove(name));

@@ -2,7 +2,7 @@
 
 use std::{
     convert::Infallible,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
 };
 
 use axum::body::Body;
@@ -206,4 +206,30 @@ async fn an_http_1_0_client_gets_an_error_status_for_an_aborted_download() {
     stream.write_all(b"GET /file HTTP/1.0\r\nhost: localhost\r\n\r\n").await.unwrap();
     let received = read_rest(stream).await;
     assert!(received.starts_with("HTTP/1.0 502"), "{received}");
+}
+
+#[tokio::test]
+async fn a_no_store_file_without_a_tag_supports_ranges() {
+    let content = Bytes::from_iter((0..3_000_000u32).map(|n| (n % 251) as u8));
+    let sent = content.clone();
+    let origin = Mock::start(None, move |_| Some(response(200, &[("cache-control", "no-store")], sent.clone()))).await;
+    let cluster = Cluster::start(1, &config(), &["--files", &origin.url]).await;
+    let part = request(cluster.nodes[0].http, "GET", "/file", &[("range", "bytes=2000000-2000009")]).await;
+    assert_eq!(part.status, 206);
+    assert_eq!(part.body, content[2_000_000..2_000_010]);
+    assert!(!part.headers.contains_key("etag"));
+}
+
+#[tokio::test]
+async fn an_interrupted_no_store_download_continues() {
+    let requests = AtomicUsize::new(0);
+    let origin = Mock::start(None, move |_| {
+        // The first request only finds out that the file may not be stored.
+        let is_interrupted = requests.fetch_add(1, SeqCst) < 2;
+        let whole = Body::from_stream(stream::iter([Ok::<_, Infallible>("start, end")]));
+        Some(response(200, &[("cache-control", "no-store")], if is_interrupted { interrupted("start") } else { whole }))
+    })
+    .await;
+    let cluster = Cluster::start(1, &config(), &["--files", &origin.url]).await;
+    assert_eq!(get(cluster.nodes[0].http, "/file").await.text(), "start, end");
 }
