@@ -8,7 +8,7 @@ use crate::{
         membership::Member,
     },
     key::{Key, NodeName},
-    net::wire::calls::Intend,
+    net::wire::calls::{EndBackoffs, Intend},
     runtime::{peers::Peers, shared::parts},
 };
 
@@ -19,7 +19,7 @@ parts! {
     /// The parts of the node that a broadcast uses.
     pub(crate) struct Parts {
         takes: context, lookup, peers;
-        asks: catalog;
+        asks: catalog, updater;
     }
 }
 
@@ -103,4 +103,19 @@ pub(crate) async fn push_to(
     };
     let result = tokio::time::timeout(BROADCAST_TIMEOUT, pushed).await;
     result.unwrap_or_else(|_| Err(format!("timed out after {BROADCAST_TIMEOUT:?}")))
+}
+
+/// Ends the cached "not found" of matching keys on all reachable members; on the others it expires. This writes no record,
+/// because one for the pattern would replace its pin.
+pub(crate) async fn end_backoffs(parts: &Parts, pattern: &Key) {
+    parts.updater.pinned(pattern.clone());
+    let view = parts.lookup.view.snapshot();
+    let others = view.members().filter(|it| it.name != parts.context.name && !it.observer && it.state.is_alive());
+    let calls = others.map(|member: &Member| {
+        tokio::time::timeout(BROADCAST_TIMEOUT, async {
+            let peer = parts.peers.peer(&member.name).await.ok()?;
+            peer.call(EndBackoffs { pattern: pattern.clone() }, BROADCAST_TIMEOUT).await.ok()
+        })
+    });
+    futures::future::join_all(calls).await;
 }

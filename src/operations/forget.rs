@@ -46,20 +46,8 @@ pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, 
     let pinned = parts.keys.lookup.policy.pinned_keys().into_iter().filter(|key| matcher.matches(key));
     let keys: BTreeSet<Key> = known.into_iter().chain(pinned).collect();
     let ack = forget_all(parts, IntentAck::empty(pattern.clone()), &Vec::from_iter(keys)).await?;
-    end_backoffs(parts, pattern).await?;
+    broadcast_intent::end_backoffs(&parts.intents, pattern).await;
     Ok(ack)
-}
-
-/// Ends the cached "not found" of matching keys, which only the nodes that asked the origin know. A record for the
-/// pattern itself does that. If the pattern is pinned, the pin is repeated, because a forget would remove it.
-async fn end_backoffs(parts: &Parts, pattern: &Key) -> Result<(), IntentError> {
-    let pins = parts.intents.catalog.pins().await.map_err(|_| IntentError::Stopping)?;
-    let pin = pins.iter().find(|pin| pin.key == *pattern).and_then(|pin| u8::try_from(pin.replicas).ok());
-    let intent = pin.map_or(Intent::Forget, |replicas| Intent::Pin { replicas });
-    match broadcast_intent::write(&parts.intents, pattern.clone(), intent).await {
-        Ok(_) | Err(IntentError::Full { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 /// Forgets `keys` in batches, as far as the catalog has space, and adds the results to `ack`.

@@ -123,6 +123,10 @@ impl PeerService for PeerServer {
                 share_reads::receive(shared, call);
                 Reply::Noted(())
             }
+            Call::EndBackoffs(call) => {
+                shared.ports.updater.pinned(call.pattern);
+                Reply::Noted(())
+            }
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),

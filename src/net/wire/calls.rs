@@ -310,6 +310,12 @@ pub(crate) struct Offer {
     pub(crate) reads: ReadReport,
 }
 
+/// Ends the cached "not found" and other backoffs of the keys that match a pattern.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndBackoffs {
+    pub(crate) pattern: Key,
+}
+
 /// The reply to an [`Offer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Offered {
@@ -371,6 +377,7 @@ pub(crate) enum Call {
     Offer(Offer),
     DrainCounted(DrainCounted),
     Service(Service),
+    EndBackoffs(EndBackoffs),
 }
 
 impl Call {
@@ -398,7 +405,9 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
-            Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) => REVISION_CAUSES,
+            Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
+                REVISION_CAUSES
+            }
             _ => 0,
         }
     }
@@ -508,6 +517,7 @@ requests! {
     Call::ZoneReads(ZoneReads) => Reply::Noted(()),
     Call::LoopCheck(LoopCheck) => Reply::IsLoop(bool),
     Call::ShareReads(ShareReads) => Reply::Noted(()),
+    Call::EndBackoffs(EndBackoffs) => Reply::Noted(()),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),
     Call::Service(Service) => Reply::Service(ServiceReport),

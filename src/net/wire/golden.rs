@@ -166,6 +166,7 @@ fn the_wire_form_of_service_reports_is_pinned() {
 #[test]
 fn the_wire_form_of_reads_and_handoffs_is_pinned() {
     let (key, reads) = (Key::new("k").unwrap(), crate::core::balancer::ReadReport { new: 1, count: 2, age_ms: 3 });
+    pinned(&Call::from(EndBackoffs { pattern: key.clone() }), "21016b");
     pinned(&Call::from(ShareReads { reports: vec![(key.clone(), reads)] }), "1d01016b010203");
     pinned(&Call::from(Offer { key, reads }), "1e016b010203");
     pinned(&Call::from(DrainCounted(DrainUntil { force: true, timeout: DrainTimeout::Total(5) })), "1f010005");
