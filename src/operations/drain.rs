@@ -324,7 +324,7 @@ async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) -> Result<
         (shared.lookup.view.snapshot(), members_with_space(&shared.context, &shared.lookup, &shared.gossip));
     let is_protected = LastCopyGuard::of(shared).rule(&key) == LastCopyRule::Keep;
     let takes = |name: &&NodeName| {
-        let accepts = **name != shared.context.name && view.is_staying(name) && !view.is_full(name);
+        let accepts = **name != shared.context.name && view.is_staying(name) && view.has_space(name);
         accepts && (is_protected || spacious.contains(*name))
     };
     let Some(name) = view.ring().walk(&key).find(takes).cloned() else { return Ok(()) };

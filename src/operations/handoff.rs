@@ -150,7 +150,12 @@ async fn fits_nowhere(shared: &Shared, key: &Key) -> bool {
     let view = shared.lookup.view.snapshot();
     let mut owners = shared.lookup.live_owners(&view, key);
     if owners.is_empty() {
-        owners.extend(view.ring().walk(key).find(|node| view.is_staying(node)).cloned());
+        owners.extend(
+            view.ring()
+                .walk(key)
+                .find(|node| view.is_staying(node) && view.member(node).is_some_and(|it| !it.has_no_data()))
+                .cloned(),
+        );
     }
     let reads = shared.traffic.reads().of(key).report(shared.context.uptime(), 0);
     let mut declines = 0;
