@@ -155,12 +155,17 @@ impl Evictor<'_> {
         let (mut found, held) = candidates::scan(parts, scope).await;
         let now = parts.context.uptime();
         self.refused.take_due(now, usize::MAX);
-        found.retain(|one| self.refused.get(&one.key).is_none() && candidates::busy(parts, one) != Some(Busy::InUse));
+        found.retain(|one| !self.is_blocked(one));
         (self.ranked, self.held) = (victims(now, found, held, held.div_ceil(RANKED_SHARE)).into(), held);
         self.ranked_until = now + RANKING_TTL + Duration::from_millis(parts.lookup.index.len() as u64);
         if self.ranked.is_empty() {
             self.paused_until = now + ((now - began) * IDLE_FACTOR).min(BACKOFF_MAX);
         }
+    }
+
+    /// Returns whether evicting this key would probably be refused.
+    fn is_blocked(&self, candidate: &Candidate) -> bool {
+        self.refused.get(&candidate.key).is_some() || candidates::busy(self.parts, candidate) == Some(Busy::InUse)
     }
 
     /// Takes the next victims that add up to `bytes`.
@@ -213,7 +218,11 @@ impl Evictor<'_> {
         self.parts.traffic.count_reads();
         let (found, held) = candidates::scan(self.parts, scope).await;
         self.held = held;
-        let mut ranked = victims(self.parts.context.uptime(), found, held, held).into_iter();
+        let now = self.parts.context.uptime();
+        self.refused.take_due(now, usize::MAX);
+        let (free, blocked): (Vec<_>, Vec<_>) =
+            victims(now, found, held, held).into_iter().partition(|one| !self.is_blocked(one));
+        let mut ranked = free.into_iter().chain(blocked);
         let (mut chosen, mut bytes) = (Vec::new(), 0_u64);
         while bytes < wanted
             && let Some(next) = ranked.next()
