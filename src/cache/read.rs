@@ -43,7 +43,10 @@ impl<V: Cacheable> Local<V> {
         let found =
             timeout(context.config.request_patience, deadlock::watch(self.shared(), loader, self.find(&get).boxed()));
         let found = context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())?;
-        let found = found.map_err(|_| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)))?;
+        let Ok(found) = found else {
+            let stale = self.usable(&get.id).filter(|_| self.has_lease(Instant::now())).map(|entry| entry.value);
+            return stale.ok_or_else(|| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)));
+        };
         Ok(found.map_err(CacheError::Cycle)??.value)
     }
 
