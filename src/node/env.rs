@@ -42,6 +42,9 @@ impl Env<'_> {
     fn builder(&self) -> Result<NodeBuilder, EnvError> {
         let (mut config, listen) = (self.config()?, self.read("DATAD_LISTEN", str::parse)?);
         let (key, default_address) = match self.key()? {
+            Some(key) if config.advertise.is_some_and(|it| it.is_ipv6()) => {
+                (key, SocketAddr::from(([0_u16; 8], DEFAULT_PORT)))
+            }
             Some(key) => (key, SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT))),
             None if config.seeds.is_empty() && listen.or(config.advertise).is_none() => {
                 tracing::warn!("DATAD_CLUSTER_KEY and DATAD_SEED are not set, so this node runs alone");
