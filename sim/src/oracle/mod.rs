@@ -18,7 +18,7 @@ use std::{
 };
 
 use datad_gossip::{
-    config::{LastCopies, UpstreamLimit},
+    config::NodeConfig,
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError, UpdateReason},
 };
@@ -61,6 +61,17 @@ pub struct Counts {
 #[derive(Clone)]
 pub struct Oracle(Arc<Mutex<Truth>>);
 
+/// When nodes measured their disks above the watermarks.
+#[derive(Default)]
+struct DiskLevels {
+    /// Since when each node has measured its disk above the high watermark.
+    above_high: BTreeMap<usize, Duration>,
+    /// When each node last measured its disk above the target of eviction.
+    above_target: BTreeMap<usize, Duration>,
+    /// When a node last measured its disk on the other side of the high watermark.
+    crossed_high: Option<Duration>,
+}
+
 /// The truth.
 pub struct Truth {
     clock: Clock,
@@ -68,25 +79,16 @@ pub struct Truth {
     names: Vec<Name>,
     /// The machines that cannot reach the upstream.
     pub(crate) without_origin: BTreeSet<usize>,
-    updaters: usize,
+    /// The settings that the nodes start with.
+    config: NodeConfig,
     /// The copies that each key needs, by the settings of the nodes, and the fewest that they ever demanded.
     replicas: usize,
     fewest_replicas: usize,
-    prefix_replicas: BTreeMap<String, usize>,
     /// The number of machines with a provider.
     nodes: usize,
-    /// The watermarks of the disks.
-    high: f64,
-    low: f64,
     /// Machines whose node knows that its disk is full and has not seen free space since, and since when.
     full: BTreeMap<usize, Duration>,
-    /// Since when each node has measured its disk above the high watermark.
-    above_high: BTreeMap<usize, Duration>,
-    /// When each node last measured its disk above the target of eviction.
-    above_target: BTreeMap<usize, Duration>,
-    /// When a node last measured its disk on the other side of the high watermark.
-    crossed_high: Option<Duration>,
-    last_copies: LastCopies,
+    levels: DiskLevels,
     has_disposable_keys: bool,
     /// When a node last dropped a copy of each key that could have been the last.
     released: BTreeMap<Key, Duration>,
@@ -106,7 +108,6 @@ pub struct Truth {
     failures: BTreeMap<(usize, Key), VecDeque<Duration>>,
     /// When the upstream last told a machine that it lacks a key, and how long nodes remember that.
     lacked: BTreeMap<(usize, Key), Duration>,
-    not_found_ttl: Duration,
     /// When a copy of each key last failed.
     pub copy_failed: BTreeMap<Key, Duration>,
     /// The keys with a maximum age, if some nodes run the previous revision and cannot validate for others.
@@ -181,8 +182,6 @@ pub struct Truth {
     /// When a fault last began or ended.
     pub disturbed: Duration,
     violation: Option<Violation>,
-    /// What nodes may ask of the upstream, if they have a limit for all keys.
-    limit: UpstreamLimit,
     /// When each machine has begun to ask it.
     fetches: BTreeMap<usize, VecDeque<Duration>>,
     /// The counts of updates.
@@ -223,17 +222,11 @@ impl Oracle {
             names: script.machines(),
             without_origin: BTreeSet::new(),
             nodes: script.cluster.nodes,
-            updaters: node.updaters,
+            config: node.clone(),
             replicas: node.replicas,
             fewest_replicas: fewest_replicas(script),
-            prefix_replicas: node.prefix_replicas.clone(),
-            high: node.disk_high,
-            low: node.disk_low,
             full: BTreeMap::new(),
-            above_high: BTreeMap::new(),
-            above_target: BTreeMap::new(),
-            crossed_high: None,
-            last_copies: node.last_copies,
+            levels: DiskLevels::default(),
             has_disposable_keys: script.data.vouches,
             released: BTreeMap::new(),
             relieved: BTreeMap::new(),
@@ -245,7 +238,6 @@ impl Oracle {
             exported: BTreeMap::new(),
             failures: BTreeMap::new(),
             lacked: BTreeMap::new(),
-            not_found_ttl: node.not_found_ttl,
             copy_failed: BTreeMap::new(),
             validated_apart: BTreeSet::new(),
             crowded: BTreeSet::new(),
@@ -283,7 +275,6 @@ impl Oracle {
             copy_rate: copy_rate(script),
             disturbed: Duration::ZERO,
             violation: None,
-            limit: node.upstreams.get("").copied().unwrap_or_default(),
             fetches: BTreeMap::new(),
             counts: Counts::default(),
             fetched_bytes: 0,
@@ -357,7 +348,7 @@ impl Oracle {
         truth.waits.retain(|(waiting, _), _| *waiting != machine);
         truth.fetches.remove(&machine);
         truth.full.remove(&machine);
-        truth.above_high.remove(&machine);
+        truth.levels.above_high.remove(&machine);
         truth.relieved.remove(&machine);
         truth.draining.remove(&machine);
         truth.vanished.retain(|(loser, _)| *loser != machine);
@@ -395,13 +386,13 @@ impl Oracle {
         if truth.running.iter().all(|update| update.machine != machine) {
             truth.busy.entry(machine).or_default().resume(now);
         }
-        let judged = s05_one_update::check(&truth.running, machine, key, truth.updaters).and_then(|()| {
+        let judged = s05_one_update::check(&truth.running, machine, key, truth.config.updaters).and_then(|()| {
             if !upstream {
                 return Ok(());
             }
             let validates = truth.validated_apart.contains(key.as_str()) && truth.holds(machine, key);
             // A node that fills up or has space again changes the leaders of keys, as one that leaves or joins does.
-            let leaders_change = truth.crossed_high.is_some_and(|at| now < at + ANNOUNCED);
+            let leaders_change = truth.levels.crossed_high.is_some_and(|at| now < at + ANNOUNCED);
             let calm = truth.calm_for(key, truth.chosen(machine, key)).filter(|_| !validates && !leaders_change);
             s06_one_fetch::check(&truth.running, machine, key, calm)
         });

@@ -23,7 +23,7 @@ impl Truth {
     /// Whether the node of this machine may give up the last copy of the key, given the confirmations `since` then.
     pub(crate) fn may_release(&self, machine: usize, key: &Key, since: Duration) -> bool {
         let is_confirmed = self.vouched.get(&(machine, key.clone())).is_some_and(|at| *at >= since);
-        match self.last_copies {
+        match self.config.last_copies {
             _ if self.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine)) => false,
             LastCopies::Keep => false,
             LastCopies::Drop => true,
@@ -34,7 +34,7 @@ impl Truth {
 
     /// Whether the node of this machine has been short of space `since` then.
     pub(crate) fn lacked_space(&self, machine: usize, since: Duration) -> bool {
-        self.was_full(machine, since) || self.above_target.get(&machine).is_some_and(|at| *at >= since)
+        self.was_full(machine, since) || self.levels.above_target.get(&machine).is_some_and(|at| *at >= since)
     }
 }
 
@@ -61,7 +61,8 @@ impl Oracle {
         let lately = now.saturating_sub(s07_enough_left::LATELY);
         let was_full = truth.lacked_space(machine, lately);
         let pinned = truth.pinned.get(key).is_some_and(|known_by| known_by.contains(&machine));
-        let is_protected = truth.is_in_use(machine, key) || knows_outage && truth.last_copies != LastCopies::Drop;
+        let is_protected =
+            truth.is_in_use(machine, key) || knows_outage && truth.config.last_copies != LastCopies::Drop;
         if was_full {
             truth.crowded.insert(machine);
             if truth.may_release(machine, key, lately) && !is_protected {

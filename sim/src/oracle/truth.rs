@@ -69,7 +69,7 @@ impl Truth {
     /// On how many nodes the key should be, at least. A pin keeps the number that the setting had then.
     #[must_use]
     pub fn wanted(&self, key: &Key) -> usize {
-        let set = of_prefix(&self.prefix_replicas, key).copied().unwrap_or(self.replicas);
+        let set = of_prefix(&self.config.prefix_replicas, key).copied().unwrap_or(self.replicas);
         if self.was_pinned(key) { set.min(self.fewest_replicas) } else { set }
     }
 
@@ -92,7 +92,7 @@ impl Truth {
     pub(super) fn may_take(&self, machine: usize, key: &Key) -> Result<(), Violation> {
         let passed = |since: &Duration| self.clock.now().saturating_sub(*since);
         let (name, has_it) = (&self.names[machine], self.is_believed(machine, key));
-        s08_full_takes_nothing::check(name, key, self.above_high.get(&machine).map(passed), has_it)?;
+        s08_full_takes_nothing::check(name, key, self.levels.above_high.get(&machine).map(passed), has_it)?;
         s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).copied(), self.clock.now(), has_it)
     }
 
@@ -210,7 +210,9 @@ impl Truth {
         let Some(&lacked) = self.lacked.get(&place).filter(|at| fetched && !self.pin_expires(key, **at)) else {
             return Ok(());
         };
-        let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.not_found_ttl)) else { return Ok(()) };
+        let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.config.not_found_ttl)) else {
+            return Ok(());
+        };
         let first = *self.first.asked_again.entry(key.clone()).or_insert(lacked);
         let remembers = lacked > self.disturbed && self.calm_for(key, lacked) > Some(Duration::ZERO);
         if remembers { Err(early.since(first)) } else { Ok(()) }
@@ -225,7 +227,7 @@ impl Truth {
     pub(super) fn copies_gently(&mut self, machine: usize) -> Result<(), Violation> {
         let check = |since| {
             let running = self.running.iter().filter(|update| update.machine == machine);
-            s05_gentle_copies::check(&self.names[machine], running, since, self.updaters)
+            s05_gentle_copies::check(&self.names[machine], running, since, self.config.updaters)
         };
         if check(Duration::ZERO).is_ok() {
             return Ok(());
@@ -334,7 +336,8 @@ impl Truth {
         let begun = self.fetches.entry(machine).or_default();
         begun.retain(|at| *at + s06_limits::WINDOW > now);
         begun.push_back(now);
-        s06_limits::check(&self.names[machine], self.limit, running, begun.len() - 1)
+        let limit = self.config.upstreams.get("").copied().unwrap_or_default();
+        s06_limits::check(&self.names[machine], limit, running, begun.len() - 1)
     }
 
     /// How many keys are on this machine's disk.
@@ -400,17 +403,17 @@ impl Truth {
 
     /// The node of this machine measures its free space.
     pub(super) fn told_of_room(&mut self, machine: usize, room: Capacity) {
-        if room.used >= (self.low.midpoint(self.high) * room.total as f64) as u64 {
-            self.above_target.insert(machine, self.clock.now());
+        if room.used >= (self.config.disk_low.midpoint(self.config.disk_high) * room.total as f64) as u64 {
+            self.levels.above_target.insert(machine, self.clock.now());
         }
-        if self.above_high.contains_key(&machine) != (room.share() >= self.high) {
-            self.crossed_high = Some(self.clock.now());
+        if self.levels.above_high.contains_key(&machine) != (room.share() >= self.config.disk_high) {
+            self.levels.crossed_high = Some(self.clock.now());
         }
-        let since = self.above_high.remove(&machine).unwrap_or(self.clock.now());
-        if room.share() >= self.high {
-            self.above_high.insert(machine, since);
+        let since = self.levels.above_high.remove(&machine).unwrap_or(self.clock.now());
+        if room.share() >= self.config.disk_high {
+            self.levels.above_high.insert(machine, since);
             self.note_full(machine);
-        } else if room.share() < self.low && self.full.remove(&machine).is_some() {
+        } else if room.share() < self.config.disk_low && self.full.remove(&machine).is_some() {
             self.relieved.insert(machine, self.clock.now());
         }
     }

@@ -242,6 +242,18 @@ struct Checks {
     has_outdated: bool,
 }
 
+/// Sets up the checks of responses for what `script` does.
+fn requests_for(script: &Script, options: &Options, oracle: &Oracle) -> Requests {
+    let mut requests = Requests::default();
+    requests.sicknesses = sickness::judged(script);
+    requests.may_be_misordered = script.may_misorder_versions();
+    requests.max_age_ms = max_age::by_key(&script.data);
+    oracle.truth().validated_apart.extend(requests.max_age_ms.keys().filter(|_| script.cluster.upgrade).cloned());
+    requests.has_wrong_clocks = script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
+    requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
+    requests
+}
+
 impl Run {
     fn new(options: &Options, clock: &Clock, trace: &Trace) -> Self {
         let mut script = Script::clone(&options.script);
@@ -259,14 +271,7 @@ impl Run {
             Some(own) => Box::new(Custom::new(own.clone(), disks[..script.cluster.nodes].to_vec())),
             None => data::builtin(&script, options.seed, &disks, clock),
         };
-        let mut requests = Requests::default();
-        requests.sicknesses = sickness::judged(&script);
-        requests.may_be_misordered = script.may_misorder_versions();
-        requests.max_age_ms = max_age::by_key(&script.data);
-        oracle.truth().validated_apart.extend(requests.max_age_ms.keys().filter(|_| script.cluster.upgrade).cloned());
-        requests.has_wrong_clocks =
-            script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
-        requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
+        let requests = requests_for(&script, options, &oracle);
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
         let program =

@@ -11,7 +11,9 @@ use super::{HEALING, Run};
 use crate::{
     cluster,
     invariants::{CALM, s06_copies, s19_nothing_copied, s22_honest},
-    model::{CoreSeen, NodeSeen, Running, Snapshot, Violation},
+    model::{Begun, CoreSeen, NodeSeen, Running, Snapshot, Violation},
+    oracle::Truth,
+    script::Script,
 };
 
 /// All nodes know what a node has on its disk this long after its process began.
@@ -21,6 +23,19 @@ const READ: Duration = Duration::from_secs(15);
 /// All nodes know this long after a machine has gone that it is away.
 const NEWS: Duration = Duration::from_secs(4);
 
+/// Hot keys get more replicas, and full disks and new zones move keys.
+fn keys_may_move(script: &Script, machines: usize) -> bool {
+    let (rate, usual) = (script.node.hot_rate, NodeConfig::default().hot_rate);
+    rate < usual || machines >= rate as usize || script.data.disk_bytes.is_some() || script.cluster.zoneless > 0
+}
+
+/// Returns a holder of the key that had been away for less than the repair delay when the update began.
+fn absent_holder<'a>(cluster: &'a cluster::Cluster, truth: &Truth, begun: &Begun) -> Option<&'a NodeName> {
+    let is_recent = |gone: Duration| gone <= begun.at && begun.at < gone + cluster.config.repair_delay;
+    let mut absent = cluster.machines.iter().enumerate().filter(|(_, it)| it.is_node && it.gone.is_some_and(is_recent));
+    absent.find(|(number, _)| truth.holds(*number, &begun.key)).map(|(_, machine)| &machine.name)
+}
+
 impl Run {
     /// Checks the copies that have begun since the last time, and notes which keys are in place.
     pub(super) fn nothing_copied(&mut self, seen: &Snapshot) -> Result<(), Violation> {
@@ -29,13 +44,9 @@ impl Run {
             self.cluster.config.mass_failure_share < 1.0 && self.is_a_zone_down(cluster::Machine::is_off);
         let paused = is_zone_lost.then(|| NodeConfig { mass_failure_share: 0.0, ..self.cluster.config.clone() });
         let (scan, in_place) = (self.longest_scan(), &mut self.checks.in_place);
-        // Hot keys get more replicas, and full disks and new zones move keys.
-        let (rate, usual) = (self.script.node.hot_rate, NodeConfig::default().hot_rate);
-        let may_be_hot = rate < usual || self.cluster.machines.len() >= rate as usize;
-        let may_move = may_be_hot || self.script.data.disk_bytes.is_some() || self.script.cluster.zoneless > 0;
         let has_zone_copies = self.script.cluster.zones > 0 && !self.script.node.zone_copy_ttl.is_zero();
         let were_short_absences = self.faults.were_short_absences();
-        if may_move || !were_short_absences {
+        if keys_may_move(&self.script, self.cluster.machines.len()) || !were_short_absences {
             in_place.disturb();
         }
         self.requests.take_changed().iter().for_each(|key| in_place.touch(key));
@@ -83,13 +94,9 @@ impl Run {
                 &begun,
                 holder.filter(|_| truth.steady_since.is_some_and(|since| begun.at >= since + BACK)),
             )?;
-            let may_return = |(number, machine): &(usize, &cluster::Machine)| {
-                let is_recent = |gone: Duration| gone <= begun.at && begun.at < gone + self.cluster.config.repair_delay;
-                machine.gone.is_some_and(is_recent) && truth.holds(*number, &begun.key) && were_short_absences
-            };
             // A node also asks for the version that it has lost with a damaged copy.
             if !self.faults.has_harmed_disks {
-                let crashed = nodes().find(may_return).map(|(_, machine)| &machine.name);
+                let crashed = absent_holder(&self.cluster, &truth, &begun).filter(|_| were_short_absences);
                 s06_copies::check_lost(&begun, truth.is_disposable(&begun.key), crashed)?;
             }
             if has_zone_copies && truth.wanted.contains_key(&begun.key) {
