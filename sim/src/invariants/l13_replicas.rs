@@ -56,7 +56,10 @@ pub(crate) fn check_rationed(
                 return missing(format!("{key}: {name} sees it on {ready:?}, but it is on {have:?}"));
             }
             let owners: BTreeSet<NodeName> = located.owners.iter().cloned().collect();
-            let saves_space = !located.pinned && owners.difference(have).any(|owner| rationed.contains(owner));
+            let mut lacking = owners.difference(have);
+            let saves_space = !located.pinned
+                && lacking.clone().any(|owner| rationed.contains(owner))
+                && (have.is_empty() || lacking.all(|owner| rationed.contains(owner) || tight.contains(owner)));
             let in_its_place = owners == *have
                 || saves_space
                 || (have.len() >= owners.len() && owners.difference(have).all(|owner| tight.contains(owner)));
