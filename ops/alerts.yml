@@ -154,7 +154,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "an update has been queued at {{ $labels.instance }} for more than 15 minutes"
-          action: "Origins are slow, or `--updaters` is too low. `datad-gossip keys --fetching` lists the running fetches."
+          action: "`datad-gossip status` shows which lane is full. `datad-gossip keys --fetching` lists the running fetches."
 
       - alert: DatadLossyLink
         expr: |

@@ -15,7 +15,7 @@ use crate::{client::Client, core::membership::ServiceId, key::Key, services::dea
 ///
 /// **Guarantees.** Without a crash, pause or partition, a key has one instance at a time. When nodes join or leave, the
 /// instance stops completely, and then its successor starts with the state that it [handed over](KeyActor::hand_over).
-/// Calls wait meanwhile. If the node dies, that state is lost; losses are logged and
+/// Calls wait during the handoff. If the node dies, that state is lost; losses are logged and
 /// [counted](Client::actor_state_losses). During a partition, each side may run an instance. If that is unsafe, write to
 /// a store that rejects an [`Activation::fence`] lower than one it has seen.
 pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
@@ -29,7 +29,7 @@ pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
     /// [message](crate::provider::Message) names.
     const NAME: &'static str;
     /// Increase this with every incompatible change. A running actor keeps its version while any node has that version,
-    /// and calls from other versions fail meanwhile. After that, the state passes to another version if it decodes there.
+    /// and calls from other versions fail until then. After that, the state passes to another version if it decodes there.
     const VERSION: u16 = 1;
     /// Whether requests are idempotent. If so, they are retried when an instance is lost before replying.
     const REPEATABLE: bool = false;

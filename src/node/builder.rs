@@ -121,7 +121,7 @@ impl NodeBuilder {
 
     /// Sets how long a key actor may take to finish its request, hand over its state and run `post_stop`, before it is
     /// killed. A stopping node allows as long again for the transfer. Default [`Node::HANDOFF_TIMEOUT`]; keep it below
-    /// the request timeout, because callers wait meanwhile.
+    /// the request timeout, because callers wait during the handoff.
     #[must_use]
     pub fn handoff_timeout(mut self, timeout: Duration) -> Self {
         self.handoff_timeout = timeout;

@@ -1,4 +1,4 @@
-//! All HTTP headers that this product defines. The gateway removes them from a client's request, except for [`AT_LEAST`].
+//! All HTTP headers that this product defines. The gateway removes `x-datad-*` from requests, except for [`AT_LEAST`].
 
 use http::HeaderName;
 

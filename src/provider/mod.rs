@@ -156,8 +156,8 @@ pub trait Provider: Send + Sync + 'static {
     /// call that provider, including methods that later releases add. Without this, a wrapper of `Git` or `Mirror` loses
     /// validation, and serves outdated data.
     ///
-    /// Four methods would give clients data without a call of the wrapper's [`serve`](Self::serve), so they are not delegated:
-    /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part),
+    /// These methods would give clients data without a call of the wrapper's [`serve`](Self::serve), so they are not delegated:
+    /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part), [`cached`](Self::cached),
     /// [`begin_response`](Self::begin_response) and [`is_cacheable`](Self::is_cacheable). Forward them to opt in.
     fn inner(&self) -> Option<&dyn Provider> {
         None

@@ -107,7 +107,7 @@ fn is_passed_through(parts: &Parts, key: &Key, work: &Work, reason: UpdateReason
 fn store_later(parts: &Parts, key: Key, need: Need) {
     let (context, parts) = (&parts.context, parts.clone());
     context.spawn(async move {
-        // Meanwhile, the fetch fails over to the nodes that may have space.
+        // During this delay, the fetch fails over to the nodes that may have space.
         tokio::time::sleep(CLEANUP_DELAY).await;
         let_others_finish(&parts, &key, Others::All).await;
         let Ok(demand) = tokio::time::timeout(DEMAND_TIMEOUT, parts.disk.space.demand.lock()).await else { return };

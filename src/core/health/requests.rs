@@ -84,7 +84,7 @@ fn advice(kind: OriginProblemKind) -> &'static str {
     use OriginProblemKind::{Denied, Unavailable, Unreachable, Vanished};
     match kind {
         Vanished => "check that the node's credentials still have access; if the keys were deleted, `forget` them",
-        Unreachable => "check this node's DNS, routes, firewall and proxy; other nodes fetch in its place meanwhile",
+        Unreachable => "check this node's DNS, routes, firewall and proxy; other nodes fetch in its place until then",
         Unavailable => "check the origin and the network to it; cached keys are still served",
         Denied => "renew the node's credentials for this origin, then `update` the keys that `keys --failed` lists",
     }

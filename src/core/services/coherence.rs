@@ -3,7 +3,7 @@
 //! An invalidation reaches all members that are alive, and each of them notes who else took part. Whenever two members
 //! meet again, each tells the other the number of its latest invalidation that skipped the other. A member that learns
 //! a new number empties its cache. So the state grows with the members, not with the invalidations, and a false
-//! suspicion costs nothing unless something was invalidated meanwhile.
+//! suspicion costs nothing unless something was invalidated while it lasted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

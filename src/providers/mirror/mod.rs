@@ -17,7 +17,7 @@
 //! | `rules`, `accept` | cache rules and content negotiation (pure) |
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
-//! | `frontend`, `exchange`, `admission`, `counters` | a client's request |
+//! | `frontend`, `exchange`, `admission` | a client's request |
 //! | `fetch` | a request to the origin |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `digest`, `format` | verification of downloads |

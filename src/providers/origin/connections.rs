@@ -1,7 +1,7 @@
 //! The connections to one destination.
 //!
 //! Small requests share a few HTTP/2 connections. Ranges and other bulk requests use HTTP/1.1, which has no flow control of its
-//! own and gives each a TCP window. A shared connection whose response turns out to be large takes no new requests meanwhile.
+//! own and gives each a TCP window. A shared connection whose response turns out to be large takes no new requests until it ends.
 
 use std::{
     any::Any,
