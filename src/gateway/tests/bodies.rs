@@ -1,5 +1,7 @@
 //! Truncated, stalled and endless bodies.
 
+use futures::{StreamExt, stream::FuturesUnordered};
+
 use super::*;
 
 /// An HTTP/2 connection with a receive window of this many bytes for each stream.
@@ -157,16 +159,21 @@ async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
             waiting.push(client.send_request(get_at(front.address, "/silent")));
         }
     }
-    let answers = tokio::time::timeout(TIMEOUT, futures::future::join_all(waiting)).await.expect("all are answered");
-    let answers: Vec<_> = answers.into_iter().map(|response| response.unwrap()).collect();
-    let refused = answers.iter().filter(|response| response.status() == StatusCode::SERVICE_UNAVAILABLE).count();
-    // On a busy machine some find one later, when the other node seems dead for a moment.
-    assert!((1..=400).contains(&refused), "{refused} of 750 found no place");
+    // The others wait for a stream to the holder.
+    let (mut waiting, mut answers) = (FuturesUnordered::from_iter(waiting), Vec::new());
+    let mut next = async || tokio::time::timeout(TIMEOUT, waiting.next()).await.expect("a response arrives");
+    while answers.len() < 350 {
+        answers.push(next().await.unwrap().unwrap());
+    }
+    assert!(answers.iter().all(|response| response.status() == StatusCode::OK));
     let recorded = tokio::time::timeout(TIMEOUT, front.node.client().pin(&Key::new("silent").unwrap(), None)).await;
     let confirmed = recorded.expect("a call is answered").unwrap().confirmed;
     assert!(confirmed.contains(holder.name()), "{confirmed:?}");
     assert_eq!(front.get("/-/readyz").await.status(), StatusCode::OK);
     drop(answers);
+    while let Some(response) = next().await {
+        assert_eq!(response.unwrap().status(), StatusCode::OK);
+    }
     front.stop().await;
     holder.shutdown().await;
 }
