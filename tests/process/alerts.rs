@@ -406,7 +406,15 @@ async fn a_thread_that_does_not_go_on() {
     // The thread may hold what the others need, or belong to those that are allowed to wait.
     eventually("the alert fires", async || {
         let _stopped = Stopped::of(node);
-        timeout(STOPPED, prometheus.until_alert("DatadStuckThread", true)).await.is_ok()
+        let hangs = async {
+            while timeout(Duration::from_secs(1), get(door, "/-/metrics")).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        };
+        tokio::select! {
+            fired = timeout(STOPPED, prometheus.until_alert("DatadStuckThread", true)) => fired.is_ok(),
+            () = hangs => false,
+        }
     })
     .await;
     prometheus.until_alert("DatadStuckThread", false).await;
