@@ -42,6 +42,7 @@ use crate::{
     net::wire::Ensured,
     operations::scan::scan,
     provider::UpdateReason,
+    runtime::ports::updater::Interest,
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, Mailbox, receives},
@@ -448,7 +449,7 @@ impl State {
             let ensured = if held {
                 updater.join_refresh(key.clone(), Vec::new())
             } else {
-                updater.join(key.clone(), OriginAccess::Cached, UpdateReason::Request)
+                updater.join(key.clone(), Interest::default())
             };
             let myself = self.myself.clone();
             self.parts.context.spawn(async move {

@@ -356,6 +356,12 @@ pub trait Provider: Send + Sync + 'static {
         self.inner().map_or(Lane::Updaters, |inner| inner.lane(key))
     }
 
+    /// Returns whether [`Provider::serve`] can stream `key` from the origin without storing it. Only the built-in providers can.
+    #[doc(hidden)]
+    fn passes_through(&self, key: &Key) -> bool {
+        self.mount_of(key).is_some() || self.inner().is_some_and(|inner| inner.passes_through(key))
+    }
+
     /// Responds to a HEAD request for a key that no node holds, from the origin's metadata and without a fetch. The
     /// response must agree with what [`Provider::serve`] would return, but may have fewer headers. With `None`, the
     /// default, the key is fetched first.

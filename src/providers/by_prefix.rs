@@ -211,6 +211,10 @@ impl Provider for ByPrefix {
         self.of(key).cached(key, request)
     }
 
+    fn passes_through(&self, key: &Key) -> bool {
+        self.of(key).passes_through(key)
+    }
+
     fn lane(&self, key: &Key) -> Lane {
         self.of(key).lane(key)
     }

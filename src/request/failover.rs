@@ -30,7 +30,7 @@ use crate::{
         calls::{self, FetchKind},
     },
     provider::UpdateReason,
-    runtime::{Shared, lookup::Lookup, origins::Origins, peers::Peers},
+    runtime::{Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest},
 };
 
 /// How often a waiting fetch checks whether this node has lost the origin.
@@ -210,7 +210,7 @@ pub(crate) async fn fetch_instead(shared: &Shared, call: calls::FetchInstead) ->
     }
     let fetch = async {
         match kind {
-            FetchKind::Miss => updater.ensure(key, OriginAccess::Cached, UpdateReason::Request).await,
+            FetchKind::Miss => updater.ensure_for(key, OriginAccess::Cached, Interest::bypassing()).await,
             FetchKind::Repair => updater.ensure(key, OriginAccess::Cached, UpdateReason::Repair).await,
             FetchKind::Refresh if is_held => updater.refresh(key, Vec::new()).await,
             FetchKind::Refresh => updater.ensure(key, OriginAccess::Bypass, UpdateReason::Request).await,

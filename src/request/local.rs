@@ -22,11 +22,11 @@ use super::{
     served_body::observed,
 };
 use crate::{
-    core::{scrub::Why, updater::OriginAccess},
+    core::scrub::Why,
     key::Key,
     net::wire::{Ensured, Purpose, Rejection},
-    provider::{self, AT_LEAST, AtLeast, Body, Provider, ServeError, UpdateReason, version_in},
-    runtime::{Shared, uses_of},
+    provider::{self, AT_LEAST, AtLeast, Body, Provider, ServeError, version_in},
+    runtime::{Shared, ports::updater::Interest, uses_of},
     util::{body::GuardedBody, trace},
 };
 
@@ -208,7 +208,7 @@ pub(crate) async fn serve_part(
 
 /// Joins the callers that wait for the update of `key`, until the returned guard is dropped.
 fn wait_for(shared: &Shared, key: &Key) -> oneshot::Receiver<Ensured> {
-    shared.ports.updater.join(key.clone(), OriginAccess::Cached, UpdateReason::Request)
+    shared.ports.updater.join(key.clone(), Interest::bypassing())
 }
 
 /// Wraps the request body to detect its failure, which must not count against the provider.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::{
     key::Key,
     provider::{
-        self, Body, CacheOutcome, Lane, PassThrough, ServeError, ServedBy, UpdateError,
+        self, Body, CacheOutcome, PassThrough, ServeError, ServedBy, UpdateError,
         tier::{LowerTier, OriginCall},
     },
     route_error::{FailureKind, RouteError},
@@ -20,10 +20,7 @@ use crate::{
 
 /// Returns whether `request` is for a file, which need not be stored to be served.
 pub(super) fn is_possible(shared: &Shared, key: &Key, request: &Parts) -> bool {
-    let provider = shared.context.provider.as_ref().filter(|_| matches!(request.method, Method::GET | Method::HEAD));
-    provider.is_some_and(|provider| {
-        matches!(provider.lane(key), Lane::Small | Lane::Large) || provider.mount_of(key).is_some()
-    })
+    matches!(request.method, Method::GET | Method::HEAD) && shared.disk.space.can_pass_through(key)
 }
 
 /// Passes `request` through if that helps against `error`, and returns `error` otherwise.

@@ -21,7 +21,7 @@ use datad_gossip::{
         self, Body, BoxStream, Freshness, Provider, ProviderError, ServeError, StalePolicy, UpdateContext, UpdateError,
         async_trait,
     },
-    providers::{Files, Memory},
+    providers::{Files, FilesConfig, Memory},
 };
 use futures::future::join_all;
 use http::{Response, StatusCode};
@@ -203,4 +203,20 @@ async fn a_panic_fails_only_its_request_and_a_slow_write_runs_once() {
     assert_eq!(send(get("/panic")).await.unwrap().status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert_eq!(send(Request::put("/k").body(provider::empty()).unwrap()).await.unwrap().status(), StatusCode::OK);
     assert_eq!((writes.load(SeqCst), cluster.any().status().await.damage_found), (1, 0));
+}
+
+#[tokio::test]
+async fn a_full_node_evicts_for_an_observer_which_cannot_read_from_the_origin() {
+    let ([source, data], cluster) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), Cluster::start(0).await);
+    let files = Files::open(FilesConfig::new(source.path().to_str().unwrap(), data.path())).unwrap();
+    let node = cluster.builder("n1").configure(|config| (config.replicas, config.cache_size) = (1, 1_000_000));
+    let node = node.provider(Arc::new(files)).start().await.unwrap();
+    let observer = cluster
+        .builder("o1")
+        .configure(|config| (config.replicas, config.seeds) = (1, vec![node.address().to_string()]));
+    let observer = observer.start().await.unwrap();
+    for name in ["a", "b"] {
+        std::fs::write(source.path().join(name), name.repeat(600_000)).unwrap();
+        assert!(fetch(&observer.client(), name).await.unwrap().1 == name.repeat(600_000));
+    }
 }

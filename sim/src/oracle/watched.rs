@@ -89,6 +89,11 @@ impl Provider for Watched {
         if self.mount_of(key).is_some() { self.inner.lane(key) } else { Lane::Updaters }
     }
 
+    /// The properties of other providers expect each response to come from a stored copy.
+    fn passes_through(&self, key: &Key) -> bool {
+        self.mount_of(key).is_some()
+    }
+
     async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
         self.inner.has(key).await
     }

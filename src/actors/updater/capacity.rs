@@ -9,7 +9,7 @@ use crate::{
     core::{
         balancer::Need,
         registry::HolderState,
-        updater::{OriginAccess, Work, fetch_plan::Others},
+        updater::{OriginAccess, fetch_plan::Others},
     },
     key::Key,
     operations::disk_watch::measure,
@@ -46,7 +46,7 @@ pub(super) fn no_room(parts: &Parts) -> UpdateError {
 pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>(
     parts: &Parts,
     key: &Key,
-    work: &Work,
+    is_passed_through: impl Fn() -> bool,
     reason: UpdateReason,
     progress: &Progress,
     attempt: impl Fn() -> F,
@@ -62,7 +62,7 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             return result.inspect(|_| note_arrival(parts, key, reason, is_large));
         }
         let need = announced.map_or(Need::Unknown, Need::Bytes);
-        if is_passed_through(parts, key, work, reason) {
+        if is_passed_through() {
             if is_large && parts.lookup.fetchers(key).first() == Some(&parts.context.name) {
                 store_later(parts, key.clone(), need);
             }
@@ -94,13 +94,6 @@ fn note_arrival(parts: &Parts, key: &Key, reason: UpdateReason, is_large: bool) 
         parts.disk.space.note_large_key();
     }
     parts.disk.space.grown.notify_one();
-}
-
-/// Returns whether the job is a miss whose clients get the file from the origin if it fails.
-fn is_passed_through(parts: &Parts, key: &Key, work: &Work, reason: UpdateReason) -> bool {
-    reason == UpdateReason::Request
-        && *work == Work::Ensure { origin: OriginAccess::Cached }
-        && parts.disk.space.can_pass_through(key)
 }
 
 /// Makes room for a file that exceeds the space that is kept free, and fetches it again. It would never be cached otherwise.

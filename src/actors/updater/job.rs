@@ -6,7 +6,10 @@
 //! aborts it.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -74,6 +77,8 @@ pub(crate) struct Task {
     pub(crate) cancel: CancellationToken,
     pub(crate) not_held: NotHeld,
     pub(crate) enclosing: Enclosing,
+    /// Whether a caller waits that cannot read from the origin instead, such as an observer.
+    pub(crate) needs_copy: Arc<AtomicBool>,
 }
 
 /// An update brought the key up to date.
@@ -380,7 +385,13 @@ async fn update(
     peers: Vec<NodeName>,
 ) -> Result<Updated, UpdateError> {
     let attempt = || update_once(parts, provider, task, peers.clone());
-    with_eviction(parts, &task.key, &task.work, task.reason, &task.progress, attempt).await
+    let is_passed_through = || {
+        task.reason == UpdateReason::Request
+            && task.work == Work::Ensure { origin: OriginAccess::Cached }
+            && !task.needs_copy.load(Ordering::Relaxed)
+            && parts.disk.space.can_pass_through(&task.key)
+    };
+    with_eviction(parts, &task.key, is_passed_through, task.reason, &task.progress, attempt).await
 }
 
 async fn update_once(

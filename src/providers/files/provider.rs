@@ -81,6 +81,10 @@ impl Provider for Files {
         self.cached_object(key, request)
     }
 
+    fn passes_through(&self, _key: &Key) -> bool {
+        !matches!(self.source, Source::Code(_))
+    }
+
     fn lane(&self, key: &Key) -> Lane {
         match self.source {
             Source::Code(_) => Lane::Updaters,

@@ -104,6 +104,10 @@ impl Provider for Git {
         self.mirrors.store.keys(KEY_FILE)
     }
 
+    fn passes_through(&self, key: &Key) -> bool {
+        Pointer::of(key).is_some()
+    }
+
     fn lane(&self, key: &Key) -> Lane {
         if Pointer::of(key).is_some() { Lane::Small } else { Lane::Process }
     }

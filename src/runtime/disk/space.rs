@@ -13,13 +13,7 @@ use std::{
 use futures::FutureExt;
 use tokio::sync::Notify;
 
-use crate::{
-    core::balancer::Need,
-    key::Key,
-    provider::{Capacity, Lane},
-    runtime::Context,
-    util::ttl_map::TtlMap,
-};
+use crate::{core::balancer::Need, key::Key, provider::Capacity, runtime::Context, util::ttl_map::TtlMap};
 
 /// File systems allocate whole blocks, usually of this size.
 const BLOCK_BYTES: u64 = 4_096;
@@ -66,7 +60,7 @@ impl Space {
 
     /// Returns whether a client can get `key` from its origin if no node stores it.
     pub(crate) fn can_pass_through(&self, key: &Key) -> bool {
-        self.context.provider.as_ref().is_some_and(|provider| matches!(provider.lane(key), Lane::Small | Lane::Large))
+        self.context.provider.as_ref().is_some_and(|provider| provider.passes_through(key))
     }
 
     /// Estimates the space that removing `key` frees, given the `average` of all keys.

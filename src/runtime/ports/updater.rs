@@ -58,6 +58,11 @@ pub(crate) struct Interest {
 impl Interest {
     pub(crate) const BACKGROUND: Self = Self { demand: Demand::BACKGROUND, readable: None };
 
+    /// Returns the interest of a caller that would rather fail than wait for an eviction.
+    pub(crate) fn bypassing() -> Self {
+        Self { demand: Demand { can_bypass: true, ..Demand::default() }, readable: None }
+    }
+
     pub(crate) fn notify_readable(&self, node: &NodeName) {
         self.readable.iter().for_each(|readable| _ = readable.send_replace(Some(node.clone())));
     }
@@ -103,9 +108,10 @@ impl Mailbox<Request> {
     }
 
     /// Like [`ensure`](Self::ensure), and returns at once. The caller counts as waiting until it drops the receiver.
-    pub(crate) fn join(&self, key: Key, origin: OriginAccess, reason: UpdateReason) -> oneshot::Receiver<Ensured> {
+    pub(crate) fn join(&self, key: Key, interest: Interest) -> oneshot::Receiver<Ensured> {
         let (reply, waiter) = oneshot::channel();
-        let _ = self.send(Request::Ensure { key, origin, reason, reply: Some(Waiter::new(reply)) });
+        let reply = Some(Waiter { interest, ..Waiter::new(reply) });
+        let _ = self.send(Request::Ensure { key, origin: OriginAccess::Cached, reason: UpdateReason::Request, reply });
         waiter
     }
 

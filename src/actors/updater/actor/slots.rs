@@ -1,6 +1,6 @@
 //! Gives jobs their slots, and takes them back from jobs that stall or wait for another key.
 
-use std::{collections::BTreeSet, future::pending, panic::AssertUnwindSafe, time::Duration};
+use std::{collections::BTreeSet, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
@@ -68,10 +68,18 @@ impl State {
             progress: progress.clone(),
             cancel: cancel.clone(),
             not_held: NotHeld::default(),
+            needs_copy: Arc::default(),
             enclosing: Enclosing::new(key.clone(), &parts.lookup, &parts.updater, dependents.subscribe()),
         };
-        let running =
-            Running { progress: progress.clone(), seen: 0, cancel, slot: Slot::Held, pinned: false, dependents };
+        let running = Running {
+            progress: progress.clone(),
+            seen: 0,
+            cancel,
+            slot: Slot::Held,
+            pinned: false,
+            dependents,
+            needs_copy: task.needs_copy.clone(),
+        };
         waiters.iter().for_each(|waiter| running.add_waiter(waiter, &parts.context.name));
         parts.routing.running_updates.begin(&key, progress, parts.context.uptime(), self.spawn(task));
         self.running.insert(key, running);

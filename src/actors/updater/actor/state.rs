@@ -2,6 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -63,6 +67,8 @@ pub(super) struct Running {
     pub(super) pinned: bool,
     /// Its own key, and those whose updates wait for it.
     pub(super) dependents: watch::Sender<BTreeSet<Key>>,
+    /// Shared with the job.
+    pub(super) needs_copy: Arc<AtomicBool>,
 }
 
 /// Whether a running job has its slot.
@@ -86,6 +92,7 @@ impl Running {
         if !dependents.is_subset(&self.dependents.borrow()) {
             self.dependents.send_modify(|all| all.extend(dependents.iter().cloned()));
         }
+        self.needs_copy.fetch_or(!waiter.interest.demand.can_bypass, Ordering::Relaxed);
         if self.progress.is_readable() {
             waiter.interest.notify_readable(node);
         }
