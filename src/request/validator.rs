@@ -87,7 +87,11 @@ impl Validator {
                     (Err(failure), Ok(_)) => Validated::UpdateFailed(failure),
                 }
             }
-            Ok(Comparison { validation: Validation::Unknown, .. }) => self.reload(arrival, max_age).await?,
+            Ok(Comparison { validation: Validation::Unknown, .. }) => {
+                // A load may be slow, but the request needs time to get the stale copy.
+                let reloaded = timeout(self.shared.context.config.request_patience / 2, self.reload(arrival, max_age));
+                reloaded.await.unwrap_or(Ok(Validated::Stale(StaleReason::Timeout)))?
+            }
             Err(reason) => {
                 // An earlier check has found a change, so the present copy is known to be old.
                 if state.updates.is_running(key) {

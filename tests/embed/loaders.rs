@@ -220,3 +220,19 @@ async fn a_full_node_evicts_for_an_observer_which_cannot_read_from_the_origin() 
         assert!(fetch(&observer.client(), name).await.unwrap().1 == name.repeat(600_000));
     }
 }
+
+#[tokio::test]
+async fn an_expired_result_is_served_while_its_loader_hangs() {
+    let (folder, cluster, calls) = (tempfile::tempdir().unwrap(), Cluster::start(0).await, AtomicUsize::new(0));
+    let load = move |_: Key| {
+        let is_first = calls.fetch_add(1, SeqCst) == 0;
+        async move { if is_first { Ok(Bytes::from("old")) } else { std::future::pending().await } }
+    };
+    let files = Files::keep(load, folder.path()).unwrap();
+    let files = files.with_freshness(|_| Freshness::MaxAge(Duration::ZERO, StalePolicy::Serve));
+    let node = cluster.builder("n1").configure(|config| config.request_patience = Duration::from_secs(6));
+    let node = node.provider(Arc::new(files)).start().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(fetch(&node.client(), "row").await.unwrap().1, "old");
+    }
+}
