@@ -2,12 +2,17 @@
 
 use std::{
     marker::PhantomData,
+    pin::pin,
     sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{
+    StreamExt,
+    future::{Either, select},
+};
 use http::HeaderValue;
+use tokio::sync::Notify;
 
 use super::{
     actor::{KeyActor, service_id, task_id},
@@ -81,15 +86,23 @@ impl<A: KeyActor> KeyActorHandle<A> {
                 continue;
             };
             let has_window = node != shared.context.name && !group.legacy.contains(&node);
+            let confirms = has_window || node == shared.context.name && deadlock::is_in_task();
             order = match order {
-                Order::Ask(request) if has_window => Order::Deliver(request),
-                Order::Deliver(request) if !has_window => Order::Ask(request),
+                Order::Ask(request) if confirms => Order::Deliver(request),
+                Order::Deliver(request) if !confirms => Order::Ask(request),
                 order => order,
             };
             note(attempts, &node, AttemptError::Timeout);
-            let sent = Box::pin(self.send(&group, &node, text_of(&order)?, has_window));
-            let outcome = deadlock::watch(shared, || (node.clone(), task_id::<A>(&self.key)), sent).await;
-            match outcome.map_err(MessageError::Cycle)? {
+            let deferred = Notify::new();
+            let sent = Box::pin(self.send(&group, &node, text_of(&order)?, has_window, &deferred));
+            let (target, is_deferred) = (|| (node.clone(), task_id::<A>(&self.key)), pin!(deferred.notified()));
+            let outcome =
+                match deadlock::watch(shared, target, select(sent, is_deferred)).await.map_err(MessageError::Cycle)? {
+                    Either::Left((outcome, _)) => outcome,
+                    // Another task may send this reply, whatever the actor waits for.
+                    Either::Right(((), sent)) => sent.await,
+                };
+            match outcome {
                 Ok(Ok(Outcome::Reply(reply))) => return Ok(reply),
                 Ok(Ok(_)) => note(attempts, &node, AttemptError::Refused("the actor is moving".to_owned())),
                 // The node has restarted without this actor type.
@@ -113,6 +126,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
         node: &NodeName,
         text: Bytes,
         has_window: bool,
+        deferred: &Notify,
     ) -> Result<Result<Outcome<A>, MessageError>, Undelivered> {
         let window = &self.client.shared().context.services.actor_requests;
         let mut place = if has_window { Some(window.enter((A::NAME, self.key.clone())).await) } else { None };
@@ -125,6 +139,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
         while let Some(outcome) = outcomes.next().await {
             match outcome {
                 Ok(Outcome::Delivered) => drop(place.take()),
+                Ok(Outcome::Deferred) => deferred.notify_one(),
                 Err(MessageError::Reply { .. }) if !self.is_connected(group, node) => break,
                 outcome => return Ok(outcome),
             }

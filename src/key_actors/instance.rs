@@ -160,6 +160,12 @@ impl<A: KeyActor> Instance<A> {
 }
 
 impl<A: KeyActor> Delivery<A> {
+    /// Completes when the request's handler has returned.
+    pub(super) fn handled(&self) -> impl Future<Output = ()> + use<A> {
+        let (mut progress, before) = (self.progress.clone(), self.started_before);
+        async move { _ = progress.wait_for(|progress| progress.finished > before).await }
+    }
+
     /// Waits for the reply, or finds out why there is none.
     pub(super) async fn outcome(mut self) -> Result<Outcome<A>, BoxError> {
         if let Ok(reply) = (&mut self.reply).await {

@@ -46,6 +46,8 @@ pub(super) enum Outcome<A: KeyActor> {
     TakenOver,
     /// The request has left the queue. Another outcome follows.
     Delivered,
+    /// The handler has returned without a reply, so the caller no longer waits for the mailbox. Another outcome follows.
+    Deferred,
 }
 
 impl<A: KeyActor> Message for Order<A> {

@@ -76,18 +76,25 @@ impl<A: KeyActor> Host<A> {
                 Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).await)),
                 Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
             };
-            let mut outcome = match self.deliver(&key, request).await {
-                Ok(Some(delivery)) => delivery.outcome().boxed(),
+            let (handled, mut outcome) = match self.deliver(&key, request).await {
+                Ok(Some(delivery)) => (delivery.handled(), delivery.outcome().boxed()),
                 Ok(None) => return only(Ok(Outcome::Elsewhere)),
                 Err(error) => return only(Err(error.into())),
             };
             if !confirms {
                 return only(outcome.await);
             }
-            match tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
-                Ok(outcome) => only(outcome),
-                Err(_) => only(Ok(Outcome::Delivered)).chain(outcome.into_stream()).boxed(),
+            if let Ok(outcome) = tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
+                return only(outcome);
             }
+            let rest = async move {
+                tokio::select! {
+                    biased;
+                    outcome = &mut outcome => only(outcome),
+                    () = handled => only(Ok(Outcome::Deferred)).chain(outcome.into_stream()).boxed(),
+                }
+            };
+            only(Ok(Outcome::Delivered)).chain(rest.flatten_stream()).boxed()
         };
         outcomes.flatten_stream().boxed()
     }

@@ -12,8 +12,13 @@ use datad_gossip::{
     key::Key,
     ractor::{Actor, ActorProcessingErr, ActorRef, Message, RpcReplyPort},
 };
+use futures::FutureExt;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::RwLock, task::JoinSet, time::sleep};
+use tokio::{
+    sync::{RwLock, oneshot},
+    task::JoinSet,
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::{key, quick};
@@ -48,6 +53,10 @@ pub(crate) enum Request {
     Panic,
     /// Passes the rest of the list to the actor of its last key.
     Forward(Vec<Key>),
+    /// Sends `CallBack` to the actor of this key.
+    Call(Key),
+    /// Replies from another task after `Probe::handle_time`, and meanwhile waits for the actor of this key.
+    CallBack(Key),
 }
 
 /// JSON cannot carry this.
@@ -87,7 +96,7 @@ impl<const VERSION: u16, const SAVES: bool> Actor for Counter<VERSION, SAVES> {
         Ok(State { client: start.client(), key: start.key, count, probe: self.0.clone() })
     }
 
-    async fn handle(&self, _: ActorRef<Msg>, message: Msg, state: &mut State) -> Result<(), ActorProcessingErr> {
+    async fn handle(&self, me: ActorRef<Msg>, message: Msg, state: &mut State) -> Result<(), ActorProcessingErr> {
         let (request, reply) = match message {
             Msg::Request(request, reply) => (request, reply),
             Msg::HandOver(reply) => return Ok(reply.send([((0, 0), state.count)].into())?),
@@ -99,6 +108,13 @@ impl<const VERSION: u16, const SAVES: bool> Actor for Counter<VERSION, SAVES> {
                 state.count += amount;
             }
             Request::Wait => drop(self.0.gate.read().await),
+            Request::Call(other) => {
+                _ = state.client.actor::<Self>(&other).ask(Request::CallBack(state.key.clone())).await?
+            }
+            Request::CallBack(caller) => {
+                tokio::spawn(sleep(self.0.handle_time).map(|()| reply.send(0)));
+                return Ok(me.send_message(Msg::Request(Request::Forward(vec![caller]), oneshot::channel().0.into()))?);
+            }
             Request::Panic => panic!("as requested"),
             Request::Forward(mut keys) => {
                 if let Some(next) = keys.pop() {

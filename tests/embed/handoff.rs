@@ -152,3 +152,12 @@ async fn actors_may_call_each_other_but_not_in_a_cycle() {
         assert!(error.contains("form a cycle") && error.contains("(counter/0)"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_deferred_reply_is_no_part_of_a_cycle() {
+    let cluster = cluster(2, &probe(2_000, 0)).await;
+    let (client, all) = (cluster.client(0), Vec::from_iter(keys(16)));
+    let call = async |pair: &[_]| client.actor::<Counter>(&pair[0]).ask(Request::Call(pair[1].clone())).await.unwrap();
+    futures::future::join_all(all.chunks(2).map(call)).await;
+    assert!(cluster.clients().iter().all(|client| client.actor_state_losses() == 0));
+}
