@@ -236,7 +236,8 @@ pub(crate) async fn at_peer(
     let total = Duration::from_millis(timeout_ms.into()) + REPLY_TIMEOUT;
     let limit = if matches!(timeout, DrainTimeout::Total(_)) { total } else { CALL_MAX };
     let call = calls::DrainUntil { force, timeout };
-    let (drained, counts) = match peer.call(calls::DrainCounted(call.clone()), limit).await {
+    // After its keys, such a peer hands off its actors, within a timeout of its own.
+    let (drained, counts) = match peer.call(calls::DrainCounted(call.clone()), CALL_MAX).await {
         Err(CallError::Unknown) => match peer.call(call, limit).await {
             Err(CallError::Unknown) => {
                 (peer.call(calls::Drain { force, timeout_ms }, total).await?, DrainCounts::default())
