@@ -20,7 +20,7 @@ use crate::{
     provider::{self, Body, BoxError, Mount, MountError},
     request::{hit::from_memory, route},
     route_error::RouteError,
-    runtime::{Names, Shared},
+    runtime::{Names, Shared, usage::Outcome},
 };
 
 /// Sends requests to the holders of one key.
@@ -226,13 +226,19 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let this = self.clone();
         Box::pin(async move {
-            let key = this.key_of_request(request.uri())?;
+            let (key, began) = (this.key_of_request(request.uri())?, tokio::time::Instant::now());
             let sent = pin!(this.send(&key, unrouted(request.map(provider::body)).await));
-            this.shared.context.while_running(&key, sent).await.map_err(|error| match error {
-                MountError::Key(error) => error.into(),
+            let result = this.shared.context.while_running(&key, sent).await.map_err(|error| match error {
+                MountError::Key(error) => PathError::Key(error),
                 MountError::Route(error) => error.into(),
                 MountError::Quota(_) => unreachable!("only the gateway sets quotas"),
-            })
+            });
+            let outcome = match &result {
+                Ok(response) => Outcome::of(response.status(), response.extensions().get()),
+                Err(error) => Outcome::of(error.status(), None),
+            };
+            this.shared.traffic.usage.meter(&key).count_request(outcome, began.elapsed());
+            result
         })
     }
 }

@@ -36,17 +36,17 @@ use crate::{
             ClaimState, Freshness, IndexWriter, Versions,
             follow::{Arrival, Company},
         },
-        updater::OriginAccess,
     },
     key::{Key, NodeName},
     net::wire::Ensured,
     operations::scan::scan,
-    provider::UpdateReason,
-    runtime::ports::updater::Interest,
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, Mailbox, receives},
-        ports::registry::{ClaimReply, Request, Summary},
+        ports::{
+            registry::{ClaimReply, Request, Summary},
+            updater::Interest,
+        },
         shared::parts,
     },
 };

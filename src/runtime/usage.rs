@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -23,7 +24,7 @@ use crate::{
         usage::{Counts, MINUTES, Series},
     },
     key::Key,
-    provider::UNNAMED_SOURCE,
+    provider::{ServedBy, UNNAMED_SOURCE},
 };
 
 /// How a client's request ended.
@@ -34,6 +35,17 @@ pub(crate) enum Outcome {
     Error,
     /// A response without cached data, such as 404.
     Other,
+}
+
+impl Outcome {
+    pub(crate) fn of(status: StatusCode, served_by: Option<&ServedBy>) -> Self {
+        match served_by.filter(|_| !status.is_client_error()) {
+            _ if status.is_server_error() => Self::Error,
+            Some(served_by) if served_by.outcome.is_from_origin() => Self::Miss,
+            Some(_) => Self::Hit,
+            None => Self::Other,
+        }
+    }
 }
 
 /// The counters of one source since startup.

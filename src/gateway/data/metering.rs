@@ -28,19 +28,16 @@ pub(super) fn metered(
         if status.is_server_error() {
             meter.note_failure(cause);
         }
-        meter.count_request(if status.is_server_error() { Outcome::Error } else { Outcome::Other }, latency);
+        meter.count_request(Outcome::of(status, None), latency);
     };
     let response = result.inspect_err(|problem| count_failure(problem.status(), problem.detail()))?;
     if response.status() >= StatusCode::BAD_REQUEST {
         count_failure(response.status(), response.status().canonical_reason().unwrap_or("a server error"));
         return Ok(response.map(Body::new));
     }
-    let outcome = response.extensions().get::<ServedBy>().map(|served_by| served_by.outcome);
-    let is_bypass = matches!(outcome, Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
-    meter.count_request(
-        outcome.map_or(Outcome::Other, |outcome| if outcome.is_from_origin() { Outcome::Miss } else { Outcome::Hit }),
-        latency,
-    );
+    let served_by = response.extensions().get::<ServedBy>();
+    let is_bypass = matches!(served_by.map(|it| it.outcome), Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
+    meter.count_request(Outcome::of(response.status(), served_by), latency);
     Ok(response.map(|inner| Body::new(MeteredBody { inner, meter: meter.clone(), is_bypass })))
 }
 
