@@ -384,7 +384,7 @@ async fn update(
     task: &Task,
     peers: Vec<NodeName>,
 ) -> Result<Updated, UpdateError> {
-    let attempt = || update_once(parts, provider, task, peers.clone());
+    let attempt = || Box::pin(update_once(parts, provider, task, peers.clone()));
     let is_passed_through = || {
         task.reason == UpdateReason::Request
             && task.work == Work::Ensure { origin: OriginAccess::Cached }
@@ -428,7 +428,8 @@ async fn update_once(
     let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
     let context = context.with_parent_holders(parent_holders.unwrap_or_default());
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
-    let running = blocks::update(parts, provider.clone(), key.clone(), context.clone());
+    // Boxed, because each wrapper would double the size of the future.
+    let running = Box::pin(blocks::update(parts, provider.clone(), key.clone(), context.clone()));
     let announced_max = announced_bytes_max(parts, key, *reason);
     let running = within_limits(parts.disk.clone(), key.clone(), progress.clone(), announced_max, running);
     let running = AbortOnDropHandle::new(tokio::spawn(task.enclosing.clone().scope(running).instrument(span)));

@@ -19,7 +19,7 @@ use axum::body::Body;
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, OptionFuture},
-    stream::{self, BoxStream},
+    stream::{self, BoxStream, FuturesUnordered},
 };
 use http::Request;
 use hyper::{body::Incoming, service::service_fn};
@@ -167,17 +167,15 @@ pub(crate) async fn serve(
     let idle = IdleConnections::default();
     let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
     let spawn = |stream, peer, revoked: Revoked, slot: OwnedSemaphorePermit| {
-        // Polling a token locks it, so each connection has its own.
-        let connection = serve_connection(service.clone(), stream, peer, stop.child_token(), idle.clone());
         let (revoked, abort) = (OptionFuture::from(revoked), abort.child_token());
-        connections.spawn(async move {
+        let abort = async move {
             tokio::select! {
-                () = connection => {}
                 Some(()) = revoked => debug!("closing a connection with a revoked client certificate"),
                 () = abort.cancelled() => {}
             }
-            drop(slot);
-        });
+        };
+        let connection = serve_connection(service.clone(), stream, peer, stop.child_token(), abort, idle.clone());
+        connections.spawn(connection.map(|()| drop(slot)));
     };
     debug!(%address, "gateway started");
     loop {
@@ -224,6 +222,7 @@ async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: Peer,
     stop: CancellationToken,
+    abort: impl Future<Output = ()>,
     idle: IdleConnections,
 ) {
     let (has_request, requested) = (AtomicBool::new(false), Notify::new());
@@ -242,42 +241,42 @@ async fn serve_connection(
     });
     let server = server();
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), handle));
-    let mut first_request = pin!(tokio::time::sleep(FIRST_REQUEST_TIMEOUT));
-    let mut should_stop = pin!(async {
-        stop.cancelled().await;
-        let _ = tokio::time::timeout(NEW_CONNECTION_GRACE, requested.notified()).await;
-    });
-    let (mut watching, mut stopping) = (true, false);
+    let is_silent = async {
+        tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+        !has_request.load(Ordering::Relaxed)
+    };
+    let close = async {
+        tokio::select! {
+            true = is_silent => debug!(%peer, "closing a connection that sent no request"),
+            () = activity.stalled.cancelled() => debug!(%peer, "closing a connection whose client stopped reading"),
+            () = abort => {}
+        }
+    };
+    let finish = async {
+        tokio::select! {
+            () = activity.evicted.cancelled() => debug!(%peer, "evicting an idle connection"),
+            () = stop.cancelled() => _ = tokio::time::timeout(NEW_CONNECTION_GRACE, requested.notified()).await,
+        }
+    };
+    // These have their own wakers, so a request does not poll their timers and tokens.
+    let mut endings = FuturesUnordered::from_iter([
+        close.map(|()| Ending::Now).left_future(),
+        finish.map(|()| Ending::Graceful).right_future(),
+    ]);
     loop {
         tokio::select! {
-            ended = connection.as_mut() => {
-                if let Err(error) = ended {
-                    debug!(%peer, %error, "connection failed");
-                }
-                return;
-            }
-            () = first_request.as_mut(), if watching => {
-                if !has_request.load(Ordering::Relaxed) {
-                    debug!(%peer, "closing a connection that sent no request");
-                    return;
-                }
-                watching = false;
-            }
-            () = activity.stalled.cancelled() => {
-                debug!(%peer, "closing a connection whose client stopped reading");
-                return;
-            }
-            () = activity.evicted.cancelled(), if !stopping => {
-                debug!(%peer, "evicting an idle connection");
-                connection.as_mut().graceful_shutdown();
-                stopping = true;
-            }
-            () = should_stop.as_mut(), if !stopping => {
-                connection.as_mut().graceful_shutdown();
-                stopping = true;
-            }
+            ended = &mut connection => return ended.unwrap_or_else(|error| debug!(%peer, %error, "connection failed")),
+            Some(ending) = endings.next() => match ending {
+                Ending::Now => return,
+                Ending::Graceful => connection.as_mut().graceful_shutdown(),
+            },
         }
     }
+}
+
+enum Ending {
+    Now,
+    Graceful,
 }
 
 fn server() -> auto::Builder<TokioExecutor> {

@@ -153,7 +153,8 @@ impl Files {
         draft: &Draft,
         context: &UpdateContext,
     ) -> Result<Object, UpdateError> {
-        let Some(Content { metadata, representation, bytes }) = self.download(name, held, context).await? else {
+        let Some(Content { metadata, representation, bytes }) = Box::pin(self.download(name, held, context)).await?
+        else {
             return Ok(held.expect("only a held object can be unchanged").clone());
         };
         context.expect_bytes(metadata.size.unwrap_or(0));

@@ -101,7 +101,7 @@ impl Provider for Files {
             }
             self.fetch_from_source(key, &context).await
         } else {
-            self.copy_from_peers(key, &context).await
+            Box::pin(self.copy_from_peers(key, &context)).await
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) fn from_url(path: &str) -> Result<String, KeyError> {
     if path.starts_with('/') {
         return Err(KeyError::EmptyComponent);
     }
-    let mut text = String::with_capacity(path.len());
+    let mut text = String::with_capacity(path.len() + 1);
     for segment in path.split('/') {
         let bytes = std::borrow::Cow::from(percent_decode_str(segment));
         check(&bytes, DECODINGS_MAX)?;
