@@ -106,7 +106,8 @@ fn section(page: &mut String, title: &str, table: &ItemStruct, usual: &impl Seri
     let usual = toml::Table::try_from(usual).unwrap();
     *page +=
         &format!("\n## {title}\n\n{}\n\n| setting | meaning | default |\n| --- | --- | --- |\n", words(&table.attrs));
-    for field in &table.fields {
+    let is_skip = |attribute: &Attribute| attribute.parse_args::<syn::Ident>().is_ok_and(|word| word == "skip");
+    for field in table.fields.iter().filter(|field| !field.attrs.iter().any(is_skip)) {
         let name = field_name(field);
         let value = match usual.get(&name) {
             Some(toml::Value::Table(_)) => continue,
