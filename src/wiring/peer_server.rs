@@ -119,14 +119,8 @@ impl PeerService for PeerServer {
             }
             Call::DrainCounted(call) => Reply::DrainCounted(drain::for_peer(shared, call.0).await),
             Call::Offer(call) => calls::Offer::respond(handoff::consider(shared, call).await),
-            Call::ShareReads(call) => {
-                share_reads::receive(shared, call);
-                Reply::Noted(())
-            }
-            Call::EndBackoffs(call) => {
-                shared.ports.updater.pinned(call.pattern);
-                Reply::Noted(())
-            }
+            Call::ShareReads(call) => noted(|| share_reads::receive(shared, call)),
+            Call::EndBackoffs(call) => noted(|| ports.updater.pinned(call.pattern)),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
@@ -139,10 +133,7 @@ impl PeerService for PeerServer {
             Call::KeyActivity(call) => Reply::Activity(activity::local(&shared.as_ref().into(), &call.key)),
             Call::FailingKeys(call) => Reply::FailingKeys(activity::local_failing_keys(&shared.as_ref().into(), &call)),
             Call::PullGone(_) => calls::PullGone::respond(ports.membership.gone_list().await.map_err(stopping)),
-            Call::ZoneReads(calls::ZoneReads { reads }) => {
-                zone_reads::receive(shared, reads);
-                Reply::Noted(())
-            }
+            Call::ZoneReads(call) => noted(|| zone_reads::receive(shared, call.reads)),
             Call::Vouch(calls::Vouch { keys, .. }) => calls::Vouch::respond(vouch(shared, from, keys).await),
         }
     }
@@ -261,4 +252,10 @@ async fn without_lost(shared: &Arc<Shared>, keys: &[Key], mut vouched: Vec<bool>
         }
     }
     vouched
+}
+
+/// Handles a call that has no result.
+fn noted(handle: impl FnOnce()) -> Reply {
+    handle();
+    Reply::Noted(())
 }

@@ -17,7 +17,7 @@ use http_body::{Frame, SizeHint};
 
 use super::chain::{CDN_LOOP, Chain};
 use crate::provider::{
-    self, Body,
+    body::{self, Body},
     freshness::FRESH,
     header_names::{AGE_MS, VALIDATION},
 };
@@ -64,7 +64,7 @@ impl OriginCall {
 
     /// Reads `body` in this context, because it may resume its download.
     pub(crate) fn scope_body(self, body: Body) -> Body {
-        provider::body(ScopedBody { call: self, body })
+        body::body(ScopedBody { call: self, body })
     }
 
     /// Adds the headers of the current call to a request. `default_max_age` applies if the call has none.
