@@ -159,8 +159,8 @@ pub use self::core::{
     events::{Cause, Event},
     health::{Finding, Severity},
     membership::{
-        ClockDifference, Load, Member, MemberState, OriginProblem, OriginProblemKind, RemoveError, SeedStatus,
-        SettingDifference, View,
+        ClockDifference, Load, Member, MemberState, Obstacle, OriginProblem, OriginProblemKind, RemoveError,
+        SeedStatus, SettingDifference, View,
     },
     placement, registry,
     registry::HoldingState,

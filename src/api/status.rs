@@ -1,16 +1,19 @@
 //! The status of the cluster, as one node sees it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Text, documents};
 use crate::{
     core::{
         health::{self, Severity},
-        membership::{self, ClockDifference, SeedStatus, SettingDifference},
+        membership::{self, ClockDifference, Obstacle, SeedStatus, SettingDifference},
         router::AvoidedPeer,
         updater::LaneStatus,
     },
     key::{Key, NodeName},
+    net::wire::compat,
     operations::drain,
     provider::Capacity,
 };
@@ -83,6 +86,10 @@ pub struct Status {
     /// Conditions that need an operator, such as missing members.
     #[serde(default)]
     pub waiting_for: Vec<String>,
+    /// The cause of each message in `waiting_for` and `seeds`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "gateway", schemars(with = "BTreeMap<String, String>"))]
+    pub causes: BTreeMap<String, Obstacle>,
     /// The number of connections to peers.
     #[serde(default)]
     pub connections: usize,
@@ -130,6 +137,14 @@ pub struct Status {
     pub findings: Option<Vec<Finding>>,
 }
 
+impl Status {
+    /// Returns the cause of one of its messages, also if the node is too old to report it.
+    #[must_use]
+    pub fn cause_of(&self, message: &str) -> Obstacle {
+        self.causes.get(message).copied().unwrap_or_else(|| compat::obstacle(message))
+    }
+}
+
 impl From<crate::client::Status> for Status {
     fn from(status: crate::client::Status) -> Self {
         Self {
@@ -156,6 +171,7 @@ impl From<crate::client::Status> for Status {
             avoided: documents(status.avoided),
             hedge_after_ms: status.hedge_after_ms,
             waiting_for: status.waiting_for,
+            causes: status.causes,
             connections: status.connections,
             gossip_messages: status.gossip_messages,
             gossip_bytes: status.gossip_bytes,
@@ -342,7 +358,7 @@ impl Seed {
 
 impl From<SeedStatus> for Seed {
     fn from(seed: SeedStatus) -> Self {
-        let SeedStatus { address, answers, reason } = seed;
+        let SeedStatus { address, answers, reason, .. } = seed;
         Self { address, answers, reason }
     }
 }

@@ -47,10 +47,16 @@ fn status() -> crate::client::Status {
         repairs_paused: None,
         converged: true,
         scanning: None,
-        seeds: vec![crate::core::membership::SeedStatus { address: "h:1".into(), answers: true, reason: None }],
+        seeds: vec![crate::core::membership::SeedStatus {
+            address: "h:1".into(),
+            answers: true,
+            reason: None,
+            cause: None,
+        }],
         clocks_apart: vec![crate::core::membership::ClockDifference { node: name("n2"), ahead_seconds: -90 }],
         settings_differ: Vec::new(),
         origin_problems: Vec::new(),
+        causes: [].into(),
         waiting_for: vec!["a member".into()],
         avoided: vec![crate::core::router::AvoidedPeer { node: name("n3"), failures: 5 }],
         hedge_after_ms: 40,
@@ -91,8 +97,12 @@ fn a_status_reports_failures() {
     let mut status = status();
     status.repairs_paused = Some("half is lost".into());
     status.scanning = Some(8);
-    status.seeds[0] =
-        crate::core::membership::SeedStatus { address: "h:1".into(), answers: false, reason: Some("refused".into()) };
+    status.seeds[0] = crate::core::membership::SeedStatus {
+        address: "h:1".into(),
+        answers: false,
+        reason: Some("refused".into()),
+        cause: None,
+    };
     status.disk = Some(crate::provider::Capacity { used: 1, total: 2 });
     status.trouble = Some("no etcd".into());
     let document = serde_json::to_value(Status::from(status)).unwrap();

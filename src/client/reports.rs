@@ -1,10 +1,12 @@
 //! The reports and errors that a client returns.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use crate::{
     core::{
-        membership::{ClockDifference, Load, Member, OriginProblem, SeedStatus, SettingDifference},
+        membership::{ClockDifference, Load, Member, Obstacle, OriginProblem, SeedStatus, SettingDifference},
         registry::HoldingState,
         router::AvoidedPeer,
     },
@@ -93,6 +95,9 @@ pub struct Status {
     pub hedge_after_ms: u64,
     /// What this node needs from the operator, such as missing members or disk space.
     pub waiting_for: Vec<String>,
+    /// The cause of each message in `waiting_for` and `seeds`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub causes: BTreeMap<String, Obstacle>,
     /// Connections to other members.
     pub connections: usize,
     /// Gossip messages sent since startup.

@@ -12,7 +12,7 @@ use crate::{
     core::{
         balancer::{DiskPressure, Short},
         health::Finding,
-        membership::{MassFailure, Member, MemberState, OriginProblemKind},
+        membership::{Explained, MassFailure, Member, MemberState, Obstacle, OriginProblemKind},
         registry::HolderState,
     },
     key::{Key, NodeName},
@@ -61,7 +61,10 @@ impl Client {
         let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
         let origin_problems = health::origin_problems(&self.shared);
         let is_denied = origin_problems.iter().any(|one| one.kind == OriginProblemKind::Denied && one.held > 0);
+        let (waiting_for, seeds) = (self.waiting_for(balance.max_replicas), self.shared.lifecycle.seeds.snapshot());
+        let causes = waiting_for.iter().map(|(cause, text)| (text.clone(), *cause));
         Status {
+            causes: causes.chain(seeds.iter().filter_map(|seed| seed.reason.clone().zip(seed.cause))).collect(),
             node: self.shared.context.name.clone(),
             members: self.shared.lookup.view.load().alive().count(),
             observers: self.shared.gossip.watchers.count(),
@@ -76,12 +79,12 @@ impl Client {
             repairs_waiting: balance.waiting,
             repairs_running: balance.running,
             repairs_paused: self.repairs_paused(),
-            seeds: self.shared.lifecycle.seeds.snapshot().to_vec(),
+            seeds: seeds.to_vec(),
             clocks_apart: self.shared.gossip.clocks.snapshot().to_vec(),
             settings_differ: self.shared.gossip.settings.snapshot().to_vec(),
             avoided: peers.avoided(self.shared.context.uptime()),
             hedge_after_ms: u64::try_from(hedge_after.as_millis()).unwrap_or(u64::MAX),
-            waiting_for: self.waiting_for(balance.max_replicas),
+            waiting_for: waiting_for.into_iter().map(|(_, text)| text).collect(),
             converged: known && joined && scanned && balance.idle && !moves_keys && summary.stale == 0 && !is_denied,
             origin_problems,
             scanning: (!scanned).then(|| self.shared.disk.scan_found.load(std::sync::atomic::Ordering::Acquire)),
@@ -126,31 +129,37 @@ impl Client {
 
     /// Lists what the node needs from the operator. `max_replicas` is the highest replica count of a key that
     /// awaits repair.
-    fn waiting_for(&self, max_replicas: usize) -> Vec<String> {
+    fn waiting_for(&self, max_replicas: usize) -> Vec<Explained> {
         let mut waiting_for = self.shared.lifecycle.lacking(&self.shared.lookup.view.load());
         let keeps = |member: &Member| member.is_eligible();
         if waiting_for.is_empty() && !self.shared.lookup.view.load().alive().any(keeps) {
             let what =
                 "a member that stores keys: all live members are observers or have weight 0, so nothing can be fetched";
-            waiting_for.push(what.to_owned());
+            waiting_for.push((Obstacle::NoStorage, what.to_owned()));
         }
         let view = self.shared.lookup.view.load();
         let others: Vec<&str> =
             view.alive().filter(|member| member.serves_other).map(|member| member.name.as_str()).collect();
         if !others.is_empty() {
-            waiting_for
-                .push(format!("the removal of members that serve a different kind of data: {}", others.join(", ")));
+            waiting_for.push((
+                Obstacle::Other,
+                format!("the removal of members that serve a different kind of data: {}", others.join(", ")),
+            ));
         }
         let takers = view.accepting().count();
         let crowded_out = if takers == 0 { self.pins_without_room() } else { 0 };
         if crowded_out > 0 {
-            waiting_for.push(format!(
+            let what = format!(
                 "disk space: no node accepts new keys, and {crowded_out} pinned key{} under-replicated",
                 if crowded_out == 1 { " is" } else { "s are" }
-            ));
+            );
+            waiting_for.push((Obstacle::DiskSpace, what));
         }
         if max_replicas > takers {
-            waiting_for.push(format!("more members: replicas is {max_replicas}, but {}", accepting_text(takers)));
+            waiting_for.push((
+                Obstacle::Replicas,
+                format!("more members: replicas is {max_replicas}, but {}", accepting_text(takers)),
+            ));
         }
         waiting_for
     }
@@ -163,8 +172,9 @@ impl Client {
 
     /// Describes what keeps this node from joining. Returns `None` once it has joined.
     pub(crate) fn waits_to_join(&self) -> Option<String> {
-        (!*self.shared.lifecycle.joined().borrow())
-            .then(|| self.shared.lifecycle.lacking(&self.shared.lookup.view.load()).join("; and for "))
+        let lacking =
+            || self.shared.lifecycle.lacking(&self.shared.lookup.view.load()).into_iter().map(|(_, text)| text);
+        (!*self.shared.lifecycle.joined().borrow()).then(|| Vec::from_iter(lacking()).join("; and for "))
     }
 
     /// Returns this node's state. A drain or stop counts at once, even if etcd has not recorded it yet.

@@ -21,7 +21,7 @@ use super::{
     transport::DIAL_TIMEOUT,
     wire::{Hello, HelloRefusal, HelloReply, StreamHeader, calls::Vouch},
 };
-use crate::{key::NodeName, util::codec};
+use crate::{core::membership::Obstacle, key::NodeName, util::codec};
 
 /// The minimum and maximum backoff after a failed dial. With the handshake timeout, they let a node use a restored link
 /// within a second.
@@ -76,7 +76,11 @@ impl Net {
         // After a restart at the same address, gossip still names the earlier incarnation of this
         // node.
         if address == self.advertise {
-            return Err(DialError::Unreachable { address, reason: "it is this node's own".into() });
+            return Err(DialError::Unreachable {
+                address,
+                cause: Obstacle::OwnAddress,
+                reason: "it is this node's own".into(),
+            });
         }
         let mut slots = self.slots.lock().expect("no panic under this lock");
         let failures = match slots.get(&address) {
@@ -102,7 +106,7 @@ impl Net {
         let attempt = tokio::time::timeout(DIAL_TIMEOUT, self.handshake(address));
         let outcome = tokio::select! {
             outcome = attempt => outcome.unwrap_or_else(|_| {
-                Err(DialError::Unreachable { address, reason: format!("no answer within {DIAL_TIMEOUT:?}") })
+                Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason: format!("no answer within {DIAL_TIMEOUT:?}") })
             }),
             () = self.stop.cancelled() => Err(DialError::Stopping),
         };
@@ -144,16 +148,19 @@ impl Net {
     }
 
     async fn handshake(&self, address: SocketAddr) -> Result<Arc<Peer>, DialError> {
-        let unreachable = |reason: String| DialError::Unreachable { address, reason };
+        let unreachable = |(cause, reason)| DialError::Unreachable { address, cause, reason };
         // The name in the TLS hello is not the one that is verified: see identity.rs.
         let mut connecting = self
             .endpoint
             .connect_with(self.client(), address, "datad")
-            .map_err(|error| unreachable(error.to_string()))?;
+            .map_err(|error| unreachable((Obstacle::Other, error.to_string())))?;
         if tokio::time::timeout(self.silence_max, connecting.handshake_data()).await.is_err() {
-            return Err(unreachable(format!("no answer: nothing received for {:?}", self.silence_max)));
+            return Err(unreachable((
+                Obstacle::Timeout,
+                format!("no answer: nothing received for {:?}", self.silence_max),
+            )));
         }
-        let connection = connecting.await.map_err(|error| unreachable(refusal::in_words(&error)))?;
+        let connection = connecting.await.map_err(|error| unreachable(refusal::explain(&error)))?;
         let hello = self.hello();
         let greeting = async {
             let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
@@ -162,7 +169,9 @@ impl Net {
             let reply = codec::read_frame::<HelloReply>(&mut recv, codec::OPENING_BYTES_MAX).await;
             reply.map_err(|error| error.to_string())?.ok_or_else(|| "no reply to the hello".to_owned())
         };
-        let reply = greeting.await.map_err(|reason| unreachable(refusal::refusal_of(&connection).unwrap_or(reason)))?;
+        let reply = greeting
+            .await
+            .map_err(|reason| unreachable(refusal::refusal_of(&connection).unwrap_or((Obstacle::Other, reason))))?;
         let theirs = match reply {
             HelloReply::Welcome(hello) => hello,
             HelloReply::Refused(refusal) => return Err(DialError::Refused { address, refusal }),
@@ -174,7 +183,7 @@ impl Net {
         }
         if let Some(reason) = theirs.check_revision().err().or_else(|| Some(self.outdated(&theirs)?.to_string())) {
             connection.close(code::REFUSED, reason.as_bytes());
-            return Err(unreachable(reason));
+            return Err(unreachable((Obstacle::Other, reason)));
         }
         Ok(Arc::new(Peer::new(theirs, self.revision, connection)))
     }
@@ -265,7 +274,7 @@ impl Net {
             if said_goodbye(&peer.connection) {
                 // Until the node connects again by itself, a failed dial to it is not worth a
                 // warning.
-                let error = DialError::Unreachable { address, reason: "it has stopped".into() };
+                let error = DialError::Unreachable { address, cause: Obstacle::Other, reason: "it has stopped".into() };
                 slots.insert(address, ConnectionState::Down { error, failures: 1, retry: Instant::now() });
             }
         }

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use super::wire::{HelloRefusal, Rejection};
-use crate::{key::NodeName, util::codec::CodecError};
+use crate::{core::membership::Obstacle, key::NodeName, util::codec::CodecError};
 
 /// Application codes of closed connections and reset streams.
 pub(crate) mod code {
@@ -23,7 +23,7 @@ pub(crate) mod code {
 #[non_exhaustive]
 pub(crate) enum DialError {
     #[error("no connection to {address}: {reason}")]
-    Unreachable { address: SocketAddr, reason: String },
+    Unreachable { address: SocketAddr, cause: Obstacle, reason: String },
     #[error("{address} refuses this node: {refusal}")]
     Refused { address: SocketAddr, refusal: HelloRefusal },
     #[error("{address} should be {expected} but has a certificate for {found:?}")]

@@ -188,7 +188,8 @@ impl Net {
                     () = net.stop.cancelled() => break,
                 }
             }
-            let reason = refusal::refusal_of(&peer.connection).unwrap_or_else(|| "this node stops".into());
+            let reason =
+                refusal::refusal_of(&peer.connection).map_or_else(|| "this node stops".into(), |(_, words)| words);
             info!(peer = %peer.name, %reason, "disconnected");
             net.forget(address, &peer);
         };

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::{context::Context, peers::Peers};
 use crate::{
-    core::membership::{Joining, SeedStatus, View},
+    core::membership::{Explained, Joining, SeedStatus, View},
     net::wire::HelloRefusal,
     util::published::Published,
 };
@@ -125,7 +125,7 @@ impl Lifecycle {
     }
 
     /// Explains why this node has not joined its cluster, according to `view`.
-    pub(crate) fn lacking(&self, view: &View) -> Vec<String> {
+    pub(crate) fn lacking(&self, view: &View) -> Vec<Explained> {
         let rejection = self.peers.net.certificate_rejection(self.context.world.unix_ms());
         let (seeds, alive, expected) = (&self.seeds.load(), view.alive().count(), self.context.config.expect_members);
         Joining { seeds, alive, expected, rejection }.lacking()
@@ -140,7 +140,7 @@ impl Lifecycle {
     pub(crate) fn why_not_joined(&self, view: &View) -> Option<String> {
         let seeds = self.seeds.load();
         (!seeds.is_empty() && view.alive().count() <= 1 && seeds.iter().all(|seed| !seed.answers)).then(|| {
-            let lacking = self.lacking(view).join(" and ");
+            let lacking = Vec::from_iter(self.lacking(view).into_iter().map(|(_, text)| text)).join(" and ");
             format!("this node has not reached its cluster; check the seeds and the cluster key. It needs {lacking}")
         })
     }

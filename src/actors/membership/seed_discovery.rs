@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::{Parts, message::Message};
 use crate::{
-    core::membership::{Member, MemberState, SeedStatus, Unanswered},
+    core::membership::{Member, MemberState, Obstacle, SeedStatus},
     net::{DialError, Net, wire::HelloRefusal},
     runtime::lookup::Lookup,
 };
@@ -115,18 +115,20 @@ async fn try_seed(net: &Arc<Net>, seed: &str, resolved: Result<Vec<SocketAddr>, 
     };
     let own = net.advertise();
     let tried = addresses.into_iter().map(|address| async move {
+        let itself = (Obstacle::OwnAddress, SeedStatus::SELF_REASON.to_owned());
         if address == own {
-            return Err(Unanswered::Itself);
+            return Err(itself);
         }
         match net.peer(address, None).await {
             Ok(_) => Ok(()),
             // Its own name at its own address: the node has reached itself by another address.
-            Err(DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. }) if at == own => {
-                Err(Unanswered::Itself)
+            Err(DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. }) if at == own => Err(itself),
+            Err(DialError::Refused { refusal, .. }) => {
+                let is_taken = matches!(refusal, HelloRefusal::NameInUse { .. });
+                Err((if is_taken { Obstacle::NameInUse } else { Obstacle::Other }, format!("refused: {refusal}")))
             }
-            Err(DialError::Refused { refusal, .. }) => Err(Unanswered::Because(format!("refused: {refusal}"))),
-            Err(DialError::Unreachable { reason, .. }) => Err(Unanswered::Because(reason)),
-            Err(error) => Err(Unanswered::Because(error.to_string())),
+            Err(DialError::Unreachable { cause, reason, .. }) => Err((cause, reason)),
+            Err(error) => Err((Obstacle::Other, error.to_string())),
         }
     });
     SeedStatus::tried(seed, &join_all(tried).await)

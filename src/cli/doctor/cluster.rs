@@ -2,36 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use datad_gossip::api::{Clock, Member, Status};
+use datad_gossip::{
+    Obstacle,
+    api::{Clock, Member, Status},
+};
 
 use super::finding::Finding;
 use crate::cli::status::other_origin_problems;
 
-/// Advice, by a substring of the node's message.
-const ADVICE: [(&str, &str); 14] = [
-    ("another cluster key", "give both nodes the same key (--cluster-key-file), or certificates from the same CA"),
-    (
-        "a cluster with another name",
-        "use the same --cluster on all nodes, and remove any --seed that belongs to another cluster",
-    ),
-    ("has expired or is not valid yet", "renew the certificate (--tls-cert), or fix the system clock"),
-    ("reject this node's", "renew the certificate (--tls-cert), or fix the system clock"),
-    ("cannot be resolved", "fix the host name in --seed, or its DNS record"),
-    ("is already called", "choose another name with --name"),
-    ("another protocol", "upgrade all nodes, one release at a time"),
-    ("only small packets", "raise the MTU of the interfaces and tunnels between the two nodes to at least 1,280 bytes"),
-    ("no answer", "start that node, or allow UDP packets of at least 1,200 bytes to and from its port"),
-    ("no connection", "start that node, or allow UDP packets of at least 1,200 bytes to and from its port"),
-    ("it is this node itself", "add another node's address with --seed"),
-    ("expected members", "start the others, or lower --expect-members"),
-    ("disk space", "add disk space or a node, or unpin some keys"),
-    ("replicas is", "add a node, or lower --replicas"),
-];
-
-/// Returns the advice for a message.
-pub(super) fn advice(wrong: &str) -> &'static str {
-    let known = ADVICE.iter().find(|(words, _)| wrong.contains(words));
-    known.map_or("see the node's log for the cause", |(_, advice)| advice)
+pub(super) fn advice(cause: Obstacle) -> &'static str {
+    match cause {
+        Obstacle::ClusterKey => "give both nodes the same key (--cluster-key-file), or certificates from the same CA",
+        Obstacle::ClusterName => {
+            "use the same --cluster on all nodes, and remove any --seed that belongs to another cluster"
+        }
+        Obstacle::Certificate => "renew the certificate (--tls-cert), or fix the system clock",
+        Obstacle::Dns => "fix the host name in --seed, or its DNS record",
+        Obstacle::NameInUse => "choose another name with --name",
+        Obstacle::Protocol => "upgrade all nodes, one release at a time",
+        Obstacle::Mtu => "raise the MTU of the interfaces and tunnels between the two nodes to at least 1,280 bytes",
+        Obstacle::Timeout => "start that node, or allow UDP packets of at least 1,200 bytes to and from its port",
+        Obstacle::OwnAddress => "add another node's address with --seed",
+        Obstacle::ExpectedMembers => "start the others, or lower --expect-members",
+        Obstacle::NoStorage => "start a node with a --weight above 0",
+        Obstacle::DiskSpace => "add disk space or a node, or unpin some keys",
+        Obstacle::Replicas => "add a node, or lower --replicas",
+        _ => "see the node's log for the cause",
+    }
 }
 
 /// Returns the findings of the node's own check, except those that [`diagnose`] derives from any release's status.
@@ -58,10 +55,10 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut note = |wrong: String, advice: &str| found.push(Finding::new(wrong, advice));
     if let Some(trouble) = &status.trouble {
-        note(format!("{}: {trouble}", status.node), advice(trouble));
+        note(format!("{}: {trouble}", status.node), advice(status.cause_of(trouble)));
     }
     for missing in &status.waiting_for {
-        note(format!("{} is waiting for {missing}", status.node), advice(missing));
+        note(format!("{} is waiting for {missing}", status.node), advice(status.cause_of(missing)));
     }
     for problem in other_origin_problems(status) {
         note(problem, "check the origin, the network to it, and the node's credentials");
@@ -150,6 +147,7 @@ mod tests {
         let setting = json!([{ "node": "n2", "setting": "replicas", "here": "2", "there": "3" }]);
         for (status, member, words) in [
             (json!({ "trouble": "the catalog cannot be written to disk" }), json!({}), ["catalog", "log"]),
+            (json!({ "waiting_for": ["reworded"], "causes": { "reworded": "dns" } }), json!({}), ["reworded", "DNS"]),
             (json!({ "waiting_for": ["a reachable seed; h:1: no answer"] }), json!({}), ["h:1", "UDP"]),
             (json!({ "clocks_apart": [{ "node": "n2", "ahead_seconds": -600 }] }), json!({}), ["600 s behind", "NTP"]),
             (json!({ "settings_differ": setting }), json!({}), ["`replicas` is 2 on n1 and 3 on n2", "same value"]),

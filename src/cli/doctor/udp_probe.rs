@@ -7,12 +7,15 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use datad_gossip::api::{Member, Status};
+use datad_gossip::{
+    Obstacle,
+    api::{Member, Status},
+};
 use futures::{StreamExt, stream};
 use quinn::udp::{UdpSockRef, UdpSocketState};
 use tokio::net::{UdpSocket, lookup_host};
 
-use super::finding::Finding;
+use super::{cluster::advice, finding::Finding};
 
 /// The size of the first packet of each connection: the smallest that QUIC allows.
 const LARGE_BYTES: usize = 1_200;
@@ -38,13 +41,16 @@ enum Reachability {
 /// Probes each live member and each unreachable seed. Symptoms that a finding explains are removed from `status`.
 pub(super) async fn check(status: &mut Status, members: &[Member]) -> Vec<Finding> {
     for seed in &status.seeds {
-        let Some(reason) = seed.reason.as_deref().filter(|reason| reason.contains("no answer")) else { continue };
+        let Some(reason) = seed.reason.as_deref().filter(|reason| status.cause_of(reason) == Obstacle::Timeout) else {
+            continue;
+        };
         let address = lookup_host(&seed.address).await.ok().and_then(|mut addresses| addresses.next());
         if let Some(address) = address
             && way(address).await == Reachability::SmallOnly
         {
-            for missing in &mut status.waiting_for {
+            for missing in status.waiting_for.iter_mut().filter(|missing| missing.contains(reason)) {
                 *missing = missing.replace(reason, "only small packets arrive there");
+                status.causes.insert(missing.clone(), Obstacle::Mtu);
             }
         }
     }
@@ -55,10 +61,9 @@ pub(super) async fn check(status: &mut Status, members: &[Member]) -> Vec<Findin
     for (Member { name, address, .. }, way) in ways {
         let (wrong, advice) = match way {
             Reachability::Open => continue,
-            Reachability::SmallOnly => (
-                format!("only small packets arrive at {name} ({address})"),
-                "raise the MTU of the interfaces and tunnels between the two nodes to at least 1,280 bytes",
-            ),
+            Reachability::SmallOnly => {
+                (format!("only small packets arrive at {name} ({address})"), advice(Obstacle::Mtu))
+            }
             Reachability::Closed => (
                 format!("{name} is alive, but {address} is unreachable from here"),
                 "allow UDP between the two nodes in both directions, or fix that node's --advertise",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use datad_gossip::{
-    Node, StartError,
+    Node, Obstacle, StartError,
     api::{Member, Status},
     key::NodeName,
 };
@@ -37,8 +37,8 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
         // The port check reports this.
         Err(StartError::Bind { .. }) => return Ok(None),
         Err(error) => {
-            let error = format!("{:#}", anyhow::Error::from(error));
-            return Err(Finding::new(error.clone(), cluster::advice(&error)));
+            let cause = if matches!(error, StartError::NameInUse(_)) { Obstacle::NameInUse } else { Obstacle::Other };
+            return Err(Finding::new(format!("{:#}", anyhow::Error::from(error)), cluster::advice(cause)));
         }
     };
     let client = node.client();
@@ -54,7 +54,9 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     }
     let mut status = Status::from(client.status().await);
     // The visitor keeps no keys, but the node will.
-    status.waiting_for.retain(|missing| !missing.contains("stores keys") && !missing.contains("replicas is"));
+    status
+        .waiting_for
+        .retain(|missing| !matches!(status.causes.get(missing), Some(Obstacle::NoStorage | Obstacle::Replicas)));
     // `udp_probe` tests the links from this machine, and the node that is to run here may well be down.
     let findings = client.check().await.into_iter();
     let findings = findings.filter(|one| one.kind != "unresponsive" && one.node.as_ref() != Some(&plan.name));
@@ -68,6 +70,7 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
     if status.node != plan.name {
         if let Some(twin) = members.iter().find(|member| member.name == plan.name && member.state == "serving") {
             status.trouble = Some(format!("a live node at {} is already called {}", twin.address, twin.name));
+            status.causes.extend(status.trouble.clone().zip(Some(Obstacle::NameInUse)));
         }
         members.retain(|member| member.name != status.node && member.name != plan.name);
         status.node = plan.name.clone();

@@ -18,6 +18,7 @@ mod local_health;
 mod mass_failure;
 pub(crate) mod node_info;
 mod observation;
+mod obstacle;
 pub(crate) mod origin_problem;
 mod removals;
 mod roster;
@@ -36,9 +37,10 @@ pub(crate) use self::{
     mass_failure::MassFailure,
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},
     observation::{Departed, Observation},
+    obstacle::Explained,
     removals::REMOVALS_MAX,
     roster::{GONE_GRACE, Roster},
-    seeds::{Joining, Unanswered},
+    seeds::Joining,
     serves::Serves,
     services::{ServiceId, Services},
     settings::SharedSettings,
@@ -47,6 +49,7 @@ pub(crate) use self::{
 pub use self::{
     clocks::ClockDifference,
     load::Load,
+    obstacle::Obstacle,
     origin_problem::{OriginProblem, OriginProblemKind},
     removals::RemoveError,
     seeds::SeedStatus,

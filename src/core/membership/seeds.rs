@@ -6,6 +6,8 @@
 
 use serde::Serialize;
 
+use super::obstacle::{Explained, Obstacle};
+
 /// Seeds that are named in a message. `status` lists all.
 const NAMED_MAX: usize = 4;
 
@@ -20,15 +22,9 @@ pub struct SeedStatus {
     /// The error, unless it is reachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-}
-
-/// Why one address of a seed does not count.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unanswered {
-    /// It leads back to this node.
-    Itself,
-    /// Another reason.
-    Because(String),
+    /// The cause of that error.
+    #[serde(skip)]
+    pub cause: Option<Obstacle>,
 }
 
 impl SeedStatus {
@@ -37,33 +33,33 @@ impl SeedStatus {
 
     /// Returns whether the seed is this node, which is normal if all nodes share one list.
     pub(crate) fn is_self(&self) -> bool {
-        self.reason.as_deref() == Some(Self::SELF_REASON)
+        self.cause == Some(Obstacle::OwnAddress)
     }
 
     /// Returns a seed that was not tried yet.
     pub(crate) fn untried(address: &str) -> Self {
-        Self { address: address.to_owned(), answers: false, reason: Some("not tried yet".to_owned()) }
+        Self::failed(address, (Obstacle::Other, "not tried yet".to_owned()))
     }
 
     /// Returns a seed whose name cannot be resolved.
     pub(crate) fn unresolved(address: &str, error: &str) -> Self {
-        Self { address: address.to_owned(), answers: false, reason: Some(format!("cannot be resolved: {error}")) }
+        Self::failed(address, (Obstacle::Dns, format!("cannot be resolved: {error}")))
     }
 
     /// Returns a seed after all of its addresses were tried: one that answers is enough.
-    pub(crate) fn tried(address: &str, outcomes: &[Result<(), Unanswered>]) -> Self {
-        let reason = if outcomes.iter().any(Result::is_ok) {
-            None
-        } else if outcomes.contains(&Err(Unanswered::Itself)) {
-            Some(Self::SELF_REASON.to_owned())
-        } else {
-            let first = outcomes.iter().find_map(|outcome| match outcome {
-                Err(Unanswered::Because(reason)) => Some(reason.clone()),
-                _ => None,
-            });
-            Some(first.unwrap_or_else(|| "cannot be resolved: the name has no address".to_owned()))
-        };
-        Self { address: address.to_owned(), answers: reason.is_none(), reason }
+    pub(crate) fn tried(address: &str, outcomes: &[Result<(), Explained>]) -> Self {
+        match outcomes
+            .iter()
+            .min_by_key(|outcome| (outcome.is_err(), !matches!(outcome, Err((Obstacle::OwnAddress, _)))))
+        {
+            Some(Ok(())) => Self { address: address.to_owned(), answers: true, reason: None, cause: None },
+            Some(Err(failure)) => Self::failed(address, failure.clone()),
+            None => Self::unresolved(address, "the name has no address"),
+        }
+    }
+
+    fn failed(address: &str, (cause, reason): Explained) -> Self {
+        Self { address: address.to_owned(), answers: false, reason: Some(reason), cause: Some(cause) }
     }
 }
 
@@ -82,20 +78,27 @@ pub(crate) struct Joining<'a> {
 
 impl Joining<'_> {
     /// Describes what the node still needs. The list is empty once it has joined.
-    pub(crate) fn lacking(&self) -> Vec<String> {
+    pub(crate) fn lacking(&self) -> Vec<Explained> {
         let Self { seeds, alive, expected, .. } = *self;
         let mut lacking = Vec::new();
         if let Some(rejection) = &self.rejection {
-            lacking.push(format!("a certificate that other nodes accept; they reject this node's: {rejection}"));
+            lacking.push((
+                Obstacle::Certificate,
+                format!("a certificate that other nodes accept; they reject this node's: {rejection}"),
+            ));
         }
         if !seeds.is_empty() && alive <= 1 {
+            let cause = seeds.iter().filter_map(|seed| seed.cause).min().unwrap_or(Obstacle::Other);
             lacking.push(match seeds.iter().any(|seed| seed.answers) {
-                true => "gossip from the reachable seeds".to_owned(),
-                false => format!("a reachable seed; {}", unanswered(seeds)),
+                true => (Obstacle::Other, "gossip from the reachable seeds".to_owned()),
+                false => (cause, format!("a reachable seed; {}", unanswered(seeds))),
             });
         }
         if alive < expected {
-            lacking.push(format!("more members: {alive} of {expected} expected members are alive"));
+            lacking.push((
+                Obstacle::ExpectedMembers,
+                format!("more members: {alive} of {expected} expected members are alive"),
+            ));
         }
         lacking
     }
@@ -114,11 +117,11 @@ mod tests {
     use super::*;
 
     fn lacking(seeds: &[SeedStatus], alive: usize, expected: usize) -> String {
-        Joining { seeds, alive, expected, rejection: None }.lacking().join("\n")
+        Joining { seeds, alive, expected, rejection: None }.lacking().into_iter().map(|(_, text)| text + "\n").collect()
     }
 
-    fn because(reason: &str) -> Result<(), Unanswered> {
-        Err(Unanswered::Because(reason.to_owned()))
+    fn because(reason: &str) -> Result<(), Explained> {
+        Err((Obstacle::Other, reason.to_owned()))
     }
 
     #[test]
@@ -126,7 +129,7 @@ mod tests {
         let reason = |outcomes: &[_]| SeedStatus::tried("a:1", outcomes).reason;
         assert_eq!(reason(&[because("no answer"), Ok(())]), None);
         assert_eq!(reason(&[because("no answer"), because("refused")]).unwrap(), "no answer");
-        assert_eq!(reason(&[because("no answer"), Err(Unanswered::Itself)]).unwrap(), "it is this node itself");
+        assert_eq!(reason(&[because("no answer"), Err((Obstacle::OwnAddress, "itself".into()))]).unwrap(), "itself");
         assert!(reason(&[]).unwrap().contains("cannot be resolved"));
         assert!(SeedStatus::tried("a:1", &[Ok(())]).answers && !SeedStatus::untried("a:1").answers);
     }
@@ -140,7 +143,7 @@ mod tests {
                 let is_done = (named == 0 || alive > 1) && alive >= expected;
                 assert_eq!(joining.lacking().is_empty(), is_done, "{named} {alive} {expected}");
                 let rejected = Joining { rejection: Some("it has expired".to_owned()), ..joining };
-                assert!(rejected.lacking()[0].contains("it has expired"), "{named} {alive} {expected}");
+                assert!(rejected.lacking()[0].1.contains("it has expired"), "{named} {alive} {expected}");
             }
         }
     }

@@ -91,7 +91,7 @@ async fn a_second_node_of_a_name_is_refused_by_the_first_and_by_others() {
 async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
     use crate::{
         net::{
-            refusal::in_words,
+            refusal::explain,
             wire::{REVISION_OLDEST, StreamHeader},
         },
         util::codec::write_frame,
@@ -102,6 +102,6 @@ async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     let hello = Hello { revision: REVISION_OLDEST - 1, ..a.net.hello() };
     write_frame(&mut send, &StreamHeader::Hello(hello)).await.unwrap();
-    let reason = in_words(&connection.closed().await);
+    let (_, reason) = explain(&connection.closed().await);
     assert!(reason.contains("upgrade it"), "{reason}");
 }

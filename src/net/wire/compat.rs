@@ -7,7 +7,7 @@ use http::{HeaderMap, Request, Response, StatusCode};
 
 use super::{calls::Reply, revision::REVISION_CAUSES};
 use crate::{
-    core::{router::Validated, updater::Ensured},
+    core::{membership::Obstacle, router::Validated, updater::Ensured},
     provider::{Body, empty, header_names::LOOP_CHECK, tier::Chain},
     route_error::FailureKind,
 };
@@ -23,6 +23,25 @@ const SENTENCES: [(&str, FailureKind); 7] = [
     ("No space left", FailureKind::NoRoom),
     ("quota exceeded", FailureKind::NoRoom),
 ];
+const OBSTACLES: [(&str, Obstacle); 12] = [
+    ("another cluster key", Obstacle::ClusterKey),
+    ("a cluster with another name", Obstacle::ClusterName),
+    ("has expired or is not valid yet", Obstacle::Certificate),
+    ("reject this node's", Obstacle::Certificate),
+    ("cannot be resolved", Obstacle::Dns),
+    ("is already called", Obstacle::NameInUse),
+    ("another protocol", Obstacle::Protocol),
+    ("no answer", Obstacle::Timeout),
+    ("it is this node itself", Obstacle::OwnAddress),
+    ("expected members", Obstacle::ExpectedMembers),
+    ("disk space", Obstacle::DiskSpace),
+    ("replicas is", Obstacle::Replicas),
+];
+
+/// Recognizes a message in the status of an older node.
+pub(crate) fn obstacle(message: &str) -> Obstacle {
+    OBSTACLES.iter().find(|(words, _)| message.contains(words)).map_or(Obstacle::Other, |(_, obstacle)| *obstacle)
+}
 
 /// Returns the kind to send after `reply`. For an older peer, it puts the kind into the reason instead.
 pub(crate) fn outgoing(reply: &mut Reply, revision: u16) -> Option<FailureKind> {
