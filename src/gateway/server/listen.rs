@@ -255,7 +255,7 @@ async fn serve_connection(
     let finish = async {
         tokio::select! {
             () = activity.evicted.cancelled() => debug!(%peer, "evicting an idle connection"),
-            () = stop.cancelled() => _ = tokio::time::timeout(NEW_CONNECTION_GRACE, requested.notified()).await,
+            () = stop.cancelled() => drop(tokio::time::timeout(NEW_CONNECTION_GRACE, requested.notified()).await),
         }
     };
     // These have their own wakers, so a request does not poll their timers and tokens.
