@@ -11,6 +11,7 @@ use http::{Request, Response};
 
 use super::{context::Context, lookup::Lookup, zone_bytes::ZoneBytes};
 use crate::{
+    core::membership::Obstacle,
     key::{Key, NodeName},
     net::{
         DialError, ExchangeError, Net, Peer,
@@ -55,6 +56,7 @@ impl Peers {
         let view = self.lookup.view.snapshot();
         let address = view.member(name).filter(|member| member.state.is_alive()).map(|member| member.address);
         let unknown = || DialError::Unreachable {
+            cause: Obstacle::Other,
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
             reason: format!("{name} is not a live member"),
         };
