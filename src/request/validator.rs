@@ -1,9 +1,11 @@
 //! Validates this node's copy of a key against its origin, and updates it if the origin has changed.
 //!
 //! Invariants: for each key, one check runs and at most one is queued. A request joins only a check that starts after it
-//! arrived. An unchanged key causes no write, no claim and no copy. The timeout covers the check, not the update.
+//! arrived. An unchanged key causes no write, no claim and no copy. The timeout ends a client's wait for the check. The
+//! check itself continues, and updates the key.
 
 use std::{
+    future::pending,
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -11,6 +13,7 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::age;
@@ -57,6 +60,12 @@ struct Validator {
     provider: Arc<dyn Provider>,
     key: Key,
     origin: String,
+}
+
+/// A request to the origin, and the update that uses its response.
+struct Check {
+    result: BoxFuture<'static, Checked>,
+    responded: CancellationToken,
 }
 
 impl Validator {
@@ -164,69 +173,118 @@ impl Validator {
 
     /// Asks the origin, unless its circuit is open.
     async fn check(&self, max_age: Duration) -> Checked {
-        let state = &self.shared.routing.validations;
-        let passage = state.breaker().admit(self.now(), &self.origin, &self.key);
+        let (state, Self { key, origin, .. }) = (&self.shared.routing.validations, self);
+        let passage = state.breaker().admit(self.now(), origin, key);
         if passage != Passage::Allowed {
             if passage == Passage::BlockedStartProbe {
-                self.start_probe(self.key.clone());
+                self.start_probe(key.clone(), None);
             }
             return Err(StaleReason::Timeout);
         }
-        let (mut checked, download) = state.handovers.validate(&self.key, Box::pin(self.ask_origin(max_age))).await;
-        state.count(checked);
-        // The download is as old as this check, so later requests must not join its update. They wait for the next check.
-        if download.is_some()
-            && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
-            && let Ok(Ensured::Ready(_)) = self.shared.ports.updater.refresh_changed(self.key.clone()).await
-        {
-            *target = self.version().await.ok();
+        self.pace().await.inspect_err(|reason| state.count(Err(*reason)))?;
+        let mut check = self.begin(max_age);
+        match timeout(self.wait_max(), &mut check.result).await {
+            Ok(checked) => return checked,
+            Err(_) if check.responded.is_cancelled() => return check.result.await,
+            Err(_) => self.note_timeout(),
         }
-        if checked == Err(StaleReason::Timeout) {
-            warn!(key = %self.key, origin = self.origin, "validation timed out; copies count as stale until the origin responds");
-            let probes = state.breaker().timed_out(self.now(), &self.origin, &self.key);
-            probes.into_iter().for_each(|key| self.start_probe(key));
+        warn!(%key, origin, "validation timed out; copies count as stale until the origin responds");
+        let probes = state.breaker().timed_out(self.now(), origin, key);
+        let overdue = self.detach(check);
+        for probed in probes {
+            self.start_probe(probed.clone(), Some(overdue.clone()).filter(|_| probed == *key));
         }
-        checked
+        Err(StaleReason::Timeout)
     }
 
-    fn start_probe(&self, key: Key) {
+    /// Returns how long a request waits for a check. It needs time to get the stale copy afterwards.
+    fn wait_max(&self) -> Duration {
+        let config = &self.shared.context.config;
+        config.validation_timeout.min(config.request_patience / 3)
+    }
+
+    fn note_timeout(&self) {
+        let error = UpdateError::Unavailable(format!("validation timed out after {:?}", self.wait_max()));
+        self.shared.routing.origins.record(&self.key, Some(&error));
+        self.shared.routing.validations.count(Err(StaleReason::Timeout));
+    }
+
+    fn begin(&self, max_age: Duration) -> Check {
+        let (this, responded) = (self.clone(), CancellationToken::new());
+        let on_response = responded.clone();
+        let result = Box::pin(async move {
+            let Self { shared, key, .. } = &this;
+            let asked = timeout(shared.context.config.request_patience, Box::pin(this.ask_origin(max_age)));
+            let (checked, download) = shared.routing.validations.handovers.validate(key, asked).await;
+            let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
+            on_response.cancel();
+            // The download is as old as this check, so later requests must not join its update. They wait for the next check.
+            if download.is_some()
+                && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
+                && let Ok(Ensured::Ready(_)) = shared.ports.updater.refresh_changed(key.clone()).await
+            {
+                *target = this.version().await.ok();
+            }
+            checked
+        });
+        Check { result, responded }
+    }
+
+    /// Finishes `check` and its update without a client. The token is cancelled when the origin responds.
+    fn detach(&self, check: Check) -> CancellationToken {
+        let (this, arrival) = (self.clone(), self.shared.routing.validations.ticket(self.now()));
+        self.shared.context.spawn(async move {
+            if let Ok(Comparison { validation: Validation::Changed(target), .. }) = check.result.await {
+                let _ = this.catch_up(arrival, target).await;
+            }
+        });
+        check.responded
+    }
+
+    /// Probes `key` until its origin responds. One long check serves a slow origin, and short ones notice the end of a hang.
+    fn start_probe(&self, key: Key, overdue: Option<CancellationToken>) {
         let probe = Self { key, ..self.clone() };
         self.shared.context.spawn(async move {
-            let (state, Self { key, origin, .. }) = (&probe.shared.routing.validations, &probe);
+            let (state, Self { shared, key, origin, .. }) = (&probe.shared.routing.validations, &probe);
             let is_needed = || state.breaker().needs_probe(probe.now(), origin, key);
-            while is_needed() && probe.require_copy().await.is_ok() {
-                let checked = probe.ask_origin(Duration::ZERO).await;
-                state.count(checked);
-                if checked != Err(StaleReason::Timeout) {
+            let mut long = overdue.map(|responded| (responded, probe.now()));
+            while is_needed() && probe.require_copy().await.is_ok() && probe.pace().await.is_ok() {
+                long = long.filter(|(_, since)| probe.now() < *since + shared.context.config.request_patience);
+                let is_running = long.is_some();
+                let (responded, _) =
+                    long.get_or_insert_with(|| (probe.detach(probe.begin(Duration::ZERO)), probe.now()));
+                let short = async { if is_running { probe.ask_origin(Duration::ZERO).await } else { pending().await } };
+                if timeout(probe.wait_max(), responded.run_until_cancelled(short)).await.is_ok() {
                     break;
                 }
-                sleep(PROBE_INTERVAL).await;
+                probe.note_timeout();
+                if timeout(PROBE_INTERVAL, responded.cancelled()).await.is_ok() {
+                    break;
+                }
             }
             state.breaker().probe_ended(origin, key);
         });
     }
 
-    async fn ask_origin(&self, max_age: Duration) -> Checked {
-        let Self { shared, provider, key, origin } = self;
-        let (state, config) = (&shared.routing.validations, &shared.context.config);
-        // The request needs time to get the stale copy after a timeout.
-        let limit = config.validation_timeout.min(config.request_patience / 3);
+    /// Waits until the origin's rate limits allow a check.
+    async fn pace(&self) -> Result<(), StaleReason> {
+        let Self { shared, key, .. } = self;
         let origins = &shared.routing.origins;
         if origins.rate_limit(key).is_some() {
             return Err(StaleReason::RateLimited);
         }
-        let delay = origins.reserve(key, limit).ok_or(StaleReason::RateLimited)?;
+        let delay = origins.reserve(key, self.wait_max()).ok_or(StaleReason::RateLimited)?;
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        let started = self.now();
+        Ok(())
+    }
+
+    async fn ask_origin(&self, max_age: Duration) -> Checked {
+        let Self { shared, provider, key, origin } = self;
+        let (state, origins, started) = (&shared.routing.validations, &shared.routing.origins, self.now());
         let call = shared.routing.tiers.origin_call(key, Some(max_age));
-        let (result, upstream) =
-            call.run(timeout(limit, AssertUnwindSafe(provider.validate(key)).catch_unwind())).await;
-        let Ok(result) = result else {
-            origins.record(key, Some(&UpdateError::Unavailable(format!("validation timed out after {limit:?}"))));
-            return Err(StaleReason::Timeout);
-        };
+        let (result, upstream) = call.run(AssertUnwindSafe(provider.validate(key)).catch_unwind()).await;
         let result = result.unwrap_or_else(|_| {
             error!(%key, "the provider panicked during a validation");
             Err(UpdateError::Failed("the provider panicked".into()))
@@ -235,13 +293,16 @@ impl Validator {
         origins.record(key, result.as_ref().err());
         let validation = result.map_err(|error| {
             debug!(%key, %error, "validation failed");
+            state.count(Err(StaleReason::from(&error)));
             StaleReason::from(&error)
         })?;
         let age = upstream.stale.map_or(Ok(upstream.age), |label| Err(StaleReason::from_label(label.as_bytes())));
         if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
             state.confirm(key, version, started, age);
         }
-        Ok(Comparison { validation, max_age, age })
+        let checked = Ok(Comparison { validation, max_age, age });
+        state.count(checked);
+        checked
     }
 
     /// Waits until the copy has the data `target`, or an update that started after `arrival` has succeeded. That takes the rest
