@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, Response, header, request::Parts};
+use tokio::time::Instant;
 
 use crate::{
-    core::router::CopyAge,
+    core::router::{CopyAge, JUST_FETCHED},
     key::Key,
     provider::{
         Body, DataVersion, ServedBy,
@@ -38,11 +39,15 @@ pub(super) fn of_version(shared: &Shared, key: &Key, version: DataVersion, mut m
     }
 }
 
-pub(super) fn of_response(shared: &Shared, key: &Key, response: &mut Response<Body>) -> CopyAge {
+/// Returns the age of the response to a request that arrived at `began`.
+pub(super) fn of_response(shared: &Shared, key: &Key, began: Instant, response: &mut Response<Body>) -> CopyAge {
     let is_fetched = response.extensions().get::<ServedBy>().is_some_and(|served| served.outcome.is_from_origin());
     let (meta, headers) = (CacheMeta::parse(response.headers()), response.headers_mut());
     if let Some(version) = version_in(headers) {
-        return CopyAge { is_fetched: is_fetched && version.is_dated(), ..of_version(shared, key, version, meta) };
+        let copy = of_version(shared, key, version, meta);
+        // The wait for a fetch also ends if a holder returns with an old copy.
+        let is_recent = version.is_dated() && copy.own() <= began.elapsed() + JUST_FETCHED;
+        return CopyAge { is_fetched: is_fetched && is_recent, ..copy };
     }
     // It comes straight from the origin, or from an upstream tier that has stated its age.
     let age = headers.remove(AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok()).map(Duration::from_millis);

@@ -44,15 +44,16 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         return Ok(response);
     }
     let routed = async {
+        let began = tokio::time::Instant::now();
         let mut response = send_once(shared, key, &parts, body, None).await?;
         let Some(lifetime) = lifetime else { return with_blocks(shared, key, &parts, response).await };
-        let mut copy = age::of_response(shared, key, &mut response);
+        let mut copy = age::of_response(shared, key, began, &mut response);
         // A failed precondition lacks the headers that give its lifetime.
         let limit = if response.status().is_client_error() { Some(Duration::ZERO) } else { age::client_limit(&parts) };
         if let Some(max_age) = needs_validation(lifetime, limit, &copy) {
             drop(response);
             response = Box::pin(send_once(shared, key, &parts, provider::empty(), Some(max_age))).await?;
-            copy = age::of_response(shared, key, &mut response);
+            copy = age::of_response(shared, key, began, &mut response);
         }
         let mut response = with_blocks(shared, key, &parts, response).await?;
         age::publish(lifetime, &copy, &parts, response.headers_mut());

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use crate::provider::expiry::{CacheMeta, Lifetime};
 
 /// Up to this age, a copy that was fetched for a request satisfies any maximum age.
-const JUST_FETCHED: Duration = Duration::from_secs(1);
+pub(crate) const JUST_FETCHED: Duration = Duration::from_secs(1);
 
 /// What is known about the age of a copy. The default stands for one that has not been looked at.
 #[derive(Debug, Clone, Copy, Default)]

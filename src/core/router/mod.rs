@@ -26,7 +26,7 @@ pub(crate) use self::{
     budget::RetryBudget,
     circuit_breaker::{CircuitBreaker, Passage},
     copy_rate::CopyRateLimiter,
-    freshness::{CopyAge, needs_validation},
+    freshness::{CopyAge, JUST_FETCHED, needs_validation},
     peer_stats::{PeerHealth, PeerStats},
     validation::{StaleReason, Validated},
     verdict::{Requirement, Selection, Verdict},
