@@ -396,6 +396,14 @@ pub struct Setting {
     pub there: String,
 }
 
+impl Setting {
+    /// Returns whether it chooses an origin. Members may differ in those by design.
+    #[must_use]
+    pub fn is_origin(&self) -> bool {
+        membership::is_origin_setting(&self.setting)
+    }
+}
+
 impl From<SettingDifference> for Setting {
     fn from(difference: SettingDifference) -> Self {
         let SettingDifference { node, setting, here, there } = difference;

@@ -523,6 +523,12 @@ pub trait Provider: Send + Sync + 'static {
             .collect()
     }
 
+    /// Describes the settings that choose the origins, by name and without secrets. Members compare them, and warn about a
+    /// difference. Names must not contain `=`, and neither names nor values a line break.
+    fn origin_settings(&self) -> BTreeMap<String, String> {
+        self.inner().map(Provider::origin_settings).unwrap_or_default()
+    }
+
     // Former names
 
     /// The former name of [`Provider::miss_policy`], whose default calls it.

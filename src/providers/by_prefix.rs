@@ -133,6 +133,10 @@ impl Provider for ByPrefix {
         Some(name(&self.others) + &parts.collect::<String>())
     }
 
+    fn origin_settings(&self) -> BTreeMap<String, String> {
+        self.all().flat_map(|provider| provider.origin_settings()).collect()
+    }
+
     fn sources(&self) -> BTreeMap<String, String> {
         let mut sources = self.others.sources();
         // Shorter prefixes come first, so that longer ones replace them.

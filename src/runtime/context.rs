@@ -86,8 +86,9 @@ impl Context {
 
     /// The settings that this node has to share with the others; none for an observer.
     pub(crate) fn shared_settings(&self) -> SharedSettings {
-        match self.provider {
-            Some(_) => SharedSettings::of(&self.config, &self.present.borrow().refresh)
+        match &self.provider {
+            Some(provider) => SharedSettings::of(&self.config, &self.present.borrow().refresh)
+                .with_origins(provider.origin_settings())
                 .with_capabilities(self.services.announced.capabilities()),
             None => SharedSettings::default(),
         }

@@ -70,7 +70,11 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     }
     for one in &status.settings_differ {
         let wrong = format!("`{}` is {} on {} and {} on {}", one.setting, one.here, status.node, one.there, one.node);
-        note(wrong, "use the same value on all nodes; until then, surplus copies are kept");
+        let advice = match one.is_origin() {
+            true => "correct the URL, unless both origins serve the same data; each node fetches its keys from its own",
+            false => "use the same value on all nodes; until then, surplus copies are kept",
+        };
+        note(wrong, advice);
     }
     let gone: Vec<&str> = names(members, |member| member.state == "dead");
     if !gone.is_empty() {

@@ -43,7 +43,7 @@ pub(crate) use self::{
     seeds::Joining,
     serves::Serves,
     services::{ServiceId, Services},
-    settings::SharedSettings,
+    settings::{SharedSettings, is_origin_setting},
     suspicions::{Detection, Suspicions},
 };
 pub use self::{

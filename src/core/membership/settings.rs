@@ -17,7 +17,8 @@ use crate::{
 
 /// Longer values are announced as a prefix and a hash.
 const VALUE_BYTES_MAX: usize = 100;
-/// The setting that does not decide about owners.
+const REPLICAS: &str = "replicas";
+const PREFIX_REPLICAS: &str = "prefix_replicas";
 const REFRESH: &str = "refresh";
 /// The capabilities travel with the settings, but may differ between members.
 const CAPABILITIES: &str = "capabilities";
@@ -41,8 +42,13 @@ pub struct SettingDifference {
 impl SettingDifference {
     /// Returns whether the two nodes may disagree about which nodes should keep a key.
     pub(crate) fn is_about_owners(&self) -> bool {
-        self.setting != REFRESH
+        self.setting != REFRESH && !is_origin_setting(&self.setting)
     }
+}
+
+/// Returns whether a setting chooses an origin. Members may differ in those by design.
+pub(crate) fn is_origin_setting(name: &str) -> bool {
+    ![REPLICAS, PREFIX_REPLICAS, REFRESH].contains(&name)
 }
 
 /// The values of one member, by the names of the settings. Empty for observers, and for nodes of earlier versions.
@@ -53,13 +59,18 @@ impl SharedSettings {
     /// Collects the settings from `config` and the current refresh policies.
     pub(crate) fn of(config: &NodeConfig, refreshes: &BTreeMap<String, RefreshPolicy>) -> Self {
         let settings = [
-            ("replicas", config.replicas.to_string()),
-            ("prefix_replicas", table(&config.prefix_replicas, usize::to_string)),
+            (REPLICAS, config.replicas.to_string()),
+            (PREFIX_REPLICAS, table(&config.prefix_replicas, usize::to_string)),
             (REFRESH, table(refreshes, refresh)),
             (BLOCKS, "1".to_owned()),
             (CAPABILITIES, Capabilities::of(Capability::OWN).0),
         ];
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    }
+
+    /// Adds the provider's [origins](crate::provider::Provider::origin_settings).
+    pub(crate) fn with_origins(self, origins: BTreeMap<String, String>) -> Self {
+        Self(origins.into_iter().chain(self.0).collect())
     }
 
     /// Adds capabilities that depend on the node.

@@ -12,6 +12,7 @@ use crate::{
     api::state_name,
     client::Measured,
     core::{
+        membership::is_origin_setting,
         router::Nature,
         updater::{Backlog, LaneStatus},
         usage::Counts,
@@ -124,7 +125,7 @@ const NODE: &[Metric] = &[
     }),
     ("clocks_apart", "Members with a clock skew of more than a minute", |now| one(now.node.status.clocks_apart.len())),
     ("settings_differ", "Cluster-wide settings on which another member disagrees", |now| {
-        one(now.node.status.settings_differ.len())
+        one(now.node.status.settings_differ.iter().filter(|one| !is_origin_setting(&one.setting)).count())
     }),
     ("observers", "Observers that follow this node's view", |now| one(now.node.status.observers)),
     ("hedge_after_seconds", "Delay before a request is hedged to a second holder", |now| {

@@ -1,5 +1,7 @@
 //! Implements `Provider` for files.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -12,7 +14,7 @@ use crate::{
         Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
         Mount, PassThrough, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
-    providers::exists_at_origin,
+    providers::{exists_at_origin, origin::identity},
 };
 
 #[async_trait]
@@ -40,6 +42,18 @@ impl Provider for Files {
     /// All keys come from the one source.
     fn origin_of(&self, _key: &Key) -> String {
         self.mount.as_ref().map(|mount| mount.0.name().to_owned()).unwrap_or_default()
+    }
+
+    fn origin_settings(&self) -> BTreeMap<String, String> {
+        let url = match &self.source {
+            Source::Web(web) => &web.client.origin,
+            Source::Store(store) => &store.url,
+            // A directory may be mounted anywhere.
+            Source::Directory(_) | Source::Code(_) => return BTreeMap::new(),
+        };
+        let setting =
+            self.mount.as_ref().map_or_else(|| "files".to_owned(), |mount| format!("mirror.{}", mount.0.name()));
+        [(setting, identity::describe(url))].into()
     }
 
     fn mounts(&self) -> Vec<Mount> {

@@ -1,5 +1,7 @@
 //! The `Provider` interface of git repositories.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -102,6 +104,10 @@ impl Provider for Git {
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         self.mirrors.store.keys(KEY_FILE)
+    }
+
+    fn origin_settings(&self) -> BTreeMap<String, String> {
+        self.origin_settings.clone()
     }
 
     fn passes_through(&self, key: &Key) -> bool {

@@ -1,8 +1,9 @@
 //! Constructs and configures the git provider.
 
-use std::{fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::sync::OnceCell;
+use url::Url;
 
 use super::{
     app::Tokens,
@@ -25,7 +26,7 @@ use crate::{
     durable::{Durable, FileSystem, Os},
     key::Key,
     provider::StalePolicy,
-    providers::{UpstreamUrls, key_store::KeyStore},
+    providers::{UpstreamUrls, key_store::KeyStore, origin::identity},
 };
 
 /// 1/N of the serving processes are reserved for peers.
@@ -45,6 +46,7 @@ const CAT_FILE_SHARE: usize = 2;
 /// ```
 pub struct Git {
     pub(super) origin: Arc<OriginClient>,
+    pub(super) origin_settings: BTreeMap<String, String>,
     pub(super) mirrors: Mirrors,
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
@@ -54,6 +56,15 @@ pub struct Git {
     pub(super) push: PushPolicy,
     /// Empty repositories, one for each object format.
     pub(super) empty_repositories: [OnceCell<PathBuf>; 2],
+}
+
+/// Describes the templates of remote origins. A directory may be mounted anywhere.
+fn origin_settings(default: &str, overrides: &[(String, String)]) -> BTreeMap<String, String> {
+    let overrides = overrides.iter().map(|(prefix, template)| (format!("git_origin.{prefix}"), template.as_str()));
+    let describe = |(name, template): (String, &str)| {
+        Some((name, identity::describe(&Url::parse(template).ok().filter(Url::has_host)?)))
+    };
+    overrides.chain([("git".to_owned(), default)]).filter_map(describe).collect()
 }
 
 impl fmt::Debug for Git {
@@ -127,7 +138,19 @@ impl Git {
         };
         let (freshness, push, empty_repositories) = Default::default();
         let browser = Browser::new(&mirrors, backend.queue.clone());
-        Ok(Self { origin, mirrors, backend, exports, browser, freshness, lfs, push, empty_repositories })
+        let origin_settings = origin_settings(&config.template, &config.origins);
+        Ok(Self {
+            origin,
+            origin_settings,
+            mirrors,
+            backend,
+            exports,
+            browser,
+            freshness,
+            lfs,
+            push,
+            empty_repositories,
+        })
     }
 
     /// Declares that the key of every repository has `depth` components, including the host if keys have one. GitHub's

@@ -1,6 +1,6 @@
 //! Implements `Provider` for a mirror. `Files` stores, replicates and serves the objects.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use crate::{
         expiry::HEURISTIC_MIN,
         header_names::{DOCUMENT, MAX_AGE},
     },
-    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, parts::plain},
+    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
 };
 
 /// A mirror of one origin; see the [module](super). Send requests through the gateway or the
@@ -152,6 +152,12 @@ impl Provider for Mirror {
     /// A mirror without a name serves plain files, which outlive their deletion at the origin.
     fn is_disposable(&self, _key: &Key) -> bool {
         !self.engine.site.prefix.is_empty()
+    }
+
+    fn origin_settings(&self) -> BTreeMap<String, String> {
+        let (Engine { site, kind, .. }, name) = (&*self.engine, self.engine.site.name());
+        let setting = if name.is_empty() { "files".to_owned() } else { format!("mirror.{name}") };
+        [(setting, format!("{kind} at {}", identity::describe(&site.client.http.origin)))].into()
     }
 
     fn kind(&self) -> Option<String> {

@@ -9,6 +9,7 @@ pub(super) mod client;
 pub(super) mod connections;
 pub(super) mod egress;
 pub(super) mod error;
+pub(crate) mod identity;
 pub(super) mod pool;
 pub(super) mod tls;
 pub(super) mod tokens;

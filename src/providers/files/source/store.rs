@@ -55,7 +55,7 @@ const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone)]
 pub(in crate::providers::files) struct Store {
     store: Arc<dyn ObjectStore>,
-    url: Url,
+    pub(in crate::providers::files) url: Url,
     prefix: Path,
     /// How many leading components of a key are not part of its path.
     pub(super) skipped: usize,

@@ -28,7 +28,7 @@ use crate::{
 
 /// A folder on a web server.
 pub(in crate::providers::files) struct Web {
-    pub(super) client: OriginHttp,
+    pub(in crate::providers::files) client: OriginHttp,
     pub(super) webdav: Store,
     /// Sends the requests instead of `client`, if this is the source of a mirror.
     upstream: Option<Arc<dyn Upstream>>,
