@@ -265,6 +265,11 @@ pub struct ConfigError {
 }
 
 impl NodeConfig {
+    /// Returns how long a request waits for a validation. It needs time to get the stale copy afterwards.
+    pub(crate) fn validation_wait(&self) -> Duration {
+        self.validation_timeout.min(self.request_patience / 3)
+    }
+
     /// Checks every field against its range.
     ///
     /// # Errors

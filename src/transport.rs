@@ -175,7 +175,7 @@ impl PathTransport {
 
     /// Returns the mirror that `key` belongs to, if any.
     pub(crate) fn mount_of(&self, key: &Key) -> Option<&Mount> {
-        self.shared.context.provider.as_ref()?.mount_of(key)
+        self.shared.context.mount_of(key)
     }
 
     /// Passes a request to the mirror of `key`, or else to its holders.

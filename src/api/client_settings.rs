@@ -27,7 +27,7 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
                 "# {name}: pip and uv\nexport PIP_INDEX_URL={url}/simple/\nexport UV_DEFAULT_INDEX={url}/simple/{trust}"
             )
         }
-        "npm" => format!("# {name}: npm and pnpm\nnpm config set registry={url}/ audit=false"),
+        "npm" => format!("# {name}: npm and pnpm\nnpm config set registry={url}/"),
         "hf" => format!("# {name}: huggingface_hub\nexport HF_ENDPOINT={url}"),
         "go" => format!("# {name}: go\nexport GOPROXY={url}"),
         "conda" => format!("# {name}: ~/.condarc. Append /CHANNEL if the origin has several\nchannels:\n  - {url}"),

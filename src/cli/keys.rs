@@ -54,12 +54,21 @@ struct State {
     /// Only hot keys, which have extra replicas because of their request rate
     #[arg(long)]
     hot: bool,
+    /// Only held keys that their origin has deleted
+    #[arg(long)]
+    deleted: bool,
 }
 
 impl State {
     /// Returns the state's name in the API.
     fn name(&self) -> Option<&'static str> {
-        let states = [("failed", self.failed), ("fetching", self.fetching), ("stale", self.stale), ("hot", self.hot)];
+        let states = [
+            ("failed", self.failed),
+            ("fetching", self.fetching),
+            ("stale", self.stale),
+            ("hot", self.hot),
+            ("deleted", self.deleted),
+        ];
         states.into_iter().find(|(_, wanted)| *wanted).map(|(name, _)| name)
     }
 }

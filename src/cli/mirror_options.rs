@@ -22,7 +22,7 @@ pub(crate) struct HttpOptions {
     #[serde(default, deserialize_with = "list_or_tables")]
     pub(crate) mirror: Option<Vec<String>>,
     /// With --files or --mirror: how keys that match a glob are cached, such as `'*/index.json max-age=10s'`. The directives
-    /// are immutable, max-age, ignore-query, include-query, forward-header, keep-header and accept
+    /// are immutable, max-age, ignore-query, include-query, forward-header, keep-header, accept and deleted
     #[arg(long, alias = "cache-rules", env = "DATAD_CACHE_RULE", value_name = "RULE", num_args = 1.., value_delimiter = ',')]
     pub(crate) cache_rule: Option<Vec<String>>,
     /// With --mirror: the URL at which clients reach the cluster, for links that must be absolute [default: the host of
@@ -138,10 +138,12 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         url: String,
         #[serde(alias = "max-age")]
         max_age: Option<String>,
+        deleted: Option<String>,
     }
     let flag = |(name, table): (String, Table)| {
         let max_age = table.max_age.map(|age| format!(" max-age={}", age.replace(' ', ""))).unwrap_or_default();
-        format!("{name}:{}={}{max_age}", table.kind.as_ref().unwrap_or(&name), table.url)
+        let deleted = table.deleted.map(|rule| format!(" deleted={rule}")).unwrap_or_default();
+        format!("{name}:{}={}{max_age}{deleted}", table.kind.as_ref().unwrap_or(&name), table.url)
     };
     let values = match toml::Value::deserialize(deserializer)? {
         toml::Value::Table(tables) => {

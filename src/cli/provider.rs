@@ -374,6 +374,13 @@ impl ProviderOptions {
         let credentials = OriginCredentials::parse(&text).with_context(|| source.to_string())?;
         let credentials = credentials.with_default_for(self.named_hosts());
         credentials.warnings().iter().for_each(|warning| tracing::warn!("{source}: {warning}"));
+        if !self.git.as_ref().is_some_and(|template| without_user(template).contains("://{key}")) {
+            for host in credentials.hosts_except(&self.named_hosts()) {
+                tracing::warn!(
+                    "{source}: no origin is on {host}, so its line is unused unless cargo downloads from there"
+                );
+            }
+        }
         let Some(path) = &self.origin_ca else { return Ok(credentials) };
         let option = || format!("--origin-ca {}", path.display());
         Ok(credentials.with_ca(&std::fs::read(path).with_context(option)?).with_context(option)?)

@@ -128,10 +128,37 @@ impl Reloader {
     }
 
     /// Reloads on every signal.
-    pub(super) async fn reload_on(self: Arc<Self>, signals: Arc<Notify>) {
+    pub(super) async fn reload_on(&self, signals: Arc<Notify>) {
         loop {
             signals.notified().await;
             let _ = self.reload().await;
+        }
+    }
+
+    /// Applies the origins' credentials whenever their file has changed, and then stayed the same for one interval.
+    pub(super) async fn follow_credentials(&self) {
+        const INTERVAL: Duration = Duration::from_secs(2);
+        let Ok(options) = self.sources.read().map(|settings| settings.own.provider) else { return };
+        let (Some(path), Some(running)) = (options.credentials_file(), self.running.get()) else { return };
+        let mut seen = fs::read(path).ok();
+        let mut applied = seen.clone();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if std::mem::replace(&mut seen, fs::read(path).ok()) != seen || seen == applied {
+                continue;
+            }
+            applied.clone_from(&seen);
+            // Unlike a reload, this leaves other changes to the settings for later.
+            let error = match self.sources.read().and_then(Plan::of) {
+                Ok(plan) => {
+                    running.upstream.take_credentials(&plan.upstream);
+                    info!(?path, "reloaded the credentials for origins");
+                    continue;
+                }
+                Err(Failure::Usage(wrong)) => wrong,
+                Err(Failure::Failed(error)) => format!("{error:#}"),
+            };
+            error!(error, "cannot reload the credentials for origins; keeping the previous ones");
         }
     }
 

@@ -171,7 +171,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     reloader.begin(running, &plan, &secrets);
     let (rights, hangups) = (plan.rights.clone(), signals.hangups.clone());
     let reloads = AbortOnDropHandle::new(tokio::spawn(async move {
-        tokio::join!(reloader.reload_on(hangups), OptionFuture::from(rights.as_ref().map(Rights::follow)));
+        let rights = OptionFuture::from(rights.as_ref().map(Rights::follow));
+        tokio::join!(reloader.reload_on(hangups), reloader.follow_credentials(), rights);
     }));
     let admin_server = tokio::spawn(DataFolder::serve(plan.data.clone(), gateway.clone(), socket, stop.clone()));
     let stopped = stop.clone().cancelled_owned();

@@ -11,7 +11,7 @@ use super::{Client, reports::Holding};
 use crate::{
     core::registry::HoldingState,
     key::Key,
-    operations::{activity, explain::size, key_sets},
+    operations::{activity::KeyList, explain::size, key_sets},
     runtime::ports::registry::Which,
 };
 
@@ -31,6 +31,8 @@ pub enum Condition {
     Hot,
     /// Any known key, except the [children](Client::children) of a known key, which count towards its size.
     TopLevel,
+    /// The key is held, but its origin lacked it at the last check since the nodes started.
+    Deleted,
 }
 
 /// An entry in a list of keys.
@@ -53,6 +55,7 @@ impl Client {
     pub async fn keys_that_are(&self, condition: Condition, prefix: &str, limit: usize, sizes: bool) -> Vec<KeyEntry> {
         let keys: Vec<Key> = match condition {
             Condition::TopLevel => self.top_level_keys(prefix, limit).await,
+            Condition::Deleted => Vec::new(),
             Condition::Hot => {
                 let view = self.shared.lookup.view.load();
                 let hot = view.extra_replicas().keys().filter(|key| key.as_str().starts_with(prefix));
@@ -61,7 +64,8 @@ impl Client {
             Condition::On(state) => self.keys_on(state, prefix, limit).await,
         };
         let mut reasons = match condition {
-            Condition::On(HoldingState::Failed) => self.failing_at_origin(prefix, limit).await,
+            Condition::On(HoldingState::Failed) => self.reported_keys(KeyList::Failing, prefix, limit).await,
+            Condition::Deleted => self.reported_keys(KeyList::Deleted, prefix, limit).await,
             _ => BTreeMap::new(),
         };
         let keys: BTreeSet<Key> = keys.into_iter().chain(reasons.keys().cloned()).collect();
@@ -100,12 +104,12 @@ impl Client {
         key_sets::find(&self.shared.as_ref().into(), Which::All, prefix, limit, is_top_level).await.unwrap_or_default()
     }
 
-    /// Collects the keys with an origin problem, and each member's reason. It asks every member, because gossip lags
+    /// Collects the keys of `list`, and each member's reason. It asks every member, because gossip lags
     /// behind a failure that the operator has just seen.
-    async fn failing_at_origin(&self, prefix: &str, limit: usize) -> BTreeMap<Key, Vec<String>> {
+    pub(super) async fn reported_keys(&self, list: KeyList, prefix: &str, limit: usize) -> BTreeMap<Key, Vec<String>> {
         let (parts, view) = (self.shared.as_ref().into(), self.view());
         let nodes: Vec<_> = view.alive().filter(|member| !member.observer).map(|member| &member.name).collect();
-        let calls = nodes.iter().map(|node| activity::failing_keys(&parts, node, prefix, limit));
+        let calls = nodes.iter().map(|node| list.at(&parts, node, prefix, limit));
         let replies = futures::future::join_all(calls).await;
         let mut reasons: BTreeMap<Key, Vec<String>> = BTreeMap::new();
         for (node, failing) in nodes.iter().zip(replies) {

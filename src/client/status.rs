@@ -16,7 +16,7 @@ use crate::{
         registry::HolderState,
     },
     key::{Key, NodeName},
-    operations::{drain, health, queues},
+    operations::{activity::KeyList, drain, health, queues},
     runtime::{Received, ports::registry::Summary},
 };
 
@@ -37,8 +37,11 @@ impl Client {
     /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
     /// seconds if some do not respond.
     pub async fn check(&self) -> Vec<Finding> {
-        let (mut findings, queued) = tokio::join!(biased; health::check(&self.shared), queues::check(&self.shared));
+        let (shared, deleted) = (&self.shared, self.reported_keys(KeyList::Deleted, "", 1));
+        let (mut findings, queued, deleted) =
+            tokio::join!(biased; health::check(shared), queues::check(shared), deleted);
         findings.extend(queued);
+        findings.extend(Finding::deleted(&Vec::from_iter(deleted.into_keys())));
         findings.sort_by_key(|finding| finding.severity);
         findings
     }

@@ -163,7 +163,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     }
     let mut response = forward(state, principal, key, request).await?;
     if is_private {
-        headers::mark_private(response.headers_mut());
+        provider::expiry::set_private(response.headers_mut());
     }
     Ok(response)
 }

@@ -43,11 +43,6 @@ pub(crate) fn add_sandbox_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Keeps a response out of shared caches, which would serve it to unauthorized clients.
-pub(crate) fn mark_private(headers: &mut HeaderMap) {
-    headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
-}
-
 /// Adds the name of the serving node, and `Cache-Status`. A response that derives from a stale one becomes stale itself.
 pub(crate) fn describe(headers: &mut HeaderMap, served_by: &mut ServedBy) {
     headers.insert(NODE, name_value(&served_by.node));

@@ -6,17 +6,26 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{Request, Response};
+use tracing::warn;
 
 use crate::{
     client::Client,
+    core::{
+        membership::{Capability, OriginProblemKind},
+        refresh::Verdict,
+    },
     key::{Key, NodeName},
-    provider::{Body, Cluster, UpdateError},
+    operations::{answers, key_sets, survey::survey},
+    provider::{Answer, Body, Cluster, UpdateError},
     request::route,
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::Shared,
+    runtime::{Shared, nested::without_slot},
 };
 
+/// A client waits for the survey, and this many probes usually decide it.
+const SURVEY_CONCURRENCY: usize = 17;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Attaches the mirrors of the node's provider.
@@ -87,5 +96,63 @@ impl Cluster for Handle {
         let delay = shared.routing.origins.reserve(key, shared.context.config.request_patience);
         tokio::time::sleep(delay.ok_or_else(|| later(RETRY_AFTER))?).await;
         Ok(())
+    }
+
+    fn validation_timeout(&self) -> Duration {
+        self.shared.upgrade().map(|shared| shared.context.config.validation_wait()).unwrap_or_default()
+    }
+
+    fn supports_revisions(&self) -> bool {
+        self.shared.upgrade().is_some_and(|shared| shared.lookup.view.load().all_support(Capability::REVISIONS))
+    }
+
+    fn is_peers_origin(&self, fingerprint: &str) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return false };
+        shared.gossip.settings.snapshot().iter().any(|difference| difference.there.contains(fingerprint))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.context.spawn(task);
+        }
+    }
+
+    fn share(&self, key: &Key, answer: Option<Answer>) {
+        if let Some(shared) = self.shared.upgrade() {
+            answers::share(&shared, key, answer.as_ref());
+        }
+    }
+
+    async fn recall(&self, key: &Key) -> Option<Answer> {
+        answers::recall(&*self.shared.upgrade()?, key).await
+    }
+
+    async fn mutable_children(&self, key: &Key) -> Vec<Key> {
+        let Some(shared) = self.shared.upgrade() else { return Vec::new() };
+        key_sets::mutable_children(&shared.as_ref().into(), key).await
+    }
+
+    async fn has_vanished(&self, missing: &Key) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return true };
+        let (parts, activity) = (shared.as_ref().into(), shared.as_ref().into());
+        survey(&parts, &activity, missing, SURVEY_CONCURRENCY).await == Some(Verdict::Vanished)
+    }
+
+    fn note_deleted(&self, key: &Key) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.routing.origins.record_deleted(key);
+        }
+    }
+
+    async fn replace(&self, key: &Key) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        if self.is_pinned(key) {
+            let (origins, reason) = (&shared.routing.origins, "its index names another digest, but it is pinned");
+            let origin = origins.name_of(key);
+            origins.failing().insert(shared.context.uptime(), &origin, key, OriginProblemKind::Conflict, reason);
+            return warn!(%key, "the origin has replaced a pinned artifact; keeping the old content");
+        }
+        let error = without_slot(Box::pin(Client::new(shared).update(key))).await.err().map(tracing::field::display);
+        warn!(%key, error, "the origin has replaced an artifact under its name");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     core::updater::Ensured,
     key::{Key, NodeName},
-    net::wire::calls::{Activity, FailingKeys, KeyActivity},
+    net::wire::calls::{Activity, DeletedKeys, FailingKeys, KeyActivity},
     runtime::shared::parts,
 };
 
@@ -40,26 +40,48 @@ pub(crate) fn local(parts: &Parts, key: &Key) -> Activity {
     }
 }
 
-/// Returns the first `limit` or more keys with `prefix` that have an origin problem at `node`, with the reasons. The
-/// list is incomplete if the node stops replying.
-pub(crate) async fn failing_keys(parts: &Parts, node: &NodeName, prefix: &str, limit: usize) -> Vec<(Key, String)> {
-    let mut found: Vec<(Key, String)> = Vec::new();
-    loop {
-        let request = FailingKeys { prefix: prefix.to_owned(), after: found.last().map(|(key, _)| key.clone()) };
-        let page = if *node == parts.context.name {
-            local_failing_keys(parts, &request)
-        } else {
-            async { parts.peers.peer(node).await?.call(request, CALL_TIMEOUT).await }.await.unwrap_or_default()
-        };
-        let is_last = page.is_empty();
-        found.extend(page);
-        if is_last || found.len() >= limit {
-            return found;
-        }
-    }
+/// A list of keys that each member keeps in memory.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum KeyList {
+    /// Keys with an origin problem.
+    Failing,
+    /// Held keys that their origin lacks.
+    Deleted,
 }
 
-/// Returns one page of this node's failing keys.
-pub(crate) fn local_failing_keys(parts: &Parts, request: &FailingKeys) -> Vec<(Key, String)> {
-    parts.routing.origins.failing().page(&request.prefix, request.after.as_ref(), PAGE_KEYS)
+impl KeyList {
+    /// Returns the first `limit` or more keys with `prefix` at `node`, with the reasons. The list is incomplete if the node
+    /// stops replying.
+    pub(crate) async fn at(self, parts: &Parts, node: &NodeName, prefix: &str, limit: usize) -> Vec<(Key, String)> {
+        let mut found: Vec<(Key, String)> = Vec::new();
+        loop {
+            let request = FailingKeys { prefix: prefix.to_owned(), after: found.last().map(|(key, _)| key.clone()) };
+            let call = async {
+                match self {
+                    _ if *node == parts.context.name => Ok(self.page(parts, &request)),
+                    Self::Failing => parts.peers.peer(node).await?.call(request, CALL_TIMEOUT).await,
+                    Self::Deleted => parts.peers.peer(node).await?.call(DeletedKeys(request), CALL_TIMEOUT).await,
+                }
+            };
+            let page = tokio::time::timeout(CALL_TIMEOUT, call).await.ok().and_then(Result::ok).unwrap_or_default();
+            let is_last = page.is_empty();
+            found.extend(page);
+            if is_last || found.len() >= limit {
+                return found;
+            }
+        }
+    }
+
+    /// Returns one page of this node's list.
+    pub(crate) fn page(self, parts: &Parts, FailingKeys { prefix, after }: &FailingKeys) -> Vec<(Key, String)> {
+        let origins = &parts.routing.origins;
+        match self {
+            Self::Failing => origins.failing().page(prefix, after.as_ref(), PAGE_KEYS),
+            Self::Deleted => {
+                let is_wanted = |key: &&Key| Some(*key) > after.as_ref() && key.as_str().starts_with(prefix);
+                let entry = |key: &Key| (key.clone(), "deleted at the origin".to_owned());
+                origins.deleted().keys().filter(is_wanted).take(PAGE_KEYS).map(entry).collect()
+            }
+        }
+    }
 }

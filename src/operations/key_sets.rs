@@ -19,8 +19,16 @@ parts! {
 
 /// Returns the keys that belong to `parent`, in order.
 pub(crate) async fn children(parts: &Parts, parent: &Key) -> Result<Vec<Key>, Gone> {
-    let is_child = |key: &Key| parts.lookup.policy.ancestors(key).any(|ancestor| ancestor == *parent);
+    let is_child = |key: &Key| parts.lookup.belongs_to(key, parent);
     find(parts, Which::All, &format!("{parent}/"), usize::MAX, is_child).await
+}
+
+/// Returns the held indexes, tags and variants that belong to a key of a mirror.
+pub(crate) async fn mutable_children(parts: &Parts, parent: &Key) -> Vec<Key> {
+    let Some(mount) = parts.context.mount_of(parent) else { return Vec::new() };
+    let mut keys = children(parts, parent).await.unwrap_or_default();
+    keys.retain(|key| mount.0.is_mutable(key) && !parts.lookup.ready_holders(key).is_empty());
+    keys
 }
 
 /// Returns the keys that match `pattern` or belong to one that does, in order.

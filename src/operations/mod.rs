@@ -11,12 +11,14 @@
 //! | `audit`, `recency` | noticing vanished data; saving the eviction order |
 //! | `health`, `usage` | collecting the members' reports about themselves |
 //! | `vouch`, `last_copy` | confirming that a copy may be dropped |
+//! | `answers`, `survey` | replicating a mirror's absences; telling a deletion from an outage |
 //! | `drain` | leaving the cluster without losing keys |
 //! | `pull` | replicating ledgers |
 //! | `publish` | publishing a new view of the members |
 //! | `watch`, `observer_feed` | the membership feed for observers |
 
 pub(crate) mod activity;
+pub(crate) mod answers;
 pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod broadcast_intent;
@@ -42,6 +44,7 @@ pub(crate) mod self_check;
 pub(crate) mod share_reads;
 pub(crate) mod sole_copies;
 pub(crate) mod storage_upgrade;
+pub(crate) mod survey;
 pub(crate) mod update;
 pub(crate) mod usage;
 pub(crate) mod vouch;

@@ -125,6 +125,10 @@ pub enum UpdateError {
     /// [`Unavailable`](Self::Unavailable).
     #[error("{0}: {ORIGIN_LOOP}")]
     Loop(String),
+    /// The origin refuses this key, although it may exist. The node remembers that like an absence. Clients get 403, or from
+    /// a mirror the origin's own status.
+    #[error("{0}")]
+    Refused(String),
     /// The node was full, and did not call its provider. Providers return [`NoRoom`](Self::NoRoom).
     #[doc(hidden)]
     #[error("this node's disk is full")]
@@ -137,7 +141,7 @@ impl UpdateError {
         let kind = self.kind();
         let (error, retry_after) = match self {
             Self::NotFound => return RouteError::NotFound { key },
-            Self::Forbidden(reason) => return RouteError::Forbidden { key, reason },
+            Self::Forbidden(reason) | Self::Refused(reason) => return RouteError::Forbidden { key, reason },
             Self::Later { reason, after } => (AttemptError::Later { reason, after }, after),
             error => (AttemptError::FetchFailed(error.to_string()), std::time::Duration::from_secs(5)),
         };

@@ -5,10 +5,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use headers::{Age, Date, Expires, HeaderMapExt, LastModified};
+use headers::{Date, Expires, HeaderMapExt, LastModified};
 use http::{
-    HeaderMap, HeaderValue,
-    header::{CACHE_CONTROL, EXPIRES},
+    HeaderMap, HeaderName, HeaderValue,
+    header::{AGE, CACHE_CONTROL, EXPIRES, VARY},
 };
 
 /// The bounds of the heuristic lifetime, which is a tenth of the time since the last modification.
@@ -75,9 +75,24 @@ pub(crate) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: Syst
         }
         None => until_expires(headers, now).filter(|_| max_age(headers).is_none()),
     };
+    // No later request matches such a response.
+    let ttl = if members(headers, VARY).any(|name| name == "*") { Some(Duration::ZERO) } else { ttl };
+    let age = members(headers, AGE).next().and_then(delta_seconds);
     all.extend(ttl.map(|ttl| format!("{TTL}={}", ttl.as_secs())));
-    all.extend(headers.typed_get::<Age>().map(|age| format!("{INITIAL_AGE}={}", age.as_secs())));
+    all.extend(age.map(|age| format!("{INITIAL_AGE}={}", age.as_secs())));
     replace(headers, &all.join(", "));
+}
+
+/// Returns a recorded `Cache-Control` without the age, which differs with each response.
+pub(crate) fn without_age(recorded: &str) -> &str {
+    recorded.split_once(INITIAL_AGE).map_or(recorded, |(others, _)| others.trim_end_matches(", "))
+}
+
+/// Keeps a response out of shared caches.
+pub(crate) fn set_private(headers: &mut HeaderMap) {
+    let is_shared = |directive| ["public", "s-maxage", "private"].iter().any(|name| is_named(directive, name));
+    let value = directives(headers).filter(|it| !is_shared(*it)).chain(["private"]).collect::<Vec<_>>().join(", ");
+    replace(headers, &value);
 }
 
 /// Replaces the extension directives with what clients understand.
@@ -123,8 +138,12 @@ fn until_expires(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 /// An invalid number counts as zero.
 pub(crate) fn seconds(headers: &HeaderMap, name: &str) -> Option<Duration> {
     let (_, value) = directives(headers).find(|directive| is_named(directive, name))?.split_once('=')?;
-    let seconds = value.trim_matches('"').parse::<u64>().unwrap_or(0);
-    Some(Duration::from_secs(seconds.min(u32::MAX.into())))
+    Some(delta_seconds(value.trim_matches('"')).unwrap_or_default())
+}
+
+fn delta_seconds(text: &str) -> Option<Duration> {
+    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| Duration::from_secs(text.parse().unwrap_or(u32::MAX).into()))
 }
 
 fn is_named(directive: &str, name: &str) -> bool {
@@ -132,7 +151,12 @@ fn is_named(directive: &str, name: &str) -> bool {
 }
 
 fn directives(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(CACHE_CONTROL).into_iter().filter_map(|value| value.to_str().ok());
+    members(headers, CACHE_CONTROL)
+}
+
+/// Splits a header that is a list.
+fn members(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 

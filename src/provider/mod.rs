@@ -70,7 +70,7 @@ pub(crate) use self::{
     freshness::FRESH,
     header_names::BLOCK_MAP,
     messages::{ToHandler, is_name, path_of, refusal, replies},
-    mount::{Cluster, FetchQuota, MountError},
+    mount::{Answer, Cluster, FetchQuota, HEADER, MountError, QUERY},
     outcome::{CacheOutcome, PassThrough, ServedBy},
     update::Progress,
     version::AskedAt,

@@ -5,13 +5,19 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{Request, Response};
+use serde::{Deserialize, Serialize};
 
 use super::{body::Body, errors::UpdateError, expiry::Lifetime};
 use crate::{
     key::{Key, KeyError, NodeName},
     route_error::RouteError,
 };
+
+/// These precede the query and each forwarded header in the key of a mirror.
+pub(crate) const QUERY: &str = "/%3F";
+pub(crate) const HEADER: &str = "/%23";
 
 /// An opaque handle to a mirror. A provider that wraps another one passes it on; see
 /// [`Provider::mounts`](super::Provider::mounts).
@@ -44,8 +50,42 @@ pub(crate) trait Frontend: Send + Sync {
         None
     }
 
+    /// Returns whether the origin may change `key`, as it does an index or a tag.
+    fn is_mutable(&self, _key: &Key) -> bool {
+        false
+    }
+
+    /// Returns a name for all keys that disappear together with `key`, such as its package.
+    fn family<'k>(&self, key: &'k Key) -> &'k str {
+        key.as_str()
+    }
+
+    /// Returns the origin's last answer for `key`, if this node remembers one.
+    fn recall(&self, _key: &Key) -> Option<Answer> {
+        None
+    }
+
+    /// Stores the answer that a peer has received, or drops an outdated one.
+    fn remember(&self, _key: &Key, _answer: Option<Answer>) {}
+
     /// Responds to an authorized request.
     async fn respond(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError>;
+}
+
+/// A response of an origin that leaves no copy: an absence, a refusal, or a successful HEAD. It is a wire type, and is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    /// The start of the body, if clients may see it.
+    pub(crate) reason: String,
+    /// The fingerprint of the origin's URL.
+    pub(crate) origin: String,
+}
+
+impl Answer {
+    pub(crate) fn is_absence(&self) -> bool {
+        matches!(self.status, 404 | 410)
+    }
 }
 
 /// A request extension: anonymous clients may not read the key.
@@ -91,4 +131,34 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
+
+    /// Returns how long a request waits for the origin if its last answer is known.
+    fn validation_timeout(&self) -> Duration;
+
+    /// Returns whether all members understand versions that differ only in their headers.
+    fn supports_revisions(&self) -> bool;
+
+    /// Returns whether a live member's origin has this fingerprint, and differs from this node's.
+    fn is_peers_origin(&self, fingerprint: &str) -> bool;
+
+    /// Runs `task` until the node stops.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Sends an answer, or its end, to the other nodes that would fetch `key`.
+    fn share(&self, key: &Key, answer: Option<Answer>);
+
+    /// Asks those nodes for the answer.
+    async fn recall(&self, key: &Key) -> Option<Answer>;
+
+    /// Returns the held indexes, tags and variants that belong to `key`.
+    async fn mutable_children(&self, key: &Key) -> Vec<Key>;
+
+    /// Checks whether the origin has lost most held keys together with `missing`.
+    async fn has_vanished(&self, missing: &Key) -> bool;
+
+    /// Lists `key` as deleted at its origin, without dropping it.
+    fn note_deleted(&self, key: &Key);
+
+    /// Updates all replicas of an artifact that the origin has replaced, or reports the conflict if it is pinned.
+    async fn replace(&self, key: &Key);
 }

@@ -4,6 +4,7 @@
 //! Messages from other programs are [`scrub`]bed before they are forwarded.
 
 mod entry;
+pub(crate) mod helper;
 mod netrc;
 mod parser;
 
@@ -16,7 +17,7 @@ use url::Url;
 
 pub(crate) use self::entry::{Secret, basic};
 use self::{entry::Entry, parser::Parser};
-use crate::{providers::origin::tls::OriginCa, syntax::lines::ParseError};
+use crate::{provider::UpdateError, providers::origin::tls::OriginCa, syntax::lines::ParseError};
 
 /// Credentials for origins, by host, and private CAs to trust. Empty by default.
 ///
@@ -30,6 +31,7 @@ use crate::{providers::origin::tls::OriginCa, syntax::lines::ParseError};
 #[derive(Clone, Default)]
 pub struct OriginCredentials {
     entries: Arc<ArcSwap<Vec<Entry>>>,
+    helpers: Arc<helper::Helpers>,
     ca: OriginCa,
     /// The `default` entry of a netrc file.
     default: Option<Secret>,
@@ -44,8 +46,8 @@ pub struct CredentialsError(String);
 impl OriginCredentials {
     /// Parses lines of `HOST USER PASSWORD`, `HOST helper COMMAND` or `HOST app ID FILE`, or a netrc file (`machine
     /// HOST login USER password PASSWORD`). A host without a port matches every port. `COMMAND` is a value for git's
-    /// `credential.helper`. `ID` and `FILE` are a GitHub App's ID and private key, which is read immediately. Helpers
-    /// and apps apply to git only. `HOST bearer: TOKEN` sends a bearer token, and `HOST authorization: VALUE` any other
+    /// `credential.helper`. `ID` and `FILE` are a GitHub App's ID and private key, which is read immediately. Apps
+    /// apply to git only. `HOST bearer: TOKEN` sends a bearer token, and `HOST authorization: VALUE` any other
     /// `Authorization` header. Lines that begin with `#` are comments. `PASSWORD` is the rest of its line, verbatim.
     ///
     /// # Errors
@@ -55,6 +57,7 @@ impl OriginCredentials {
         let parser = Parser::run(text).map_err(|error| CredentialsError(describe(&error)))?;
         Ok(Self {
             entries: Arc::new(ArcSwap::from_pointee(parser.entries)),
+            helpers: Arc::default(),
             ca: OriginCa::default(),
             default: parser.default,
             warnings: parser.warnings.iter().map(describe).collect(),
@@ -99,6 +102,23 @@ impl OriginCredentials {
     /// Replaces the credentials in all clones with those of `other`. The trusted CAs do not change.
     pub fn replace(&self, other: &Self) {
         self.entries.store(other.entries.load_full());
+    }
+
+    /// Returns the hosts that have an entry but are none of `used`, which may have ports.
+    #[must_use]
+    pub fn hosts_except(&self, used: &[String]) -> Vec<String> {
+        let used: Vec<_> = used.iter().filter_map(|host| Url::parse(&format!("http://{host}")).ok()).collect();
+        let hosts = Vec::from_iter(self.entries.load().iter().map(|entry| entry.host.clone()));
+        hosts.into_iter().filter(|host| used.iter().all(|url| url.host_str() != Some(host))).collect()
+    }
+
+    /// Returns the `Authorization` header for a web server.
+    pub(crate) async fn authorization(&self, url: &Url) -> Result<Option<HeaderValue>, UpdateError> {
+        match self.of(url) {
+            Some(Secret::Header(header)) => Ok(Some(header)),
+            Some(Secret::Helper(helper)) => Box::pin(self.helpers.authorization(helper, url)).await.map(Some),
+            Some(Secret::App(_)) | None => Ok(None),
+        }
     }
 
     /// Returns the secret for the host of `url`. An entry with a port takes precedence over one without.

@@ -21,6 +21,8 @@ mod app_key;
 mod by_prefix;
 #[cfg(any(feature = "files", feature = "git"))]
 mod credentials;
+#[cfg(feature = "files")]
+mod escape;
 #[cfg(feature = "exec")]
 pub mod exec;
 #[cfg(feature = "files")]

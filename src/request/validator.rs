@@ -197,10 +197,8 @@ impl Validator {
         Err(StaleReason::Timeout)
     }
 
-    /// Returns how long a request waits for a check. It needs time to get the stale copy afterwards.
     fn wait_max(&self) -> Duration {
-        let config = &self.shared.context.config;
-        config.validation_timeout.min(config.request_patience / 3)
+        self.shared.context.config.validation_wait()
     }
 
     fn note_timeout(&self) {
@@ -291,6 +289,10 @@ impl Validator {
         });
         state.breaker().responded(origin, key);
         origins.record(key, result.as_ref().err());
+        if matches!(result, Err(UpdateError::NotFound)) {
+            origins.record_deleted(key);
+            shared.ports.refresher.deleted(key.clone());
+        }
         let validation = result.map_err(|error| {
             debug!(%key, %error, "validation failed");
             state.count(Err(StaleReason::from(&error)));

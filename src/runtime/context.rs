@@ -19,7 +19,7 @@ use crate::{
     core::membership::SharedSettings,
     key::{Key, NodeName},
     limits::Limits,
-    provider::{Handlers, Provider},
+    provider::{Handlers, Mount, Provider},
     route_error::RouteError,
     world::{World, rng},
 };
@@ -82,6 +82,11 @@ impl Context {
     /// Monotonic time since the node was created.
     pub(crate) fn uptime(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Returns the mirror that `key` belongs to, if any.
+    pub(crate) fn mount_of(&self, key: &Key) -> Option<&Mount> {
+        self.provider.as_ref()?.mount_of(key)
     }
 
     /// The settings that this node has to share with the others; none for an observer.

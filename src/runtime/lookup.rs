@@ -15,6 +15,7 @@ use crate::{
         registry::{Changes, HolderState, Index, IndexWriter, KeyHasher},
     },
     key::{Key, NodeName},
+    provider::{HEADER, QUERY},
     util::published::Published,
 };
 
@@ -34,6 +35,13 @@ pub(crate) struct Lookup {
 }
 
 impl Lookup {
+    /// Returns whether `key` descends from `parent`, or is a variant of it.
+    pub(crate) fn belongs_to(&self, key: &Key, parent: &Key) -> bool {
+        let Some(rest) = key.as_str().strip_prefix(parent.as_str()) else { return false };
+        let is_variant = rest.starts_with(QUERY) || rest.starts_with(HEADER);
+        self.policy.ancestors(key).any(|ancestor| is_variant || ancestor == *parent)
+    }
+
     pub(crate) fn new(context: Arc<Context>) -> Self {
         let ring = Arc::new(Ring::build([], RingOptions::default()));
         let intents = Arc::<Watches>::default();

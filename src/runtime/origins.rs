@@ -27,6 +27,8 @@ use crate::{
 const FAULTS_MAX: usize = 65_536;
 /// How long the cause of a failure is remembered: as long as the failure can be cached.
 const FAULT_TTL: Duration = Duration::from_secs(60);
+const DELETED_MAX: usize = 10_000;
+const DELETED_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 const SEARCHES_MAX: usize = 1_024;
 /// How long a finished search is remembered for the requests that waited for it.
 const SEARCH_TTL: Duration = Duration::from_secs(60);
@@ -37,6 +39,8 @@ pub(crate) struct Origins {
     backoff: Mutex<OriginBackoff>,
     limits: Mutex<OriginLimits>,
     failing: Mutex<FailingKeys>,
+    /// The held keys that their origin lacks.
+    deleted: Mutex<TtlMap<Key, ()>>,
     health: Mutex<OriginHealth>,
     faults: Mutex<TtlMap<Key, Option<NodeFault>>>,
     searches: Mutex<TtlMap<Key, Duration>>,
@@ -48,6 +52,7 @@ impl Origins {
             backoff: Mutex::default(),
             limits: Mutex::new(OriginLimits::new(&context.config.upstreams)),
             failing: Mutex::default(),
+            deleted: Mutex::new(TtlMap::new(DELETED_MAX)),
             health: Mutex::default(),
             faults: Mutex::new(TtlMap::new(FAULTS_MAX)),
             searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
@@ -87,6 +92,8 @@ impl Origins {
         }
         if let Some(error) = error {
             lock(&self.faults).insert(key.clone(), NodeFault::of(error), now, FAULT_TTL);
+        } else {
+            self.deleted().remove(key);
         }
         let mut failing = self.failing();
         let was_denied = matches!(failing.get(key), Some((OriginProblemKind::Denied, _)));
@@ -102,6 +109,21 @@ impl Origins {
             }
             Some(_) => {}
         }
+    }
+
+    /// Records that the origin lacks a held key.
+    pub(crate) fn record_deleted(&self, key: &Key) {
+        self.deleted().insert(key.clone(), (), self.context.uptime(), DELETED_TTL);
+    }
+
+    /// Stops reporting a key that was removed, or copied from a peer.
+    pub(crate) fn clear_problems(&self, key: &Key) {
+        self.failing().remove(key);
+        self.deleted().remove(key);
+    }
+
+    pub(crate) fn deleted(&self) -> MutexGuard<'_, TtlMap<Key, ()>> {
+        lock(&self.deleted)
     }
 
     /// Returns the cause of the last failure for `key`, if another node might succeed.

@@ -21,7 +21,8 @@ use crate::{
         },
     },
     operations::{
-        activity, drain, events,
+        activity::{self, KeyList},
+        answers, drain, events,
         explain::local_report,
         handoff, health,
         pull::feed,
@@ -121,6 +122,9 @@ impl PeerService for PeerServer {
             Call::Offer(call) => calls::Offer::respond(handoff::consider(shared, call).await),
             Call::ShareReads(call) => noted(|| share_reads::receive(shared, call)),
             Call::EndBackoffs(call) => noted(|| ports.updater.pinned(call.pattern)),
+            Call::Remember(call) => noted(|| answers::on_remember(shared, call)),
+            Call::Recall(call) => Reply::Recalled(answers::on_recall(shared, &call.key)),
+            Call::DeletedKeys(call) => Reply::FailingKeys(KeyList::Deleted.page(&shared.as_ref().into(), &call.0)),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
@@ -131,7 +135,7 @@ impl PeerService for PeerServer {
                 Reply::Events(events::tell(shared, after, key.as_ref(), millis(timeout_ms)).await)
             }
             Call::KeyActivity(call) => Reply::Activity(activity::local(&shared.as_ref().into(), &call.key)),
-            Call::FailingKeys(call) => Reply::FailingKeys(activity::local_failing_keys(&shared.as_ref().into(), &call)),
+            Call::FailingKeys(call) => Reply::FailingKeys(KeyList::Failing.page(&shared.as_ref().into(), &call)),
             Call::PullGone(_) => calls::PullGone::respond(ports.membership.gone_list().await.map_err(stopping)),
             Call::ZoneReads(call) => noted(|| zone_reads::receive(shared, call.reads)),
             Call::Vouch(calls::Vouch { keys, .. }) => calls::Vouch::respond(vouch(shared, from, keys).await),

@@ -32,6 +32,7 @@ use crate::{
         router::Router,
         updater::Updater,
     },
+    config::Changeable,
     core::{
         events::What,
         membership::{AdvertisedState, LedgerDigest, NodeInfo, Role, Serves},
@@ -245,10 +246,11 @@ impl State {
             return Ok(());
         }
         let mut present = self.shared.context.present.subscribe();
-        if present.borrow().refresh.is_empty() {
+        let is_needed = |present: &Changeable| !present.refresh.is_empty() || !present.drop_deleted.is_zero();
+        if !is_needed(&present.borrow()) {
             let myself = myself.clone();
             self.shared.context.spawn(async move {
-                if present.wait_for(|present| !present.refresh.is_empty()).await.is_ok() {
+                if present.wait_for(is_needed).await.is_ok() {
                     let _ = myself.send_message(());
                 }
             });

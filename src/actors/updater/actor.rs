@@ -252,7 +252,7 @@ impl State {
         self.dispatch();
         if matches!(outcome, Outcome::Removed) {
             self.parts.balancer.removed(key.clone());
-            self.parts.routing.origins.failing().remove(key);
+            self.parts.routing.origins.clear_problems(key);
         }
         let reply = match outcome {
             Outcome::Held(updated) => {

@@ -59,6 +59,10 @@ pub(super) fn record(parts: &Parts, key: &Key, work: &Work, error: UpdateError, 
     } else if !is_held {
         parts.routing.origins.backoff().suspend(parts.context.uptime(), key, Query::Repair, backoff);
     }
+    if is_held && reply == Ensured::NotFound {
+        parts.routing.origins.record_deleted(key);
+        parts.refresher.deleted(key.clone());
+    }
     if is_held {
         parts.events.note(&What::NotRefreshed(key.clone(), reply.error_text().unwrap_or_default()));
     } else if let Ensured::Failed { reason, retry_after_ms, .. } = &reply {
@@ -106,7 +110,9 @@ fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitt
             let ttl = if matches!(work, Work::Ensure { .. }) { ttl } else { Duration::ZERO };
             (Ensured::NotFound, ttl, REFUSED_BACKOFF)
         }
-        UpdateError::Forbidden(reason) => (Ensured::Forbidden(reason, kind), ttl, REFUSED_BACKOFF),
+        UpdateError::Forbidden(reason) | UpdateError::Refused(reason) => {
+            (Ensured::Forbidden(reason, kind), ttl, REFUSED_BACKOFF)
+        }
         UpdateError::NoStore => (Ensured::Forbidden(error.to_string(), kind), ttl, REFUSED_BACKOFF),
         // The job has recorded the rate limit itself.
         UpdateError::Later { reason, after } if from_origin => {

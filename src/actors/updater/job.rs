@@ -445,7 +445,7 @@ async fn update_once(
         // A preempted update says nothing about the origin.
         [] if cancel.is_cancelled() && matches!(outcome, Err(UpdateError::Unavailable(_))) => {}
         [] => parts.routing.origins.record(key, outcome.as_ref().err()),
-        _ if outcome.is_ok() => parts.routing.origins.failing().remove(key),
+        _ if outcome.is_ok() => parts.routing.origins.clear_problems(key),
         _ => {}
     }
     match &outcome {

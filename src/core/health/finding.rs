@@ -32,6 +32,20 @@ pub struct Finding {
     pub advice: &'static str,
 }
 
+impl Finding {
+    /// Notes the first of the held keys that their origins lack.
+    pub(crate) fn deleted(keys: &[Key]) -> Option<Self> {
+        let others = if keys.len() > 1 { " and other keys" } else { "" };
+        Some(Self {
+            severity: Severity::Note,
+            kind: "deleted",
+            node: None,
+            message: format!("the cluster holds `{}`{others}, which the origin has deleted", keys.first()?),
+            advice: "`keys --deleted` lists them; `forget` or --drop-deleted removes them",
+        })
+    }
+}
+
 /// Names one of `count` keys.
 pub(super) fn example(key: &Key, count: usize) -> String {
     if count > 1 { format!("`{key}` and {} more", count - 1) } else { format!("`{key}`") }

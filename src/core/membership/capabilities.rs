@@ -12,6 +12,8 @@ impl Capability<'static> {
     pub(crate) const LOOP_CHECKS: Self = Self("loop-checks");
     /// Offers its keys to crowded members when it drains.
     pub(crate) const OFFERS: Self = Self("offers");
+    /// Understands removed indexes, and other versions that differ only in their headers.
+    pub(crate) const REVISIONS: Self = Self("revisions");
     /// Announces its actor types and caches as further capabilities, such as `cache/users/1`.
     pub(crate) const SERVICES: Self = Self("services");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
@@ -20,7 +22,8 @@ impl Capability<'static> {
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] = &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS];
+    pub(super) const OWN: &[Self] =
+        &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS, Self::REVISIONS];
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.

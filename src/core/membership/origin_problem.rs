@@ -40,6 +40,8 @@ pub enum OriginProblemKind {
     Unreachable,
     /// The member's latest requests to the origin failed, and no other member is known to have succeeded.
     Unavailable,
+    /// The origin has replaced a pinned artifact, which is kept.
+    Conflict,
 }
 
 /// Describes a problem of any release, whose `kind` may be unknown here.
@@ -55,6 +57,7 @@ pub(crate) fn describe(
     match kind {
         "unreachable" => format!("{node} cannot reach {}, although other nodes can: {reason}", origin.trim_end()),
         "unavailable" => format!("{} is unavailable; {node} cannot fetch {example}{more}: {reason}", origin.trim_end()),
+        "conflict" => format!("conflict in {example}{more}: {reason}"),
         _ => format!("{node} cannot fetch {example}{more}: {reason}"),
     }
 }
@@ -69,7 +72,7 @@ impl OriginProblem {
         match self.kind {
             OriginProblemKind::Unavailable | OriginProblemKind::Vanished => true,
             OriginProblemKind::Denied => self.held >= 3,
-            OriginProblemKind::Unreachable => false,
+            OriginProblemKind::Unreachable | OriginProblemKind::Conflict => false,
         }
     }
 
@@ -88,6 +91,7 @@ impl OriginProblem {
 impl fmt::Display for OriginProblemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Conflict => "conflict",
             Self::Denied => "denied",
             Self::Vanished => "vanished",
             Self::Unreachable => "unreachable",

@@ -47,7 +47,7 @@ impl NodeFault {
             UpdateError::Unavailable(_) | UpdateError::Loop(_) => Some(Self::Route),
             UpdateError::NoRoom(_) | UpdateError::NodeFull | UpdateError::Failed(_) => Some(Self::Local),
             UpdateError::NotFound | UpdateError::NoStore | UpdateError::Later { .. } => None,
-            UpdateError::Forbidden(_) | UpdateError::Denied(_) => None,
+            UpdateError::Forbidden(_) | UpdateError::Denied(_) | UpdateError::Refused(_) => None,
         }
     }
 }

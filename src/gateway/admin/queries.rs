@@ -122,6 +122,7 @@ enum KeyState {
     Stale,
     Hot,
     Any,
+    Deleted,
 }
 
 impl From<KeyState> for Condition {
@@ -131,6 +132,7 @@ impl From<KeyState> for Condition {
             KeyState::Fetching => Self::On(HoldingState::Fetching),
             KeyState::Stale => Self::On(HoldingState::Stale),
             KeyState::Hot => Self::Hot,
+            KeyState::Deleted => Self::Deleted,
             KeyState::Any => Self::TopLevel,
         }
     }

@@ -29,7 +29,7 @@ use crate::{
         usage,
     },
     key::{Key, NodeName},
-    provider::{AtLeast, tier::Chain},
+    provider::{Answer, AtLeast, tier::Chain},
 };
 
 /// A call to one node.
@@ -316,6 +316,23 @@ pub(crate) struct EndBackoffs {
     pub(crate) pattern: Key,
 }
 
+/// Stores an origin's answer, or drops it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Remember {
+    pub(crate) key: Key,
+    pub(crate) answer: Option<Answer>,
+}
+
+/// Asks for an origin's stored answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recall {
+    pub(crate) key: Key,
+}
+
+/// As [`FailingKeys`], for the held keys that their origin lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeletedKeys(pub(crate) FailingKeys);
+
 /// The reply to an [`Offer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Offered {
@@ -378,6 +395,9 @@ pub(crate) enum Call {
     DrainCounted(DrainCounted),
     Service(Service),
     EndBackoffs(EndBackoffs),
+    Remember(Remember),
+    Recall(Recall),
+    DeletedKeys(DeletedKeys),
 }
 
 impl Call {
@@ -404,6 +424,7 @@ impl Call {
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
+            Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
                 REVISION_CAUSES
@@ -446,6 +467,7 @@ pub(crate) enum Reply {
     Offered(Offered),
     DrainCounted((Drained, DrainCounts)),
     Service(ServiceReport),
+    Recalled(Option<Answer>),
 }
 
 impl Reply {
@@ -518,6 +540,9 @@ requests! {
     Call::LoopCheck(LoopCheck) => Reply::IsLoop(bool),
     Call::ShareReads(ShareReads) => Reply::Noted(()),
     Call::EndBackoffs(EndBackoffs) => Reply::Noted(()),
+    Call::Remember(Remember) => Reply::Noted(()),
+    Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
+    Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),
     Call::Service(Service) => Reply::Service(ServiceReport),

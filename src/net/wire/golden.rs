@@ -257,3 +257,13 @@ fn the_wire_form_of_demands_and_bottlenecks_is_pinned() {
     let bottleneck = Bottleneck { lane, limit: Limit::Origin(4), key, waited, is_current: true };
     pinned(&Reply::Bottlenecks(vec![bottleneck]), "18010201040161030001");
 }
+
+#[test]
+fn the_wire_form_of_answers_is_pinned() {
+    let key = Key::new("k").unwrap();
+    let answer = Some(crate::provider::Answer { status: 200, reason: "r".into(), origin: "o".into() });
+    pinned(&Call::from(Remember { key: key.clone(), answer }), "22016b01c80172016f");
+    pinned(&Call::from(Recall { key }), "23016b");
+    pinned(&Call::from(DeletedKeys(FailingKeys { prefix: "k".into(), after: None })), "24016b00");
+    pinned(&Reply::Recalled(None), "1c00");
+}

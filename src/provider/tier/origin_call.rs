@@ -53,6 +53,11 @@ impl OriginCall {
         Self { is_bypass: true, ..self }
     }
 
+    /// Returns whether the current call accepts nothing that is cached.
+    pub(crate) fn is_refresh() -> bool {
+        CURRENT.try_with(|call| call.borrow().max_age == Some(Duration::ZERO)).unwrap_or(false)
+    }
+
     pub(crate) fn is_bypass() -> bool {
         CURRENT.try_with(|call| call.borrow().is_bypass).unwrap_or(false)
     }

@@ -61,8 +61,8 @@ impl FilesConfig {
         /// Covers the concurrent small requests to one origin.
         const IDLE_MAX: usize = 256;
         let authorization = take_user(&mut origin)?;
-        if matches!((&authorization, self.credentials.of(&origin)), (None, Some(Secret::Helper(_) | Secret::App(_)))) {
-            return Err("credential helpers and GitHub Apps are for git only".to_owned());
+        if matches!((&authorization, self.credentials.of(&origin)), (None, Some(Secret::App(_)))) {
+            return Err("GitHub Apps are for git only".to_owned());
         }
         Ok(OriginHttp {
             transport: transport.unwrap_or_else(|| Arc::new(Pool::new(self.credentials.ca(), IDLE_MAX))),

@@ -35,6 +35,13 @@ pub(crate) struct Content {
     pub(crate) bytes: ByteStream<'static>,
 }
 
+/// The result of a conditional read.
+pub(crate) enum Compared {
+    Changed(Content),
+    /// Has the headers of a 304 response.
+    Unchanged(Representation),
+}
+
 impl Content {
     /// Applies the filter, if there is one.
     pub(super) fn filtered(mut self) -> Self {

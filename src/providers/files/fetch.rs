@@ -25,7 +25,8 @@ use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VERSION, empty, header_names::DOCUMENT,
+        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VERSION, empty,
+        header_names::{DOCUMENT, REMOVED},
         tier::OriginCall,
     },
     providers::parts::{
@@ -98,6 +99,28 @@ impl Files {
             .await
             .map_err(|error| self.resolve(error, held.manifest.is_some()))?;
         self.commit_if_changed(key, &held, draft, objects, context).await
+    }
+
+    /// Returns the mark of a held object that its origin has removed. `Some(None)` is an object without one.
+    pub(crate) async fn removal(&self, key: &Key) -> Option<Option<String>> {
+        let manifest = self.cache.manifest(key).await.ok()??;
+        Some(manifest.objects.get("")?.headers.get(REMOVED.as_str()).cloned())
+    }
+
+    /// Stores that `origin` has removed the object, as a new version that replicas copy like any other.
+    pub(crate) async fn mark_removed(
+        &self,
+        key: &Key,
+        origin: &str,
+        context: &UpdateContext,
+    ) -> Result<(), UpdateError> {
+        let held = self.held(key, context).await?;
+        let mut object = held.object("").ok_or(UpdateError::NotFound)?.clone();
+        object.headers.insert(REMOVED.to_string(), origin.to_owned());
+        // If it returns unchanged, that is a change too.
+        object.validator.clear();
+        self.commit_if_changed(key, &held, Draft::new(&self.cache.store), [(String::new(), object)].into(), context)
+            .await
     }
 
     /// Succeeds if the source has `key`, without downloading it.

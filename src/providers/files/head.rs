@@ -5,14 +5,17 @@ use std::io;
 use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
 
 use super::manifest::Object;
-use crate::providers::parts::{self, CONDITIONS, Head};
+use crate::{
+    provider::header_names::REVISED,
+    providers::parts::{self, CONDITIONS, Head},
+};
 
 /// Returns the response without its body, and the byte range to send, if any.
 pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<Head> {
     let (mut response, range) = parts::head_of(request, object.validators());
     let (status, headers) = (response.status(), response.headers_mut());
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
-        for (name, value) in &object.headers {
+        for (name, value) in object.headers.iter().filter(|(name, _)| *name != REVISED.as_str()) {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;
             headers.insert(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
         }

@@ -14,7 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     key::Key,
-    provider::{DataVersion, expiry::CacheMeta},
+    provider::{
+        DataVersion,
+        expiry::CacheMeta,
+        header_names::{REMOVED, REVISED},
+    },
     providers::{
         parts::{Validators, are_valid},
         version_of,
@@ -122,8 +126,13 @@ impl Manifest {
         self.objects.get(self.by_hash.get_or_init(all).get(sha256)?)
     }
 
-    /// Returns a short digest of the paths and hashes, ignoring other metadata.
+    /// Returns a short digest of the paths and hashes. Headers count only once they have changed without the content.
     pub(crate) fn version(&self) -> String {
+        let is_marked =
+            |object: &&Object| [REMOVED, REVISED].iter().any(|name| object.headers.contains_key(name.as_str()));
+        if let Some(Object { sha256, headers, .. }) = self.objects.get("").filter(is_marked) {
+            return version_of(&serde_json::to_vec(&(sha256, headers)).expect("strings"));
+        }
         let contents: Vec<_> = self.objects.iter().map(|(path, object)| (path, &object.sha256)).collect();
         version_of(&serde_json::to_vec(&contents).expect("strings"))
     }

@@ -14,13 +14,14 @@ use crate::{
         Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
         Mount, PassThrough, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
-    providers::{exists_at_origin, origin::identity},
+    providers::{escape::object_key, exists_at_origin, origin::identity},
 };
 
 #[async_trait]
 impl Provider for Files {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        let whole = Key::from_path(path)?;
+        let is_object = matches!(self.source, Source::Store(_)) && self.key_depth.is_none();
+        let whole = if is_object { object_key(path) } else { Key::from_path(path) }?;
         let Some(depth) = self.key_depth else { return Ok(whole) };
         Key::new(whole.components().take(depth).collect::<Vec<_>>().join("/"))
     }

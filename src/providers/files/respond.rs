@@ -21,7 +21,10 @@ use crate::{
         AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, body,
         expiry::CacheMeta, full, header_names::BLOCK_MAP,
     },
-    providers::parts::{CONDITIONS, Outcome, checked, decide, plain},
+    providers::{
+        escape::object_key,
+        parts::{CONDITIONS, Outcome, checked, decide, plain},
+    },
 };
 
 /// A concurrent update may delete a blob before it is opened, so the lookup is retried.
@@ -160,7 +163,7 @@ fn ready_head(object: &Object, version: DataVersion) -> Option<ReadyHead> {
 /// Returns the full name of the object that a request path refers to. The path `/` means the key's own object.
 pub(super) fn object_name(key: &Key, path: &str) -> Option<Key> {
     let is_verbatim = path.strip_prefix('/') == Some(key.as_str()) && !path.contains('%');
-    if path == "/" || is_verbatim { Some(key.clone()) } else { Key::from_path(path).ok() }
+    if path == "/" || is_verbatim { Some(key.clone()) } else { object_key(path).ok() }
 }
 
 /// Returns a request path relative to its key.

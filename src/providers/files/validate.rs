@@ -1,18 +1,25 @@
 //! Checks a local copy against its source. A response with new content is left open for the update.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::header;
 use tokio::time::Instant;
 
 use super::{
-    content::{Content, Metadata},
+    content::{Compared, Content, Metadata, Representation},
+    manifest::Object,
     setup::Files,
     source::Source,
 };
 use crate::{
     key::Key,
     provider::{
-        UpdateError, Validation, handover,
+        UpdateError, Validation, expiry, handover,
+        header_names::{BLOCK_MAP, REVISED},
         tier::{OriginCall, UpstreamAge},
     },
+    providers::{origin::client::chunks, parts::checked},
 };
 
 struct Change {
@@ -30,11 +37,37 @@ pub(super) fn take_change(key: &Key, held: &Metadata) -> Option<Content> {
     Some(change.content)
 }
 
+type Headers = BTreeMap<String, String>;
+
+/// Applies the headers of a 304 response, if they allow a revision and differ. The encoding describes the stored bytes.
+fn revised(held: &Headers, mut sent: Headers) -> Option<Headers> {
+    let mark = sent.remove_entry(REVISED.as_str()).filter(|_| !held.contains_key(BLOCK_MAP.as_str()))?;
+    sent.remove(header::CONTENT_ENCODING.as_str());
+    let differs = sent.iter().any(|(name, value)| held.get(name).map(|held| expiry::without_age(held)) != Some(value));
+    differs.then(|| held.clone().into_iter().chain(sent).chain([mark]).collect())
+}
+
 impl Files {
-    async fn is_current(&self, key: &Key, held: Metadata) -> Result<bool, UpdateError> {
+    /// Returns the new content of an object, or its old content with the new headers of a 304 (RFC 9111, section 3.2).
+    pub(super) async fn read_changes(&self, key: &Key, held: &Object) -> Result<Option<Content>, UpdateError> {
+        let sent = match self.source.read_if_changed(key, &held.metadata()).await? {
+            Compared::Changed(content) => return Ok(Some(content)),
+            Compared::Unchanged(sent) => sent,
+        };
+        let Some(headers) = revised(&held.headers, sent.headers) else { return Ok(None) };
+        let (file, content_type) = (self.cache.open(key, held).await?, Some(held.content_type.clone()));
+        Ok(Some(Content {
+            metadata: held.metadata(),
+            representation: Representation { content_type, is_exact: true, headers, ..Representation::default() },
+            bytes: chunks(checked(file, held.sums.clone(), 0..held.size, |_, _: &Bytes| {}).await?),
+        }))
+    }
+
+    async fn is_current(&self, key: &Key, held: &Object) -> Result<bool, UpdateError> {
         let asked = Instant::now();
-        let Some(content) = self.source.read_if_changed(key, &held).await? else { return Ok(true) };
+        let Some(content) = self.read_changes(key, held).await? else { return Ok(true) };
         if !matches!(self.source, Source::Directory(_)) {
+            let held = held.metadata();
             handover::offer(Change { key: key.clone(), held, content, upstream: OriginCall::upstream_age(), asked });
         }
         Ok(false)
@@ -46,7 +79,7 @@ impl Files {
         let manifest = self.cache.manifest(key).await?.filter(|_| self.source.has_metadata());
         let Some(manifest) = manifest else { return Ok(Validation::Changed(None)) };
         let is_unchanged = match manifest.objects.get("") {
-            Some(held) => self.is_current(key, held.metadata()).await,
+            Some(held) => self.is_current(key, held).await,
             None => self.source.list(key).await.and_then(|listed| {
                 let is_held = |(path, current): (&String, &Metadata)| {
                     manifest.objects.get(path).is_some_and(|held| current.matches(&held.metadata()))

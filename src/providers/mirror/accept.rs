@@ -9,12 +9,21 @@ pub(super) fn best<'o>(accept: &str, offers: impl IntoIterator<Item = &'o str>) 
 /// Returns the weight that the header gives to exactly this type. Wildcards do not count, because they leave the choice to the
 /// origin.
 pub(super) fn quality(accept: &str, media_type: &str) -> f32 {
+    stated_quality(accept, media_type).unwrap_or(0.0)
+}
+
+/// Returns whether the header allows the first of `ranges` that it names.
+pub(super) fn allows(accept: &str, ranges: &[&str]) -> bool {
+    ranges.iter().find_map(|range| stated_quality(accept, range)).is_some_and(|quality| quality > 0.0)
+}
+
+fn stated_quality(accept: &str, media_type: &str) -> Option<f32> {
     let weight = |range: &str| {
         let mut parts = range.split(';').map(str::trim);
         parts.next().filter(|name| name.eq_ignore_ascii_case(media_type))?;
         Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
     };
-    accept.split(',').find_map(weight).unwrap_or(0.0)
+    accept.split(',').find_map(weight)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(super) const ALGORITHMS: [(&str, usize); 5] =
     [("sha512", 64), ("sha384", 48), ("sha256", 32), ("sha1", 20), ("md5", 16)];
 
 /// An expected hash. Its text is `ALGORITHM:HEX`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Digest {
     pub(super) algorithm: &'static str,
     pub(super) hex: String,
@@ -47,12 +47,16 @@ impl Digest {
         Some(Self { prefix: format!("blob {size}\0"), ..Self::new("sha1", hex)? })
     }
 
-    /// Makes `bytes` fail at their end unless they match. Readers withhold the last byte from clients until then.
-    pub(super) fn verify(&self, bytes: ByteStream<'static>) -> ByteStream<'static> {
+    pub(super) fn hasher(&self) -> Hasher {
         let mut hasher = Hasher::new(self.algorithm).expect("the constructors check the algorithm");
         hasher.update(self.prefix.as_bytes());
+        hasher
+    }
+
+    /// Makes `bytes` fail at their end unless they match. Readers withhold the last byte from clients until then.
+    pub(super) fn verify(&self, bytes: ByteStream<'static>) -> ByteStream<'static> {
         let checked =
-            stream::try_unfold((self.clone(), hasher, bytes), |(expected, mut hasher, mut bytes)| async move {
+            stream::try_unfold((self.clone(), self.hasher(), bytes), |(expected, mut hasher, mut bytes)| async move {
                 if let Some(chunk) = bytes.try_next().await? {
                     hasher.update(&chunk);
                     return Ok(Some((chunk, (expected, hasher, bytes))));

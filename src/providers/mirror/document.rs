@@ -111,7 +111,7 @@ pub(super) struct Stored {
     reader: StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>,
     links_bytes: u64,
     body_bytes: u64,
-    placeholders: u64,
+    pub(super) placeholders: u64,
 }
 
 impl Stored {
@@ -125,13 +125,23 @@ impl Stored {
         Ok(Self { reader, links_bytes, body_bytes, placeholders })
     }
 
-    pub(super) async fn find(self, name: &str) -> io::Result<Option<Link>> {
+    pub(super) async fn find(self, wanted: &str) -> io::Result<Option<Link>> {
+        self.find_map(|name, digest, url| {
+            (name == wanted).then(|| Link { url: url.to_owned(), digest: Digest::parse(digest) })
+        })
+        .await
+    }
+
+    /// Calls `select` with the name, the digest and the URL of each link, until it returns something.
+    pub(super) async fn find_map<T>(
+        self,
+        mut select: impl FnMut(&str, &str, &str) -> Option<T>,
+    ) -> io::Result<Option<T>> {
         let mut lines = self.reader.take(self.links_bytes).lines();
         while let Some(line) = lines.next_line().await? {
-            if let Some((digest, url)) =
-                line.strip_prefix(name).and_then(|rest| rest.strip_prefix('\t')?.split_once('\t'))
-            {
-                return Ok(Some(Link { url: url.to_owned(), digest: Digest::parse(digest) }));
+            let fields = line.split_once('\t').and_then(|(name, rest)| Some((name, rest.split_once('\t')?)));
+            if let Some(found) = fields.and_then(|(name, (digest, url))| select(name, digest, url)) {
+                return Ok(Some(found));
             }
         }
         Ok(None)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use http::{HeaderMap, HeaderName, Method, Response, header};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use url::Url;
 
 use super::{
@@ -16,16 +16,19 @@ use super::{
     presets,
     resource::{with_header, with_query},
     rules::{self, CacheRule, Lifetime},
-    site::{Site, base_name},
+    site::{LONG_QUERY, Site, base_name},
 };
 use crate::{
+    durable::Durable,
     key::{Key, KeyError},
-    provider::{Body, UpdateError, expiry, tier::OriginCall},
+    provider::{Block, Body, UpdateError, expiry, header_names::REVISED, tier::OriginCall},
     providers::{AllowList, Transport, files::Upstream, origin::client::Redirects},
 };
 
 /// The path of all requests that the preset does not mirror. It is not canonical, so it is never fetched.
 pub(super) const UNMIRRORED: &str = "%21unmirrored";
+/// Stands in a key for a query that does not fit, such as a long cursor. Such a request is passed through.
+pub(super) const TOO_LONG: &str = "!long";
 
 pub(super) struct Engine {
     pub(super) site: Site,
@@ -35,15 +38,20 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new(config: &MirrorConfig, transport: Option<Arc<dyn Transport>>) -> Result<Self, MirrorError> {
+    pub(super) fn new(
+        config: &MirrorConfig,
+        transport: Option<Arc<dyn Transport>>,
+        durable: Durable,
+    ) -> Result<Self, MirrorError> {
         let http = config.files.client(config.url()?, transport).map_err(MirrorError::Origin)?;
         let (kind, allow) = (config.kind, config.files.allow.clone());
-        Ok(Self { site: Site::new(config, http), kind, preset: presets::of(kind), allow })
+        Ok(Self { site: Site::new(config, http, durable), kind, preset: presets::of(kind), allow })
     }
 
     /// Returns the key of a URL, before any variant is chosen.
     pub(super) fn key_of(&self, path: &str, query: Option<&str>) -> Result<Key, KeyError> {
-        let text = escape::from_url(path.strip_prefix('/').unwrap_or(path))?;
+        let (path, is_package) = (path.strip_prefix('/').unwrap_or(path), self.kind != MirrorKind::Files);
+        let text = escape::from_url(&if is_package { escape::without_filler(path) } else { path.into() })?;
         if text == EMPTY {
             return Err(KeyError::Empty);
         }
@@ -52,8 +60,38 @@ impl Engine {
         let Some(path) = self.preset.resolve(requested) else { return self.site.key(UNMIRRORED) };
         let Some(query) = query else { return self.site.key(&path) };
         let name = format!("{}{path}", self.site.prefix);
-        let query = rules::filter_query(&self.site.rules, &name, query, |name| self.preset.forwards_query(&path, name));
-        Key::new(with_query(name, &query))
+        match Key::new(with_query(name.clone(), &self.forwarded_query(&name, query))) {
+            Err(KeyError::TooLong { .. }) if is_package => Key::new(with_query(name, TOO_LONG)),
+            key => key,
+        }
+    }
+
+    /// Returns the parameters that the origin gets. `name` is a key without a query.
+    pub(super) fn forwarded_query(&self, name: &str, query: &str) -> String {
+        let is_forwarded = |parameter: &str| self.preset.forwards_query(&name[self.site.prefix.len()..], parameter);
+        rules::filter_query(&self.site.rules, name, query, is_forwarded)
+    }
+
+    pub(super) fn is_mutable(&self, key: &Key) -> bool {
+        Block::parse(key).is_none() && self.preset.lifetime(self.site.resource(key).path) != Lifetime::Forever
+    }
+
+    pub(super) fn family<'k>(&self, key: &'k Key) -> &'k str {
+        self.preset.family(self.site.resource(key).path)
+    }
+
+    pub(super) fn keeps_deleted(&self, key: &Key) -> bool {
+        [key, &self.owner(key)].into_iter().flat_map(|key| self.rules(key)).any(|rule| rule.keeps_deleted)
+    }
+
+    /// Returns the query to send for a key. One that does not fit into the key is known only to its request.
+    fn query_of(&self, key: &Key) -> Result<Option<String>, UpdateError> {
+        match self.site.resource(key).query() {
+            Some(query) if query == TOO_LONG => {
+                LONG_QUERY.try_with(|query| Some(query.clone())).map_err(|_| UpdateError::NoStore)
+            }
+            query => Ok(query),
+        }
     }
 
     /// Adds the forwarded headers to `key`. Also returns the names of all headers that select a variant.
@@ -108,6 +146,14 @@ impl Engine {
 }
 
 impl Policy for Engine {
+    fn hides_removed(&self, key: &Key) -> bool {
+        self.kind != MirrorKind::Files && self.is_mutable(key) && !self.keeps_deleted(key)
+    }
+
+    fn stand_in(&self, path: &str, is_default: bool, accept: &str) -> Option<&'static str> {
+        self.preset.stand_in(path, is_default, accept)
+    }
+
     fn lifetime(&self, key: &Key) -> Lifetime {
         match self.preset.lifetime(self.site.resource(key).path) {
             Lifetime::Forever => Lifetime::Forever,
@@ -142,9 +188,20 @@ impl Upstream for Engine {
             OriginCall::annotate(&mut headers, Some(max_age));
         }
         let is_stored = method == Method::GET && !OriginCall::is_bypass();
-        let fetch =
-            Fetch { site, path: resource.path, query: resource.query(), method, headers, scope: None, is_bulk: false };
-        let mut fetched = self.preset.fetch(fetch).await?.expecting(self.preset.format(resource.path));
+        let (path, query) = (resource.path, self.query_of(key)?);
+        let fetch = Fetch { site, path, query, method: method.clone(), headers, scope: None, is_bulk: false };
+        let mut fetched = self.classify(&method, key, self.preset.fetch(fetch).await).await?;
+        // Servers label `.tar.gz` files and layers as encoded, although their digests cover the compressed bytes.
+        let is_archive =
+            matches!(self.kind, MirrorKind::Files | MirrorKind::Oci | MirrorKind::Cargo) || path.ends_with("gz");
+        fetched = fetched
+            .decoded(!is_archive && !path.contains("gz/") && !path.contains("/by-hash/"), self.preset.format(path));
+        if fetched.response.status() == StatusCode::NOT_MODIFIED
+            && site.cluster().is_some_and(|it| it.supports_revisions())
+        {
+            fetched.response.headers_mut().remove(header::AGE);
+            fetched.store(REVISED.as_str(), "1".to_owned());
+        }
         self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
         let Fetched { url, mut response } = fetched;
         let Redirects(redirects) = response.extensions_mut().remove().unwrap_or_default();

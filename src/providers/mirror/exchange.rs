@@ -1,15 +1,22 @@
 //! One client request, and the ways in which a preset can answer it.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use headers::{ContentLength, HeaderMapExt};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts, uri::Authority};
+use http::{
+    Extensions, HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts,
+    uri::Authority,
+};
 use http_body_util::{BodyExt, Limited};
 
 use super::{
     admission::admit,
     document::Stored,
     format::TEXT_BYTES_MAX,
+    gzip::RenderedFor,
     resource::with_header,
     rules::Lifetime,
     site::{Site, request_for},
@@ -27,9 +34,17 @@ use crate::{
 
 pub(super) type Reply = Result<Response<Body>, MountError>;
 
+pub(super) const ALWAYS_VALIDATE: Lifetime = Lifetime::Fixed(Duration::ZERO);
+
 /// What an exchange needs from the engine.
 pub(super) trait Policy: Upstream {
     fn lifetime(&self, key: &Key) -> Lifetime;
+
+    /// Returns whether clients get 404 for `key` once its origin has removed it.
+    fn hides_removed(&self, key: &Key) -> bool;
+
+    /// See `Preset::stand_in`.
+    fn stand_in(&self, path: &str, is_default: bool, accept: &str) -> Option<&'static str>;
 }
 
 pub(super) struct Exchange<'a> {
@@ -43,6 +58,8 @@ pub(super) struct Exchange<'a> {
     pub(super) key: &'a Key,
     /// Its path below the mirror.
     pub(super) path: &'a str,
+    /// Why the origin could not confirm the answer, if the response itself does not say so.
+    pub(super) stale: OnceLock<HeaderValue>,
 }
 
 impl Exchange<'_> {
@@ -72,7 +89,7 @@ impl Exchange<'_> {
         if head.headers.remove(DOCUMENT).is_none() || head.status != StatusCode::OK {
             return Ok(Response::from_parts(head, stored));
         }
-        let (length, content) = self.render(stored).await?;
+        let (length, content) = self.render(&mut head.extensions, stored).await?;
         head.headers.typed_insert(ContentLength(length));
         head.headers.append(header::VARY, HeaderValue::from_static("x-forwarded-host, x-forwarded-proto"));
         Ok(Response::from_parts(head, if self.request.method == Method::HEAD { empty() } else { content }))
@@ -97,9 +114,9 @@ impl Exchange<'_> {
 
     /// Reads a small object.
     pub(super) async fn text(&self, key: &Key, lifetime: Lifetime) -> Result<Response<String>, MountError> {
-        let (head, mut content) = self.whole(key, lifetime).await?.into_parts();
+        let (mut head, mut content) = self.whole(key, lifetime).await?.into_parts();
         if head.headers.contains_key(DOCUMENT) {
-            (_, content) = self.render(content).await?;
+            (_, content) = self.render(&mut head.extensions, content).await?;
         }
         let bytes = Limited::new(content, TEXT_BYTES_MAX).collect().await.map_err(|error| self.failure(error))?;
         Ok(Response::from_parts(head, String::from_utf8_lossy(&bytes.to_bytes()).into_owned()))
@@ -134,17 +151,34 @@ impl Exchange<'_> {
     }
 
     /// Returns the length and the body of a stored document for this client.
-    async fn render(&self, stored: Body) -> Result<(u64, Body), MountError> {
+    async fn render(&self, extensions: &mut Extensions, stored: Body) -> Result<(u64, Body), MountError> {
         let base = self.mirror_url()?;
-        let rendered = async { Stored::open(stored).await?.render(base).await };
-        rendered.await.map_err(|error| self.failure(error))
+        let stored = Stored::open(stored).await.map_err(|error| self.failure(error))?;
+        if stored.placeholders > 0 {
+            extensions.insert(RenderedFor(base.clone()));
+        }
+        stored.render(base).await.map_err(|error| self.failure(error))
     }
 
     /// Returns a response within its lifetime, or one that is marked as stale. These `conditions` of the client apply.
     async fn route(&self, key: &Key, lifetime: Lifetime, method: Method, conditions: &[HeaderName]) -> Reply {
+        match self.cluster.is_held(key) {
+            true => self.route_listed(key, lifetime, &method, conditions).await,
+            false => Box::pin(self.route_cold(key, lifetime, &method, conditions)).await,
+        }
+    }
+
+    /// Requests `key` from its holders, even if its origin has removed it.
+    pub(super) async fn route_stored(
+        &self,
+        key: &Key,
+        lifetime: Lifetime,
+        method: &Method,
+        conditions: &[HeaderName],
+    ) -> Reply {
         admit(&*self.cluster, self.site.name(), key, self.request.extensions.get())?;
         let mut request = request_for(key);
-        *request.method_mut() = method;
+        *request.method_mut() = method.clone();
         *request.version_mut() = self.request.version;
         request.extensions_mut().clone_from(&self.request.extensions);
         request.extensions_mut().insert(lifetime);
@@ -164,6 +198,6 @@ pub(super) fn copy_freshness(source: &HeaderMap, derived: &mut HeaderMap) {
     derived.extend(select(source, &[header::AGE, header::CACHE_CONTROL, AGE_MS, VALIDATION]));
 }
 
-fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
+pub(super) fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
     headers.iter().filter(|(name, _)| names.contains(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }

@@ -1,36 +1,34 @@
 //! One request to the origin, and the ways in which a preset can make it: as a file, a document, a link or a pointer.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use http_body::Frame;
-use http_body_util::StreamBody;
 use tokio::sync::Semaphore;
 use url::Url;
 
 use super::{
     digest::Digest,
-    document::{Link, Stored},
-    escape::to_url,
+    document::Link,
     format::Format,
-    resource::with_header,
+    gzip,
     rewrite::{Parser, Rewriting, invalid},
-    site::{Site, request_for},
+    site::Site,
 };
 use crate::{
     provider::{
-        Body, UpdateError, body, full,
+        Body, UpdateError, full,
         header_names::{AGE_MS, DOCUMENT},
     },
     providers::{
         files::{Filter, KeptHeaders},
         origin::{
-            client::{Redirects, chunks, read_body, request},
+            client::{Redirects, read_body, request},
             error::OriginError,
             transport::Bulk,
         },
+        parts::ByteStream,
     },
 };
 
@@ -42,6 +40,8 @@ pub(super) struct Index {
     /// Its path below the mirror.
     pub(super) path: String,
     pub(super) url: Url,
+    /// Its URL if the origin has another layout.
+    pub(super) other_url: Option<Url>,
     /// The media type of its variant, if it has one, and the `Accept` header that requests it.
     pub(super) variant: Option<(&'static str, &'static str)>,
     /// The `Accept` header for the default form.
@@ -74,10 +74,8 @@ pub(super) struct Fetched {
 impl Fetch<'_> {
     /// Returns the URL of a key-encoded path below the origin, with the key's query.
     pub(super) fn url(&self, path: &str) -> Url {
-        let mut url = self.site.client.http.origin.clone();
-        url.set_path(&format!("{}/{}", url.path().trim_end_matches('/'), to_url(path)));
+        let mut url = self.site.url(path);
         url.set_query(self.query.as_deref().filter(|_| self.method != Method::POST));
-        url.set_fragment(None);
         url
     }
 
@@ -93,26 +91,6 @@ impl Fetch<'_> {
         Ok(self.send(&url).await?.verified(link.digest.clone()))
     }
 
-    /// Requests the artifact that `index` lists as `name`.
-    pub(super) async fn artifact(&self, index: &Index, name: &str) -> Result<Fetched, UpdateError> {
-        if let Some(link) = self.cached_link(index, name).await {
-            let fetched = self.follow(&link).await?;
-            // A signed link may have expired since the index was stored.
-            if !fetched.is_dead_link() {
-                return Ok(fetched);
-            }
-        }
-        self.follow(&self.current_link(index, name).await?).await
-    }
-
-    /// Looks up a link, in the cluster's copy of `index` if possible.
-    pub(super) async fn link(&self, index: &Index, name: &str) -> Result<Link, UpdateError> {
-        match self.cached_link(index, name).await {
-            Some(link) => Ok(link),
-            None => self.current_link(index, name).await,
-        }
-    }
-
     /// Requests a document. It is rewritten only if its body is read, which a validation does not do.
     pub(super) async fn document(mut self, index: &Index) -> Result<Fetched, UpdateError> {
         let variant = index.variant.filter(|_| self.headers.contains_key(header::ACCEPT));
@@ -124,11 +102,35 @@ impl Fetch<'_> {
         {
             self.set(header::IF_NONE_MATCH, tag);
         }
-        let mut fetched = self.send(&index.url).await?;
+        let (mut fetched, is_other) = self.find(index).await?;
         if fetched.response.status().is_success() {
             fetched.rewrite(index, self.site.rewrites.clone());
+            // Only a page that parses shows the layout, because some servers answer every path.
+            if index.other_url.is_some() {
+                let layout = self.site.has_other_layout.clone();
+                fetched.wrap_filter(move |Filter(rewrite), download| {
+                    let layout = layout.clone();
+                    rewrite(download)
+                        .inspect_ok(move |chunk| _ = (!chunk.is_empty()).then(|| layout.set(is_other)))
+                        .boxed()
+                });
+            }
         }
         Ok(fetched)
+    }
+
+    /// Requests an index, at both of its URLs until the origin's layout is known. Also returns whether it has the other one.
+    async fn find(&self, index: &Index) -> Result<(Fetched, bool), UpdateError> {
+        let other = match (&index.other_url, self.site.has_other_layout.get()) {
+            (Some(other), Some(true)) => return Ok((self.send(other).await?, true)),
+            (other, known) => other.as_ref().filter(|_| known.is_none()),
+        };
+        let first = self.send(&index.url).await?;
+        let Some(other) = other.filter(|_| first.is_dead_link()) else { return Ok((first, false)) };
+        let second = self.send(other).await?;
+        let is_other = !second.is_dead_link()
+            || second.response.status() == StatusCode::NOT_FOUND && !self.site.client.http.has_credentials(other);
+        Ok((if is_other { second } else { first }, is_other))
     }
 
     /// Returns an unconditional request with the same `Accept` header and maximum age.
@@ -157,39 +159,6 @@ impl Fetch<'_> {
         }
         let (url, response) = Box::pin(self.site.client.send(url, request, self.scope.as_ref())).await?;
         Ok(Fetched { url, response })
-    }
-
-    /// Reads only copies that exist or are being fetched. Causing a fetch could deadlock, because the caller occupies an updater.
-    pub(super) async fn cached_link(&self, index: &Index, name: &str) -> Option<Link> {
-        /// Covers a holder that dies or evicts the index in between.
-        const TIMEOUT: Duration = Duration::from_secs(5);
-        let cluster = self.site.cluster()?;
-        let variant = index.variant.map(|(name, _)| with_header(&index.path, &header::ACCEPT, name));
-        for resource in variant.into_iter().chain([index.path.clone()]) {
-            let Some(key) = self.site.key(&resource).ok().filter(|key| cluster.is_held_or_fetching(key)) else {
-                continue;
-            };
-            let read = async {
-                let response = cluster.request(&key, request_for(&key)).await.ok()?;
-                Stored::open(response.into_body()).await.ok()?.find(name).await.ok()?
-            };
-            if let Ok(Some(link)) = tokio::time::timeout(TIMEOUT, read).await {
-                return Some(link);
-            }
-        }
-        None
-    }
-
-    /// Looks up a link in the origin's copy of `index`.
-    pub(super) async fn current_link(&self, index: &Index, name: &str) -> Result<Link, UpdateError> {
-        let mut fetch = self.unconditional(Method::GET);
-        fetch.set(header::ACCEPT, index.variant.map_or(index.accept, |(name, _)| name));
-        let Fetched { response, .. } = fetch.document(index).await?.successful()?;
-        let (mut head, content) = response.into_parts();
-        let Filter(rewrite) = head.extensions.remove().expect("a successful document has a filter");
-        let stored = rewrite(chunks(content)).map_ok(Frame::data);
-        let found = async { Stored::open(body(StreamBody::new(stored))).await?.find(name).await };
-        found.await.map_err(|error| UpdateError::Unavailable(error.to_string()))?.ok_or(UpdateError::NotFound)
     }
 }
 
@@ -259,6 +228,31 @@ impl Fetched {
                 .get_or_insert(Filter(Arc::new(move |bytes| format.verify(url.clone(), bytes))));
         }
         self
+    }
+
+    /// Checks the format, and with `may_decode` first removes a gzip encoding, which digests do not cover.
+    pub(super) fn decoded(mut self, may_decode: bool, format: Format) -> Self {
+        let (is_whole, headers) = (self.response.status() == StatusCode::OK, self.response.headers_mut());
+        let is_gzip =
+            headers.get(header::CONTENT_ENCODING).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
+        if !(may_decode && is_whole && is_gzip) {
+            return self.expecting(format);
+        }
+        for name in [header::CONTENT_ENCODING, header::CONTENT_LENGTH, header::ACCEPT_RANGES] {
+            headers.remove(name);
+        }
+        self = self.expecting(format);
+        self.wrap_filter(|Filter(check), download| check(gzip::decode(download)));
+        self
+    }
+
+    fn wrap_filter(
+        &mut self,
+        wrap: impl Fn(&Filter, ByteStream<'static>) -> ByteStream<'static> + Send + Sync + 'static,
+    ) {
+        let extensions = self.response.extensions_mut();
+        let inner = extensions.remove().unwrap_or_else(|| Filter(Arc::new(|download| download)));
+        extensions.insert(Filter(Arc::new(move |download| wrap(&inner, download))));
     }
 
     /// Creates the object for a mutable name, such as a tag, that stands for the immutable `target`.

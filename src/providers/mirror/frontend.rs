@@ -1,6 +1,6 @@
 //! What all kinds do with a client's request: refuse writes, choose the variant and complete the headers.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,28 +9,64 @@ use http_body_util::{BodyExt, Limited};
 
 use super::{
     config::MirrorKind,
-    engine::{Engine, UNMIRRORED},
+    engine::{Engine, TOO_LONG, UNMIRRORED},
     exchange::{Exchange, Policy, Reply},
+    gzip::{self, Compressor},
+    site::{LONG_QUERY, base_name},
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Frontend, MountError, expiry::Lifetime},
+    provider::{Answer, Body, CacheOutcome, Cluster, Frontend, MountError, ServedBy, VALIDATION, expiry::Lifetime},
     providers::parts::plain,
     route_error::RouteError,
 };
 
 pub(super) struct MirrorFrontend {
-    pub(super) engine: Arc<Engine>,
+    engine: Arc<Engine>,
+    compressor: Compressor,
 }
 
 impl MirrorFrontend {
-    async fn read(&self, key: &Key, request: &Parts, body: &[u8]) -> Reply {
+    pub(super) fn new(engine: Arc<Engine>) -> Self {
+        Self { engine, compressor: Compressor::default() }
+    }
+
+    async fn read(&self, key: &Key, mut request: Parts, body: &[u8]) -> Reply {
         let (engine, site) = (&*self.engine, &self.engine.site);
         let cluster = site.cluster().expect("a node attaches its mirrors before it accepts requests");
-        let (key, varies_by) = engine.variant(key, &request.headers)?;
-        let exchange =
-            Exchange { site, policy: engine, cluster, request, body, key: &key, path: site.resource(&key).path };
-        let mut response = engine.preset.respond(&exchange).await?;
+        let (key, mut varies_by) = engine.variant(key, &request.headers)?;
+        let path = site.resource(&key).path;
+        let is_text = engine.is_mutable(&key) && engine.preset.is_text(path);
+        varies_by.extend(is_text.then_some(header::ACCEPT_ENCODING));
+        let is_gzip = is_text && request.method == Method::GET && gzip::is_accepted(&request.headers);
+        let has_compressed = is_gzip && gzip::restore_tags(&mut request.headers);
+        let exchange = Exchange {
+            site,
+            policy: engine,
+            cluster,
+            request: &request,
+            body,
+            key: &key,
+            path,
+            stale: OnceLock::new(),
+        };
+        let mut response = match engine.preset.respond(&exchange).await {
+            Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
+            Ok(response) if is_gzip => {
+                let compressed = Box::pin(self.compressor.apply(&key, has_compressed, response)).await;
+                compressed.map_err(|error| exchange.failure(error))?
+            }
+            reply => reply?,
+        };
+        // A fallback for a missing index says nothing about an artifact that was served all the same.
+        if let Some(cause) =
+            exchange.stale.get().filter(|_| engine.is_mutable(&key) || response.status().is_client_error())
+        {
+            response.headers_mut().insert(VALIDATION, cause.clone());
+            response
+                .extensions_mut()
+                .get_or_insert(ServedBy { node: exchange.cluster.node().clone(), outcome: CacheOutcome::Stale });
+        }
         let headers = response.headers_mut();
         for name in varies_by {
             headers.append(header::VARY, name.into());
@@ -43,35 +79,38 @@ impl MirrorFrontend {
         Ok(response)
     }
 
-    fn refuse_write(&self, request: &Parts) -> Response<Body> {
-        let message = self.unsupported(request).unwrap_or_else(|| match self.engine.kind {
+    fn refuse_write(&self) -> Response<Body> {
+        let message = match self.engine.kind {
             MirrorKind::Files => "only GET and HEAD are allowed here".to_owned(),
             _ => format!("this mirror is read-only; publish to {}", self.engine.site.origin()),
-        });
+        };
         let mut response = self.error(StatusCode::METHOD_NOT_ALLOWED, &message);
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
         response
-    }
-
-    fn refuse_path(&self, request: &Parts) -> Response<Body> {
-        let unknown = || format!("{} mirrors do not serve this path", self.kind());
-        self.error(StatusCode::NOT_FOUND, &self.unsupported(request).unwrap_or_else(unknown))
-    }
-
-    fn unsupported(&self, request: &Parts) -> Option<String> {
-        let feature = self.engine.preset.unsupported(request.uri.path())?;
-        Some(format!("this mirror does not support {feature}; use {} for that", self.engine.site.origin()))
     }
 
     fn error(&self, status: StatusCode, message: &str) -> Response<Body> {
         self.engine.preset.error(UNMIRRORED, status, message).unwrap_or_else(|| plain(status, format!("{message}\n")))
     }
 
-    /// Converts an error to the ecosystem's format, if it has one.
-    fn translate(&self, path: &str, error: RouteError) -> Reply {
-        let Some(mut response) = self.engine.preset.error(path, error.status(), &error.to_string()) else {
-            return Err(error.into());
+    /// Gives an error the origin's status and reason, or else the ecosystem's format, if it has one.
+    async fn translate(&self, exchange: &Exchange<'_>, error: RouteError) -> Reply {
+        let answer = match &error {
+            RouteError::NotFound { key } => exchange.site.recall(key).await.filter(Answer::is_absence),
+            RouteError::Forbidden { key, .. } => {
+                exchange.site.recall(key).await.filter(|it| it.status >= 400 && !it.is_absence())
+            }
+            _ => None,
         };
+        let status = answer.as_ref().and_then(|answer| answer.status.try_into().ok()).unwrap_or(error.status());
+        let reason = answer.map(|answer| answer.reason).filter(|reason| !reason.is_empty());
+        let response = reason.map(|reason| plain(status, reason + "\n"));
+        let mut response =
+            match response.or_else(|| self.engine.preset.error(exchange.path, status, &error.to_string())) {
+                Some(response) => response,
+                None if status == error.status() && exchange.stale.get().is_none() => return Err(error.into()),
+                None => plain(status, format!("{error}\n")),
+            };
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let RouteError::Failed { retry_after, .. } = error {
             response.headers_mut().insert(header::RETRY_AFTER, retry_after.as_secs().max(1).into());
@@ -99,6 +138,22 @@ impl Frontend for MirrorFrontend {
         path == UNMIRRORED || self.engine.preset.handshake() == Some(path)
     }
 
+    fn is_mutable(&self, key: &Key) -> bool {
+        self.engine.is_mutable(key)
+    }
+
+    fn family<'k>(&self, key: &'k Key) -> &'k str {
+        self.engine.family(key)
+    }
+
+    fn recall(&self, key: &Key) -> Option<Answer> {
+        self.engine.site.recall_here(key)
+    }
+
+    fn remember(&self, key: &Key, answer: Option<Answer>) {
+        self.engine.site.remember_here(key, answer);
+    }
+
     fn verbatim_lifetime(&self, key: &Key) -> Option<Lifetime> {
         let engine = &self.engine;
         let has_variants =
@@ -109,20 +164,27 @@ impl Frontend for MirrorFrontend {
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
         let ((request, body), path) = (request.into_parts(), self.engine.site.resource(key).path);
         let body = match request.method {
-            Method::GET | Method::HEAD if path == UNMIRRORED => return Ok(self.refuse_path(&request)),
+            Method::GET | Method::HEAD if path == UNMIRRORED => {
+                return Ok(
+                    self.error(StatusCode::NOT_FOUND, &format!("{} mirrors do not serve this path", self.kind()))
+                );
+            }
             Method::GET | Method::HEAD => Bytes::new(),
             Method::POST if self.engine.preset.reads_by_post(path) => read_body(body).await?,
-            _ => return Ok(self.refuse_write(&request)),
+            _ => return Ok(self.refuse_write()),
         };
-        match self.read(key, &request, &body).await {
-            Err(MountError::Route(error)) => self.translate(path, error),
-            reply => reply,
+        match request.uri.query().filter(|_| key.as_str().ends_with(TOO_LONG)) {
+            Some(query) => {
+                let query = self.engine.forwarded_query(base_name(key), query);
+                LONG_QUERY.scope(query, Box::pin(self.read(key, request, &body))).await
+            }
+            None => self.read(key, request, &body).await,
         }
     }
 }
 
 async fn read_body(body: Body) -> Result<Bytes, RouteError> {
-    const BYTES_MAX: usize = 1 << 20;
-    let unreadable = |error| RouteError::Request(format!("cannot read its body of at most 1 MiB: {error}"));
+    const BYTES_MAX: usize = 8 << 20;
+    let unreadable = |error| RouteError::Request(format!("cannot read its body of at most 8 MiB: {error}"));
     Ok(Limited::new(body, BYTES_MAX).collect().await.map_err(unreadable)?.to_bytes())
 }

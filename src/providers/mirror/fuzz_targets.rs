@@ -18,7 +18,7 @@ use crate::{provider::expiry, providers::origin::tokens::token_url};
 
 pub(crate) const SAMPLES: &[&str] = &[
     "<base href=/x/><a href='a-1.whl#md5=00000000000000000000000000000000' data-core-metadata=true>a</a>",
-    r#"{"files":[{"url":"a.whl","hashes":{"sha256":"00"},"provenance":"x"}],"xetHash":1}"#,
+    r#"{"files":[{"url":"a.whl","hashes":{"sha256":"00"},"provenance":"x"}],"info":1,"urls":[{"url":"a"}],"xetHash":1}"#,
     r#"{"name":"a","versions":{"1.0.0":{"dist":{"tarball":"a.tgz","integrity":"sha512-AA=="}}}}"#,
     r#"{"dl":"https://a.example/{crate}","api":"x","auth-required":true}"#,
     r#"{"name":"a","vers":"1.0.0","cksum":"00"}"#,
@@ -52,7 +52,8 @@ pub(crate) fn read(bytes: &[u8]) {
 fn read_metadata(bytes: &[u8]) {
     let (text, url) = (String::from_utf8_lossy(bytes), Url::parse("https://origin.example/a/").expect("valid"));
     let is_json = |text: &str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
-    let rewrites: [Rewrite; 5] = [pypi::rewrite, npm::rewrite, cargo::read_config, cargo::list_versions, hf::rewrite];
+    let rewrites: [Rewrite; 6] =
+        [pypi::rewrite_api, pypi::rewrite, npm::rewrite, cargo::read_config, cargo::list_versions, hf::rewrite];
     for rewrite in rewrites {
         let mut editor = Editor::new(&text);
         if rewrite(&mut editor, "a", &url).is_ok() {

@@ -13,12 +13,15 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `config`, `provider` | settings, and the `Provider` implementation |
-//! | `escape`, `resource` | from URLs to keys and back (pure) |
+//! | `providers/escape`, `resource` | from URLs to keys and back (pure) |
 //! | `rules`, `accept` | cache rules and content negotiation (pure) |
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission` | a client's request |
-//! | `fetch` | a request to the origin |
+//! | `fetch`, `links` | a request to the origin, and the lookup of an artifact in its index |
+//! | `refusals`, `answers`, `outage` | absences and refusals: recognizing, storing and repeating them |
+//! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
+//! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `digest`, `format` | verification of downloads |
 //! | `store` | a directory or a bucket as the origin |
@@ -26,22 +29,28 @@
 
 mod accept;
 mod admission;
+mod answers;
 mod config;
 mod digest;
 mod document;
 mod engine;
-mod escape;
 mod exchange;
 mod fetch;
 mod format;
 mod frontend;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz_targets;
+mod gzip;
 mod html;
+mod links;
+mod outage;
 mod preset;
 mod presets;
 mod provider;
+mod refusals;
 mod registries;
+mod removal;
+mod replaced;
 mod repodata;
 mod resource;
 mod rewrite;
@@ -55,3 +64,4 @@ pub use self::{
     rules::CacheRule,
     store::open_store,
 };
+use super::escape;

@@ -37,6 +37,11 @@ pub(super) trait Preset: Send + Sync {
         None
     }
 
+    /// Returns the leading components that `path` shares with all that would be removed together with it.
+    fn family<'p>(&self, path: &'p str) -> &'p str {
+        self.package(path).unwrap_or(path)
+    }
+
     /// Returns whether a query parameter is forwarded.
     fn forwards_query(&self, _path: &str, _parameter: &str) -> bool {
         false
@@ -46,6 +51,27 @@ pub(super) trait Preset: Send + Sync {
     /// path has no variants.
     fn variant(&self, _path: &str, _accept: &str) -> Option<String> {
         None
+    }
+
+    /// Returns the media type of the only variant of `path`, if in an outage the client can use it in place of the default
+    /// form, or the other way round. `is_default` says which of the two it has requested.
+    fn stand_in(&self, _path: &str, _is_default: bool, _accept: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns whether mutable metadata at `path` is text, which is compressed for clients.
+    fn is_text(&self, path: &str) -> bool {
+        matches!(self.format(path), Format::Text(_))
+    }
+
+    /// Returns whether clients test for `path` by HEAD, and may never download it.
+    fn is_probed(&self, _path: &str) -> bool {
+        false
+    }
+
+    /// Returns whether `path` is an index whose artifacts keep their keys if their digests change.
+    fn lists_replaceable(&self, _path: &str) -> bool {
+        false
     }
 
     /// Returns the path that clients request before any package.
@@ -71,11 +97,6 @@ pub(super) trait Preset: Send + Sync {
     /// Returns whether clients may read a download before it is verified.
     fn streams(&self, _path: &str) -> bool {
         true
-    }
-
-    /// Names the feature that a refused request belongs to, unless it is an upload or unknown.
-    fn unsupported(&self, _url_path: &str) -> Option<&'static str> {
-        None
     }
 
     /// Builds an error in the format that the ecosystem's clients display. With `None`, they get problem details.

@@ -16,16 +16,18 @@ use super::{
     format::Format,
     frontend::MirrorFrontend,
     registries::Registries,
+    removal::Removals,
+    replaced,
     rules::Lifetime,
 };
 use crate::{
-    durable::{FileSystem, Os},
+    durable::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy,
         UpdateContext, UpdateError, Validation,
         expiry::HEURISTIC_MIN,
-        header_names::{DOCUMENT, MAX_AGE},
+        header_names::{DOCUMENT, MAX_AGE, REMOVED},
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
 };
@@ -49,6 +51,7 @@ pub struct Mirror {
     engine: Arc<Engine>,
     files: Files,
     mount: Mount,
+    removals: Removals,
 }
 
 impl Mirror {
@@ -70,11 +73,16 @@ impl Mirror {
         transport: Option<Arc<dyn Transport>>,
     ) -> Result<Self, MirrorError> {
         config.check()?;
-        let engine = Arc::new(Engine::new(&config, transport)?);
+        let engine = Arc::new(Engine::new(&config, transport, Durable::on(disk.clone()))?);
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
         let files = Files::through(storage, engine.site.client.http.clone(), engine.clone(), disk)?;
-        Ok(Self { mount: Mount(Arc::new(MirrorFrontend { engine: engine.clone() })), engine, files })
+        Ok(Self {
+            mount: Mount(Arc::new(MirrorFrontend::new(engine.clone()))),
+            engine,
+            files,
+            removals: Removals::default(),
+        })
     }
 
     /// Applies the builder methods of [`Files`] to the mirror's cache.
@@ -92,6 +100,25 @@ impl Mirror {
         let others = others.unwrap_or_else(|| Arc::new(Memory::new(|_| async { Err(UpdateError::NotFound) })));
         let all = ByPrefix::new(others).with_alias(Arc::new(move |uri| registries.alias(uri)));
         mirrors.into_iter().fold(all, |all, mirror| all.with(mirror.engine.site.prefix.clone(), Arc::new(mirror)))
+    }
+
+    async fn update_from_origin(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+        let (Self { engine, files, .. }, site) = (self, &self.engine.site);
+        let lists = engine.preset.lists_replaceable(site.resource(key).path);
+        let artifacts = || async move { if lists { replaced::listed(engine, files, key).await } else { None } };
+        let before = artifacts().await.unwrap_or_default();
+        match files.update(key, context.clone()).await {
+            Err(UpdateError::NotFound) => {
+                self.removals.confirm(engine, files, key).await?;
+                return Box::pin(files.mark_removed(key, &site.fingerprint, &context)).await;
+            }
+            result => result?,
+        }
+        // The clients that wait for this index request its artifacts next.
+        if let Some((after, cluster)) = artifacts().await.zip(site.cluster()) {
+            replaced::replace(&*cluster, &after - &before).await;
+        }
+        Ok(())
     }
 
     /// Returns the file that a block belongs to, or `key` itself.
@@ -150,8 +177,8 @@ impl Provider for Mirror {
     }
 
     /// A mirror without a name serves plain files, which outlive their deletion at the origin.
-    fn is_disposable(&self, _key: &Key) -> bool {
-        !self.engine.site.prefix.is_empty()
+    fn is_disposable(&self, key: &Key) -> bool {
+        !self.engine.site.prefix.is_empty() && !self.engine.keeps_deleted(&self.file_of(key))
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {
@@ -201,6 +228,9 @@ impl Provider for Mirror {
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         match self.files.validate(key).await {
             Err(UpdateError::NoStore) => Ok(Validation::Changed(None)),
+            Err(UpdateError::NotFound) => {
+                self.removals.confirm(&self.engine, &self.files, key).await.map(|()| Validation::Changed(None))
+            }
             result => result,
         }
     }
@@ -208,19 +238,30 @@ impl Provider for Mirror {
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.engine.check(&self.file_of(key))?;
         context.note_validates();
-        self.files.update(key, context).await
+        if context.peers().is_empty() {
+            self.update_from_origin(key, context).await
+        } else {
+            self.files.update(key, context).await
+        }
     }
 
     fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
         let cached = self.files.cached_object(key, request)?;
-        // Only a frontend can complete the links of a document or a page.
-        let has_links = cached.response.headers().keys().any(|name| name == DOCUMENT || name == http::header::LINK);
-        (!has_links || request.headers.contains_key(MAX_AGE)).then_some(cached)
+        // Only a frontend can complete the links of a document or a page, or judge a removal.
+        let needs_frontend = cached
+            .response
+            .headers()
+            .keys()
+            .any(|name| name == DOCUMENT || name == REMOVED || name == http::header::LINK);
+        (!needs_frontend || request.headers.contains_key(MAX_AGE)).then_some(cached)
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let is_from_frontend = request.headers().contains_key(MAX_AGE);
         let response = self.files.serve(key, for_object(request)).await?;
+        if !is_from_frontend && response.headers().contains_key(REMOVED) {
+            return Ok(plain(StatusCode::NOT_FOUND, "the origin has removed this\n"));
+        }
         // Only a frontend can render the stored form of a document.
         if !is_from_frontend && response.headers().contains_key(DOCUMENT) {
             let reason = "package metadata must be requested by its URL at a member that has this mirror\n";

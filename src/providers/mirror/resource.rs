@@ -6,9 +6,7 @@
 use http::{HeaderName, HeaderValue};
 
 use super::escape::{escape, is_canonical, unescape};
-
-const QUERY: &str = "/%3F";
-const HEADER: &str = "/%23";
+use crate::provider::{HEADER, QUERY};
 
 /// A key without the mirror's name.
 #[derive(Debug, Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::{
 };
 
 const DIRECTIVES: &str = "immutable, max-age=TIME, ignore-query=NAME, include-query=NAME, forward-header=NAME, \
-    keep-header=NAME or accept=TYPE";
+    keep-header=NAME, accept=TYPE or deleted=keep";
 
 /// Headers that carry credentials, or that the node sets itself.
 const RESERVED_HEADERS: [&str; 23] = [
@@ -52,6 +52,7 @@ const RESERVED_HEADERS: [&str; 23] = [
 /// | `forward-header=NAME` | sends this request header to the origin, and caches each value separately |
 /// | `keep-header=NAME` | stores and returns this response header |
 /// | `accept=TYPE` | caches a separate variant for clients that ask for this media type |
+/// | `deleted=keep` | serves an index that its origin has removed, and evicts no last copy that the origin lacks |
 ///
 /// ```
 /// use datad_gossip::providers::mirror::CacheRule;
@@ -68,6 +69,7 @@ pub struct CacheRule {
     pub(super) forwarded_headers: Vec<HeaderName>,
     pub(super) kept_headers: Vec<HeaderName>,
     pub(super) media_types: Vec<String>,
+    pub(super) keeps_deleted: bool,
 }
 
 impl CacheRule {
@@ -97,6 +99,7 @@ impl CacheRule {
             ("max-age", time) => {
                 self.lifetime = Some(Lifetime::Fixed(crate::syntax::parse_duration(time).map_err(|e| e.to_string())?));
             }
+            ("deleted", "keep") => self.keeps_deleted = true,
             ("ignore-query", name) => self.ignored_query.push(WildMatch::new(name)),
             ("include-query", name) => self.included_query.push(WildMatch::new(name)),
             ("forward-header", name) => self.forwarded_headers.push(header_name(name)?),

@@ -1,22 +1,34 @@
 //! The state of one mirror that does not depend on its kind.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
 use arc_swap::ArcSwapOption;
-use http::{HeaderMap, HeaderValue, Request};
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 use url::Url;
 
-use super::{config::MirrorConfig, escape::IN_PATH, resource::Resource, rules::CacheRule};
-use crate::{
-    key::{Key, KeyError},
-    provider::{Body, Cluster, empty, header_names::MAX_AGE},
-    providers::origin::{client::OriginHttp, tokens::TokenClient},
+use super::{
+    answers::Answers,
+    config::MirrorConfig,
+    escape::{IN_PATH, to_url},
+    resource::Resource,
+    rules::CacheRule,
 };
+use crate::{
+    durable::Durable,
+    key::{Key, KeyError},
+    provider::{Answer, Body, Cluster, empty, header_names::MAX_AGE},
+    providers::origin::{client::OriginHttp, identity, tokens::TokenClient},
+};
+
+tokio::task_local! {
+    /// The query of the current request, if it does not fit into its key.
+    pub(super) static LONG_QUERY: String;
+}
 
 /// Bounds the CPU time and the memory that rewriting takes.
 const REWRITES_MAX: usize = 2;
@@ -29,11 +41,22 @@ pub(super) struct Site {
     pub(super) public_url: Option<Url>,
     pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
     pub(super) rewrites: Arc<Semaphore>,
+    /// Identifies the origin's URL in stored answers and removals.
+    pub(super) fingerprint: String,
+    /// Which of an index's two possible URLs the origin has turned out to serve.
+    pub(super) has_other_layout: Arc<OnceLock<bool>>,
+    /// When a request last gave up waiting for the origin, unless it has responded since.
+    pub(super) timed_out: ArcSwapOption<Instant>,
+    answers: Arc<Answers>,
 }
 
 impl Site {
-    pub(super) fn new(config: &MirrorConfig, http: OriginHttp) -> Self {
+    pub(super) fn new(config: &MirrorConfig, http: OriginHttp, durable: Durable) -> Self {
         Self {
+            fingerprint: identity::fingerprint(&http.origin),
+            has_other_layout: Arc::default(),
+            timed_out: ArcSwapOption::empty(),
+            answers: Answers::open(durable, &config.files.data).into(),
             prefix: config.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default(),
             client: TokenClient::new(http),
             rules: config.rules.clone(),
@@ -52,9 +75,52 @@ impl Site {
         &self.client.http.origin[..url::Position::BeforePath]
     }
 
+    /// Returns the URL of a key-encoded path below the origin.
+    pub(super) fn url(&self, path: &str) -> Url {
+        let mut url = self.client.http.origin.clone();
+        url.set_path(&format!("{}/{}", url.path().trim_end_matches('/'), to_url(path)));
+        url.set_query(None);
+        url.set_fragment(None);
+        url
+    }
+
     /// Returns the node, once it has started.
     pub(super) fn cluster(&self) -> Option<Arc<dyn Cluster>> {
         self.cluster.load().as_deref().cloned()
+    }
+
+    /// Returns whether a member still uses the origin with this fingerprint. Otherwise its answers are void.
+    pub(super) fn is_in_use(&self, fingerprint: &str) -> bool {
+        fingerprint == self.fingerprint || self.cluster().is_some_and(|cluster| cluster.is_peers_origin(fingerprint))
+    }
+
+    pub(super) fn recall_here(&self, key: &Key) -> Option<Answer> {
+        self.answers.get(key).filter(|answer| self.is_in_use(&answer.origin))
+    }
+
+    /// Returns the origin's last answer for a key without a copy.
+    pub(super) async fn recall(&self, key: &Key) -> Option<Answer> {
+        match self.recall_here(key) {
+            None => self.cluster()?.recall(key).await,
+            own => own,
+        }
+    }
+
+    /// Returns whether that is a change.
+    pub(super) fn remember_here(&self, key: &Key, answer: Option<Answer>) -> bool {
+        let cluster = self.cluster().filter(|_| self.answers.set(key, answer));
+        cluster.inspect(|cluster| cluster.spawn(Box::pin(self.answers.clone().flush()))).is_some()
+    }
+
+    /// Stores and replicates a status and its reason. `None` stands for content.
+    pub(super) fn remember(&self, key: &Key, answer: Option<(StatusCode, String)>) {
+        let answer =
+            answer.map(|(status, reason)| Answer { status: status.into(), reason, origin: self.fingerprint.clone() });
+        if (self.remember_here(key, answer.clone()) || answer.is_some())
+            && let Some(cluster) = self.cluster()
+        {
+            cluster.share(key, answer);
+        }
     }
 
     pub(super) fn now(&self) -> SystemTime {

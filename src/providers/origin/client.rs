@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     provider::{Body, UpdateError, tier::OriginCall},
-    providers::credentials::{OriginCredentials, Secret},
+    providers::credentials::OriginCredentials,
 };
 
 const REDIRECTS_MAX: usize = 5;
@@ -53,11 +53,18 @@ pub(crate) struct OriginHttp {
 }
 
 impl OriginHttp {
-    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
-        self.authorization.clone().or_else(|| match self.credentials.as_ref()?.of(&self.origin)? {
-            Secret::Header(header) => Some(header),
-            Secret::Helper(_) | Secret::App(_) => None,
-        })
+    /// Returns the credentials for the host of `url`.
+    pub(crate) async fn authorization(&self, url: &Url) -> Result<Option<HeaderValue>, UpdateError> {
+        match (self.authorization.clone().filter(|_| is_same_host(&self.origin, url)), &self.credentials) {
+            (None, Some(credentials)) => credentials.authorization(url).await,
+            (own, _) => Ok(own),
+        }
+    }
+
+    /// Returns whether the origin or the host of `url` gets credentials.
+    pub(crate) fn has_credentials(&self, url: &Url) -> bool {
+        let has_entry = |url| self.credentials.as_ref().is_some_and(|credentials| credentials.of(url).is_some());
+        self.authorization.is_some() || has_entry(&self.origin) || has_entry(url)
     }
 
     /// Returns the final URL and its response, whatever the status. `url` may be an untrusted link. Headers that are marked as
@@ -120,7 +127,7 @@ impl OriginHttp {
 
     async fn send_once(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
         let is_origin = is_same_host(&self.origin, url);
-        if is_origin && let Some(authorization) = self.authorization() {
+        if is_origin && let Some(authorization) = self.authorization(&self.origin).await? {
             request.headers_mut().entry(header::AUTHORIZATION).or_insert(authorization);
         }
         OriginCall::annotate(request.headers_mut(), (self.target != Target::File).then_some(Duration::ZERO));

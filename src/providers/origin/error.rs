@@ -148,7 +148,7 @@ fn responded(url: &Url, status: StatusCode) -> String {
 
 /// Returns how long to wait, if the response is a rate limit.
 pub(super) fn backoff(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
-    let stated = || retry_after(headers).or_else(|| quota_reset(headers));
+    let stated = || retry_after(headers).or_else(|| rate_limit(headers)).or_else(|| quota_reset(headers));
     match status {
         StatusCode::TOO_MANY_REQUESTS => Some(stated().unwrap_or_default()),
         StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE => stated(),
@@ -162,6 +162,16 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
         let at = Date::decode(&mut headers.get_all(header::RETRY_AFTER).iter()).ok()?;
         Some(until(at.into(), headers))
     })
+}
+
+/// Returns the time until all exhausted quotas of a `RateLimit` header reset, as in `"api";r=0;t=200`.
+fn rate_limit(headers: &HeaderMap) -> Option<Duration> {
+    let values = headers.get_all("ratelimit").iter().filter_map(|value| value.to_str().ok());
+    let reset = |quota: &str| {
+        let parameter = |name| quota.split(';').find_map(|it| it.trim().strip_prefix(name)?.parse::<u64>().ok());
+        parameter("t=").filter(|_| parameter("r=") == Some(0))
+    };
+    values.flat_map(|value| value.split(',')).filter_map(reset).max().map(Duration::from_secs)
 }
 
 /// Returns the time until an exhausted quota resets, from the headers of GitHub or GitLab.

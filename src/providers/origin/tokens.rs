@@ -66,7 +66,7 @@ impl TokenClient {
     }
 
     async fn exchange(&self, realm: &Url, scope: &str) -> Result<HeaderValue, UpdateError> {
-        let credentials = self.http.authorization().filter(|_| realm.scheme() == "https");
+        let credentials = self.http.authorization(&self.http.origin).await?.filter(|_| realm.scheme() == "https");
         let headers = credentials.map(|value| (header::AUTHORIZATION, value)).into_iter().collect();
         let (url, response) = self.http.send(realm, request(Method::GET, headers)).await?;
         let no_token = || UpdateError::Unavailable(format!("the token service {} returned no token", host(realm)));

@@ -13,6 +13,8 @@ pub(crate) enum Request {
     /// The updater brought this key up to date. `changed`: whether that changed it, if its provider
     /// reports that.
     Refreshed { key: Key, changed: Option<bool> },
+    /// The origin lacks this held key.
+    Deleted(Key),
     /// Asks how long until this key is due, if it has a policy.
     Due { key: Key, reply: oneshot::Sender<Option<Duration>> },
 }
@@ -22,6 +24,11 @@ impl Mailbox<Request> {
     /// reports that.
     pub(crate) fn refreshed(&self, key: Key, changed: Option<bool>) {
         let _ = self.send(Request::Refreshed { key, changed });
+    }
+
+    /// Reports that the origin lacks a held key.
+    pub(crate) fn deleted(&self, key: Key) {
+        let _ = self.send(Request::Deleted(key));
     }
 
     /// Returns the time until `key` is due, if it has a policy.

@@ -55,8 +55,10 @@ impl Files {
             return Ok(Some(content));
         }
         match (held, held.and_then(|held| stub::map_of(name, held))) {
-            (_, Some(map)) if self.serves_ranges(map.version()).await? => Ok(None),
-            (Some(whole), None) => self.source.read_if_changed(name, &whole.metadata()).await,
+            (Some(stub), Some(map)) if !stub.validator.is_empty() && self.serves_ranges(map.version()).await? => {
+                Ok(None)
+            }
+            (Some(whole), None) => self.read_changes(name, whole).await,
             _ => self.source.read(name).await.map(Some),
         }
     }

@@ -27,7 +27,7 @@ pub use self::directory::Symlinks;
 use self::{directory::Directory, store::Store, web::Web};
 use super::{
     config::{FilesConfig, FilesError},
-    content::{Content, Metadata, Representation},
+    content::{Compared, Content, Metadata, Representation},
     manifest::OBJECTS_MAX,
     upstream::Upstream,
 };
@@ -160,17 +160,21 @@ impl Source {
         }
     }
 
-    /// Starts to download an object, or returns `None` if it still matches `held`.
-    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Option<Content>, UpdateError> {
+    /// Starts to download an object, unless it still matches `held`.
+    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Compared, UpdateError> {
         let has_validator = !held.validator.is_empty();
         let resumable = |content| self.resumable(path, content).filtered();
         let content = match self {
-            Self::Web(web) if has_validator => web.read_if_changed(path, held).await?.map(resumable),
+            Self::Web(web) if has_validator => match web.read_if_changed(path, held).await? {
+                Compared::Changed(content) => Some(resumable(content)),
+                unchanged => return Ok(unchanged),
+            },
             Self::Store(store) if has_validator => store.read_if_changed(path, &held.validator).await?.map(resumable),
             _ => Some(self.read(path).await?),
         };
         // Some servers ignore conditions. Dropping the content cancels the download.
-        Ok(content.filter(|content| !content.metadata.matches(held)))
+        let changed = content.filter(|content| !content.metadata.matches(held));
+        Ok(changed.map_or(Compared::Unchanged(Representation::default()), Compared::Changed))
     }
 
     /// Makes a download resume after an interruption.

@@ -29,6 +29,7 @@ use crate::{
     provider::{FileVersion, UpdateError},
     providers::{
         credentials::scrub,
+        escape::unescape,
         files::{
             content::{Content, Metadata, Representation},
             manifest::OBJECTS_MAX,
@@ -152,6 +153,7 @@ impl Store {
 
     fn location(&self, path: &Key) -> Result<Path, UpdateError> {
         let path = path.as_str().splitn(self.skipped + 1, '/').last().unwrap_or_default();
+        let path = String::from_utf8(unescape(path)).map_err(|_| UpdateError::NotFound)?;
         Path::parse(format!("{}/{path}", self.prefix)).map_err(|_| UpdateError::NotFound)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     provider::{Body, UpdateError},
     providers::{
         files::{
-            content::{Content, Metadata, Representation, seconds_of},
+            content::{Compared, Content, Metadata, Representation, seconds_of},
             upstream::{KeptHeaders, Upstream},
         },
         origin::{
@@ -41,7 +41,7 @@ impl Web {
     }
 
     pub(super) fn sends_credentials(&self) -> bool {
-        self.client.authorization().is_some()
+        self.client.has_credentials(&self.client.origin)
     }
 
     pub(super) async fn head(&self, path: &Key) -> Result<(Metadata, Representation), UpdateError> {
@@ -56,20 +56,23 @@ impl Web {
 
     /// Sends a conditional GET. Without an `ETag` it tries HEAD first, because `If-Modified-Since` misses a rollback to an older
     /// file and a change within one second.
-    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Option<Content>, UpdateError> {
+    pub(super) async fn read_if_changed(&self, path: &Key, held: &Metadata) -> Result<Compared, UpdateError> {
         let validator = header_value(&held.validator)?;
         let is_date = LastModified::decode(&mut std::iter::once(&validator)).is_ok();
         if is_date {
             match self.head(path).await {
-                Ok((current, _)) if current.matches(held) => return Ok(None),
-                Ok(_) => return self.read(path).await.map(Some),
+                Ok((current, _)) if current.matches(held) => return Ok(Compared::Unchanged(Representation::default())),
+                Ok(_) => return self.read(path).await.map(Compared::Changed),
                 Err(error @ UpdateError::Later { .. }) => return Err(error),
                 Err(error) => tracing::debug!(%path, %error, "HEAD failed; trying a conditional GET"),
             }
         }
         let condition = if is_date { header::IF_MODIFIED_SINCE } else { header::IF_NONE_MATCH };
         let (url, response) = self.send(Method::GET, path, vec![(condition, validator)]).await?;
-        (response.status() != StatusCode::NOT_MODIFIED).then(|| complete(url, response)).transpose()
+        match response.status() {
+            StatusCode::NOT_MODIFIED => Ok(Compared::Unchanged(content_of(response).representation)),
+            _ => complete(url, response).map(Compared::Changed),
+        }
     }
 
     /// Reads the rest of an object, if it still has this `ETag`.

@@ -37,7 +37,7 @@ use crate::{
     durable::Durable,
     provider::{UpdateError, is_shortage, tier::OriginCall},
     providers::{
-        credentials::basic,
+        credentials::helper,
         git::{
             config::GitConfig,
             origin::template::{Remote, Scheme},
@@ -188,16 +188,7 @@ impl Program {
         let mut run = self.command(["credential", "fill"], None);
         // A helper may be a shell command with a secret in it.
         configure(&mut run, vec![("credential.helper".to_owned(), helper.into())]);
-        let (host, port) = (url.host_str().unwrap_or_default(), url.port().map(|port| format!(":{port}")));
-        let port = port.unwrap_or_default();
-        let request = format!("protocol={}\nhost={host}{port}\n\n", url.scheme());
-        let outcome = self.run_with_input(run, request.into()).await?;
-        let attribute = |name: &str| outcome.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        let header = attribute("password").map(|password| basic(attribute("username").unwrap_or_default(), password));
-        match header {
-            Some(Ok(header)) if outcome.success => Ok(header),
-            _ => Err(UpdateError::Unavailable(format!("the credential helper returned no credentials for {host}"))),
-        }
+        helper::parse(&self.run_with_input(run, helper::request(url).into()).await?.stdout, url)
     }
 
     /// Runs git to completion. Dropping the future kills it.

@@ -12,11 +12,12 @@ use crate::{
     provider::{MountError, UpdateError},
     providers::mirror::{
         digest::Digest,
-        exchange::{Exchange, Reply},
+        exchange::{ALWAYS_VALIDATE, Exchange, Reply},
         fetch::{Fetch, Fetched},
         format::Format,
         preset::{INDEX, Preset, file_name, segments},
         rules::Lifetime,
+        site::request_for,
     },
     route_error::RouteError,
 };
@@ -27,7 +28,8 @@ const INDEXES: [&str; 8] =
 /// The most components of a suite's name, as in `stable/updates`.
 const SUITE_DEPTH_MAX: usize = 3;
 const GRACE: Duration = Duration::from_secs(30);
-const ALWAYS_VALIDATE: Lifetime = Lifetime::Fixed(Duration::ZERO);
+/// The extensions of an index, in the order in which apt tries them.
+const COMPRESSIONS: [&str; 7] = [".xz", ".bz2", ".lzma", ".gz", ".lz4", ".zst", ""];
 
 pub(super) struct Apt;
 
@@ -53,6 +55,15 @@ impl Preset for Apt {
         }
     }
 
+    /// The indexes of all suites count as one name, because each publication removes some.
+    fn family<'p>(&self, path: &'p str) -> &'p str {
+        path.find("dists/").map_or(path, |at| &path[..at])
+    }
+
+    fn is_verbatim(&self, path: &str) -> bool {
+        self.lifetime(path) == Lifetime::Forever && !path.contains(".diff/")
+    }
+
     fn streams(&self, path: &str) -> bool {
         listed(path).is_none()
     }
@@ -65,6 +76,9 @@ impl Preset for Apt {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        if let Some((index, _)) = exchange.path.split_once(".diff/") {
+            Box::pin(prefetch_whole(exchange, index)).await;
+        }
         let name = file_name(exchange.path);
         if self.lifetime(exchange.path) == Lifetime::Forever || !INDEXES.iter().any(|index| name.starts_with(index)) {
             return exchange.serve(exchange.key).await;
@@ -85,6 +99,41 @@ impl Preset for Apt {
 /// Serves the version of an index that a release file within `lifetime` lists.
 async fn serve_index(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
     let path = exchange.path;
+    // An unsigned flat repository needs no release file.
+    let Some((release, name)) = release_of(exchange, path, lifetime).await? else {
+        return exchange.serve(exchange.key).await;
+    };
+    let digest = find(&release, name).ok_or_else(|| exchange.not_found())?;
+    let mut response = exchange.serve(&exchange.site.key(&format!("{path}/{digest}"))?).await?;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    Ok(response)
+}
+
+/// Fetches an index in the background while a client updates by its patches. In an outage, a new client needs all of it.
+async fn prefetch_whole(exchange: &Exchange<'_>, index: &str) -> Option<()> {
+    let (release, name) = release_of(exchange, index, Lifetime::Forever).await.ok()??;
+    let (extension, digest) = COMPRESSIONS.iter().find_map(|it| Some((it, find(&release, &format!("{name}{it}"))?)))?;
+    let path = match release.lines().any(|line| line.trim().eq_ignore_ascii_case("Acquire-By-Hash: yes")) {
+        true => format!(
+            "{}by-hash/{}/{}",
+            index.strip_suffix(file_name(index))?,
+            digest.algorithm.to_uppercase(),
+            digest.hex
+        ),
+        false => format!("{index}{extension}/{digest}"),
+    };
+    let cluster = exchange.cluster.clone();
+    let key = exchange.site.key(&path).ok().filter(|key| !cluster.is_held_or_fetching(key))?;
+    exchange.cluster.spawn(Box::pin(async move { _ = cluster.request(&key, request_for(&key)).await }));
+    Some(())
+}
+
+/// Returns the release file that covers the index at `path`, and the name of the index in it.
+async fn release_of<'p>(
+    exchange: &Exchange<'_>,
+    path: &'p str,
+    lifetime: Lifetime,
+) -> Result<Option<(String, &'p str)>, MountError> {
     let mut releases = Vec::new();
     for (folder, name) in release_folders(path) {
         for file in ["InRelease", "Release"] {
@@ -94,17 +143,12 @@ async fn serve_index(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
     // During an outage, the absence of the others cannot be confirmed.
     releases.sort_by_cached_key(|(key, _)| !exchange.cluster.is_held(key));
     for (key, name) in releases {
-        let release = match exchange.text(&key, lifetime).await {
-            Err(MountError::Route(RouteError::NotFound { .. })) => continue,
-            release => release?,
-        };
-        let digest = find(release.body(), name).ok_or_else(|| exchange.not_found())?;
-        let mut response = exchange.serve(&exchange.site.key(&format!("{path}/{digest}"))?).await?;
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-        return Ok(response);
+        match exchange.text(&key, lifetime).await {
+            Err(MountError::Route(RouteError::NotFound { .. } | RouteError::Forbidden { .. })) => {}
+            release => return Ok(Some((release?.into_body(), name))),
+        }
     }
-    // An unsigned flat repository needs no release file.
-    exchange.serve(exchange.key).await
+    Ok(None)
 }
 
 /// Splits the path of an index at each folder that may have its release file.

@@ -53,6 +53,14 @@ impl Preset for Cargo {
         path.split('/').next()
     }
 
+    fn is_text(&self, _path: &str) -> bool {
+        true
+    }
+
+    fn lists_replaceable(&self, path: &str) -> bool {
+        is_crate(path)
+    }
+
     fn handshake(&self) -> Option<&'static str> {
         Some(CONFIG)
     }
@@ -61,7 +69,7 @@ impl Preset for Cargo {
         Some(json_response(status, &json!({ "errors": [{ "detail": message }] })))
     }
 
-    async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+    async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let config = index(CONFIG, fetch.url(CONFIG), read_config);
         let (name, version) = match segments(fetch.path)[..] {
             [CONFIG] => return fetch.document(&config).await,
@@ -74,6 +82,11 @@ impl Preset for Cargo {
         let Link { url: spelling, digest } = fetch.link(&versions, version).await?;
         let checksum = digest.as_ref().map_or("", |digest| &digest.hex);
         let url = download_url(&fetch.link(&config, "dl").await?.url, &spelling, version, checksum);
+        // Unlike a link in a package's metadata, this host is the registry's own choice.
+        if let Ok(url) = Url::parse(&url) {
+            let credentials = fetch.site.client.http.authorization(&url).await?;
+            fetch.headers.extend(credentials.map(|value| (header::AUTHORIZATION, value)));
+        }
         fetch.follow(&Link { url, digest }).await
     }
 
@@ -101,7 +114,7 @@ async fn serve_config(exchange: &Exchange<'_>) -> Reply {
 }
 
 fn index(path: &str, url: Url, rewrite: Rewrite) -> Index {
-    Index { path: path.to_owned(), url, variant: None, accept: "*/*", parser: Parser::Text(rewrite) }
+    Index { path: path.to_owned(), url, other_url: None, variant: None, accept: "*/*", parser: Parser::Text(rewrite) }
 }
 
 pub(in crate::providers::mirror) fn read_config(editor: &mut Editor<'_>, _: &str, _: &Url) -> Result<(), String> {

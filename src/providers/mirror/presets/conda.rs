@@ -3,9 +3,10 @@
 //! Clients request both beside the index, wherever the origin has them; see `repodata`.
 
 use async_trait::async_trait;
+use http::{Method, header};
 
 use crate::{
-    provider::{MountError, UpdateError},
+    provider::{MountError, UpdateError, header_names::DOCUMENT},
     providers::mirror::{
         digest::is_hex,
         document::Link,
@@ -31,6 +32,14 @@ impl Preset for Conda {
         if base_field(path).is_some() { Lifetime::Forever } else { INDEX }
     }
 
+    fn is_text(&self, path: &str) -> bool {
+        path.ends_with(".json")
+    }
+
+    fn is_probed(&self, path: &str) -> bool {
+        parser(path).is_some()
+    }
+
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         match (index(&fetch, fetch.path.to_owned()), base_field(fetch.path)) {
             (Some(index), _) => fetch.document(&index).await,
@@ -40,6 +49,17 @@ impl Preset for Conda {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        if self.is_probed(exchange.path)
+            && exchange.request.method == Method::HEAD
+            && !exchange.cluster.is_held(exchange.key)
+        {
+            let mut response = exchange.serve(exchange.key).await?;
+            // These would describe the stored form.
+            [DOCUMENT, header::CONTENT_LENGTH, header::ACCEPT_RANGES]
+                .iter()
+                .for_each(|name| _ = response.headers_mut().remove(name));
+            return Ok(response);
+        }
         if parser(exchange.path).is_some() {
             return exchange.serve_document().await;
         }
@@ -57,8 +77,10 @@ async fn cache_index(exchange: &Exchange<'_>) {
         return;
     }
     for key in keys {
-        if !matches!(exchange.whole(&key, Lifetime::Forever).await, Err(MountError::Route(RouteError::NotFound { .. })))
-        {
+        if !matches!(
+            exchange.whole(&key, Lifetime::Forever).await,
+            Err(MountError::Route(RouteError::NotFound { .. } | RouteError::Forbidden { .. }))
+        ) {
             return;
         }
     }
@@ -104,7 +126,7 @@ fn indexes_beside(path: &str) -> impl Iterator<Item = String> {
 }
 
 fn index(fetch: &Fetch<'_>, path: String) -> Option<Index> {
-    Some(Index { parser: parser(&path)?, url: fetch.url(&path), path, variant: None, accept: "*/*" })
+    Some(Index { parser: parser(&path)?, url: fetch.url(&path), path, other_url: None, variant: None, accept: "*/*" })
 }
 
 fn parser(path: &str) -> Option<Parser> {

@@ -103,6 +103,10 @@ impl Preset for Hf {
         Some(json_response(status, &json!({ "error": message })))
     }
 
+    fn is_text(&self, path: &str) -> bool {
+        Location::of(path).section != "resolve"
+    }
+
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (location, path) = (Location::of(fetch.path), fetch.path.replacen("/@", "/", 1));
         match location.section {
@@ -115,8 +119,14 @@ impl Preset for Hf {
                 let fetch = if section == PATHS_INFO { fetch.unconditional(Method::POST) } else { fetch };
                 let models = if path.starts_with("datasets/") || path.starts_with("spaces/") { "" } else { "models/" };
                 let url = fetch.url(&format!("api/{models}{path}"));
-                let index =
-                    Index { path, url, variant: None, accept: "application/json", parser: Parser::Text(rewrite) };
+                let index = Index {
+                    path,
+                    url,
+                    other_url: None,
+                    variant: None,
+                    accept: "application/json",
+                    parser: Parser::Text(rewrite),
+                };
                 Ok(fetch.document(&index).await?.paged())
             }
             _ => Err(UpdateError::NotFound),

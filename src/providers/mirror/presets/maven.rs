@@ -29,6 +29,12 @@ impl Preset for Maven {
         if is_artifact && !file.contains("SNAPSHOT") { Lifetime::Forever } else { INDEX }
     }
 
+    /// The folder of an artifact, above its versions.
+    fn family<'p>(&self, path: &'p str) -> &'p str {
+        let is_in_version = self.lifetime(path) == Lifetime::Forever || path.contains("-SNAPSHOT/");
+        path.rsplitn(2 + usize::from(is_in_version), '/').last().unwrap_or(path)
+    }
+
     fn format(&self, path: &str) -> Format {
         if file_name(path) == "maven-metadata.xml" { Format::Text(check_metadata) } else { Format::by_extension(path) }
     }

@@ -5,30 +5,35 @@
 //! | `@scope%2fname`, `@scope/name` | `@scope/name`, with a variant for abbreviated metadata |
 //! | `name/latest` | the same |
 //! | `name/-/name-1.0.0.tgz` | `name/name-1.0.0.tgz` |
+//! | `-/package/name/dist-tags` | `name/@dist-tags` |
+//! | `-/npm/v1/attestations/name@1.0.0` | `name/@attestations@1.0.0` |
 //!
 //! Of the endpoints below `-/`, only those that say nothing about the node's own account are mirrored.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode, header};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{json, value::RawValue};
 use url::Url;
 
 use crate::{
     provider::{Body, UpdateError},
-    providers::mirror::{
-        accept,
-        digest::Digest,
-        document::Editor,
-        escape::{EMPTY, escape, to_url},
-        exchange::{Exchange, Reply},
-        fetch::{Fetch, Fetched, Index},
-        format::Format,
-        preset::{INDEX, Preset, file_name, json_response, segments},
-        rewrite::{Parser, json},
-        rules::Lifetime,
+    providers::{
+        mirror::{
+            accept,
+            digest::Digest,
+            document::Editor,
+            escape::{EMPTY, escape, from_url, to_url},
+            exchange::{Exchange, Reply, select},
+            fetch::{Fetch, Fetched, Index},
+            format::Format,
+            preset::{INDEX, Preset, file_name, json_response, segments},
+            rewrite::{Parser, json},
+            rules::Lifetime,
+        },
+        origin::client::request,
     },
 };
 
@@ -39,6 +44,12 @@ const PREFER_ABBREVIATED: &str = "application/vnd.npm.install-v1+json; q=1.0, ap
 const DASH: &str = "%2D";
 const SEARCH: &str = "%2D/v1/search";
 const ENDPOINTS: [&str; 3] = ["%2D/ping", "%2D/npm/v1/keys", SEARCH];
+const AUDITS: [&str; 3] =
+    ["%2D/npm/v1/security/advisories/bulk", "%2D/npm/v1/security/audits", "%2D/npm/v1/security/audits/quick"];
+/// An install waits for its audit, and succeeds without it.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(20);
+const DIST_TAGS: &str = "@dist-tags";
+const ATTESTATIONS: &str = "@attestations@";
 
 pub(super) struct Npm;
 
@@ -49,10 +60,13 @@ impl Preset for Npm {
     }
 
     fn resolve(&self, requested: &str) -> Option<String> {
-        if ENDPOINTS.contains(&requested) {
+        if ENDPOINTS.contains(&requested) || AUDITS.contains(&requested) {
             return Some(requested.to_owned());
         }
         let requested = requested.replace("%2F-", "/%2D").replace("%2F", "/");
+        if let Some(endpoint) = requested.strip_prefix("%2D/") {
+            return resolve_endpoint(endpoint).filter(|path| split(path).is_some_and(|(_, rest)| !rest.contains('/')));
+        }
         let (package, rest) = split(&requested)?;
         match segments(rest)[..] {
             ["" | EMPTY] => Some(package.to_owned()),
@@ -80,8 +94,20 @@ impl Preset for Npm {
         Format::NotHtml
     }
 
-    fn unsupported(&self, url_path: &str) -> Option<&'static str> {
-        url_path.contains("/-/npm/v1/security/").then_some("audit requests")
+    fn stand_in(&self, path: &str, _is_default: bool, accept: &str) -> Option<&'static str> {
+        self.variant(path, accept).map(|_| ABBREVIATED)
+    }
+
+    fn is_text(&self, _path: &str) -> bool {
+        true
+    }
+
+    fn lists_replaceable(&self, path: &str) -> bool {
+        self.package(path) == Some(path)
+    }
+
+    fn reads_by_post(&self, path: &str) -> bool {
+        AUDITS.contains(&path)
     }
 
     fn error(&self, _path: &str, status: StatusCode, message: &str) -> Option<Response<Body>> {
@@ -93,23 +119,82 @@ impl Preset for Npm {
             return fetch.file(fetch.path).await;
         }
         let (package, rest) = split(fetch.path).filter(|(_, rest)| !rest.contains('/')).ok_or(UpdateError::NotFound)?;
+        let name = package.replace('/', "%2F");
+        if rest == DIST_TAGS {
+            return fetch.file(&format!("{DASH}/package/{name}/dist-tags")).await;
+        }
+        if let Some(version) = rest.strip_prefix(ATTESTATIONS) {
+            return fetch.file(&format!("{DASH}/npm/v1/attestations/{name}@{version}")).await;
+        }
         let version = if is_tarball(fetch.path) { "" } else { &fetch.path[package.len()..] };
         let index = Index {
             path: package.to_owned(),
-            url: fetch.url(&(package.replace('/', "%2F") + version)),
+            url: fetch.url(&(name + version)),
+            other_url: None,
             variant: Some((ABBREVIATED, PREFER_ABBREVIATED)),
             accept: FULL,
             parser: Parser::Text(rewrite),
         };
-        if is_tarball(fetch.path) { fetch.artifact(&index, rest).await } else { fetch.document(&index).await }
+        if !is_tarball(fetch.path) {
+            return fetch.document(&index).await;
+        }
+        match fetch.artifact(&index, rest).await? {
+            Some(fetched) => Ok(fetched),
+            // A registry's CDN serves a new tarball before it lists it.
+            None => fetch.file(&format!("{package}/{DASH}/{rest}")).await,
+        }
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
         match split(exchange.path) {
             Some((package, _)) if is_tarball(exchange.path) => exchange.serve_artifact(package, ABBREVIATED).await,
+            _ if exchange.request.method == Method::POST => Box::pin(forward_audit(exchange)).await,
             _ => exchange.serve_document().await,
         }
     }
+}
+
+/// Resolves a path below `-/`.
+fn resolve_endpoint(path: &str) -> Option<String> {
+    if let Some(package) = path.strip_prefix("package/").and_then(|rest| rest.strip_suffix("/dist-tags")) {
+        return Some(format!("{package}/{DIST_TAGS}"));
+    }
+    if let Some((package, version)) = path.strip_prefix("npm/v1/attestations/").and_then(|rest| rest.rsplit_once('@')) {
+        return Some(format!("{package}/{ATTESTATIONS}{version}"));
+    }
+    path.strip_suffix(".tgz")?;
+    match segments(path)[..] {
+        [DASH, file] => Some(format!("{DASH}/{file}")),
+        // npm 11 omits a package's name if the mirror has the same one.
+        [file] => {
+            let (end, _) = file[..file.find('.')?].rmatch_indices('-').next()?;
+            Some(format!("{}/{file}", &file[..end]))
+        }
+        _ => None,
+    }
+}
+
+/// Sends an audit to the origin. Its response is not cached.
+async fn forward_audit(exchange: &Exchange<'_>) -> Reply {
+    let Exchange { site, cluster, key, .. } = exchange;
+    let content = [header::CONTENT_TYPE, header::CONTENT_ENCODING];
+    let mut audit = request(Method::POST, select(&exchange.request.headers, &content));
+    *audit.body_mut() = exchange.body.to_vec().into();
+    let sent = async {
+        cluster.pace(key).await?;
+        site.client.http.send(&site.url(exchange.path), audit).await
+    };
+    let sent = tokio::time::timeout(AUDIT_TIMEOUT, sent).await.map_err(|_| exchange.failure("the audit timed out"))?;
+    let (_, mut response) = sent.map_err(|error| error.at(cluster.node().clone(), (*key).clone()))?;
+    let message = format!("{} responded with {}", site.origin(), response.status());
+    match response.status().as_u16() {
+        200..300 => *response.headers_mut() = select(response.headers(), &content),
+        // Clients then try another endpoint.
+        400 | 404 | 405 | 410 => response = json_response(response.status(), &json!({ "error": message })),
+        _ => return Err(exchange.failure(message)),
+    }
+    *response.version_mut() = exchange.request.version;
+    Ok(response)
 }
 
 /// Splits a path after its package name.
@@ -117,7 +202,8 @@ fn split(path: &str) -> Option<(&str, &str)> {
     let slashes = usize::from(path.starts_with('@'));
     let (package, rest) =
         path.match_indices('/').nth(slashes).map_or((path, ""), |(at, _)| (&path[..at], &path[at + 1..]));
-    let is_valid = package.matches('/').count() == slashes && package != DASH && !package.starts_with('_');
+    let is_endpoint = package == DASH && !rest.is_empty() && !rest.starts_with("%2D-");
+    let is_valid = package.matches('/').count() == slashes && !is_endpoint && !package.starts_with('_');
     let has_escapes = || path.contains("%2F") || package.split(DASH).any(|part| part.contains('%'));
     (is_valid && !(path.contains('%') && has_escapes())).then_some((package, rest))
 }
@@ -167,6 +253,7 @@ pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, package: &s
     if let Some((version, dist)) = single {
         versions.push((json(version.get())?, Version { dist: Some(dist) }));
     }
+    let mut aliases = Vec::new();
     for (version, Version { dist }) in versions {
         let Some(Dist { tarball: Some(tarball), integrity, shasum }) = dist else { continue };
         let file = format!("{}-{}.tgz", file_name(package), escape(&version));
@@ -174,7 +261,15 @@ pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, package: &s
         let digest = integrity.as_deref().and_then(Digest::from_integrity).or_else(|| Digest::new("sha1", &shasum?));
         if let Ok(target) = url.join(&json::<String>(tarball.get())?) {
             editor.link(&file, target.as_str(), digest.as_ref());
+            // A lock file from the origin has this name.
+            let original =
+                from_url(file_name(target.path())).ok().filter(|name| *name != file && name.ends_with(".tgz"));
+            aliases.extend(original.map(|name| (name, target, digest)));
         }
+    }
+    // The first link with a name counts, so an alias cannot hide another version.
+    for (name, target, digest) in aliases {
+        editor.link(&name, target.as_str(), digest.as_ref());
     }
     Ok(())
 }

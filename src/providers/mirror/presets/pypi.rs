@@ -5,13 +5,15 @@
 //! | `simple/` | `@projects` |
 //! | `simple/Some_Name/` | `some-name`, with a variant for JSON |
 //! | `files/some-name/HASH/FILE` | `some-name/HASH/FILE` |
+//! | `pypi/some-name/json`, `pypi/some-name/VERSION/json` | `some-name/@json`, `some-name/@json/VERSION` |
+//! | `packages/.../FILE`, as at the origin | that of the file which the project's index has at that path |
 //!
 //! `HASH` is the start of the file's SHA-256, so a file that a private index replaces gets a new key.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use http::{StatusCode, header};
+use http::{Method, StatusCode, header};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 use url::Url;
@@ -22,12 +24,13 @@ use crate::{
         mirror::{
             accept,
             digest::{ALGORITHMS, Digest},
-            document::Editor,
+            document::{Editor, Stored},
             escape::{EMPTY, from_url, to_url},
-            exchange::{Exchange, Reply},
+            exchange::{ALWAYS_VALIDATE, Exchange, Reply},
             fetch::{Fetch, Fetched, Index},
             html::{Tag, visit_tags},
             preset::{INDEX, Preset, file_name, is_name, segments},
+            resource::with_header,
             rewrite::{Parser, json},
             rules::Lifetime,
         },
@@ -38,6 +41,7 @@ use crate::{
 const JSON: &str = "application/vnd.pypi.simple.v1+json";
 const PREFER_JSON: &str =
     "application/vnd.pypi.simple.v1+json, application/vnd.pypi.simple.v1+html; q=0.1, text/html; q=0.01";
+const API: &str = "@json";
 const PROJECTS: &str = "@projects";
 /// The names of the field with the hash of a metadata file.
 const METADATA: [&str; 3] = ["core-metadata", "dist-info-metadata", "data-dist-info-metadata"];
@@ -48,7 +52,7 @@ pub(super) struct Pypi;
 #[async_trait]
 impl Preset for Pypi {
     fn lifetime(&self, path: &str) -> Lifetime {
-        if path.contains('/') { Lifetime::Forever } else { INDEX }
+        if path.split_once('/').is_some_and(|(_, rest)| !rest.starts_with(API)) { Lifetime::Forever } else { INDEX }
     }
 
     fn resolve(&self, requested: &str) -> Option<String> {
@@ -56,6 +60,13 @@ impl Preset for Pypi {
             ["simple"] | ["simple", EMPTY] => Some(PROJECTS.to_owned()),
             ["simple", project] | ["simple", project, EMPTY] => normalize(project),
             ["files", project, hash, file] => Some(format!("{}/{hash}/{file}", normalize(project)?)),
+            ["pypi", project, "json"] | ["pypi", project, "json", EMPTY] | [project, "json"] => {
+                Some(format!("{}/{API}", normalize(project)?))
+            }
+            ["pypi", project, version, "json"] | [project, version, "json"] => {
+                Some(format!("{}/{API}/{version}", normalize(project)?))
+            }
+            ["packages", .., file] => Some(format!("{}/@{requested}", project_of(file)?)),
             _ => None,
         }
     }
@@ -71,31 +82,53 @@ impl Preset for Pypi {
         (!path.contains('/')).then(|| if is_json() { JSON.to_owned() } else { String::new() })
     }
 
-    fn unsupported(&self, url_path: &str) -> Option<&'static str> {
-        url_path.trim_end_matches('/').ends_with("/json").then_some("the JSON API, only the index at simple/")
+    fn stand_in(&self, path: &str, is_default: bool, accept: &str) -> Option<&'static str> {
+        let other = if is_default { [JSON, "application/*", "*/*"] } else { ["text/html", "text/*", "*/*"] };
+        (!path.contains('/') && accept::allows(accept, &other)).then_some(JSON)
+    }
+
+    fn is_text(&self, _path: &str) -> bool {
+        true
     }
 
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (project, file) = fetch.path.split_once('/').unwrap_or((fetch.path, ""));
-        let root = if file_name(fetch.site.client.http.origin.path().trim_end_matches('/')).ends_with("simple") {
-            ""
-        } else {
-            "simple/"
-        };
         let page = match project {
-            PROJECTS => root.to_owned(),
-            _ if normalize(project).as_deref() == Some(project) => format!("{root}{project}/"),
+            PROJECTS => String::new(),
+            _ if normalize(project).as_deref() == Some(project) => format!("{project}/"),
             _ => return Err(UpdateError::NotFound),
         };
+        let root = fetch.site.client.http.origin.path().trim_end_matches('/');
+        let (url, other_url) = match root.ends_with("simple") {
+            true => (fetch.url(&page), None),
+            false => (fetch.url(&format!("simple/{page}")), (!root.is_empty()).then(|| fetch.url(&page))),
+        };
         let (path, variant) = (project.to_owned(), Some((JSON, PREFER_JSON)));
-        let index = Index { path, url: fetch.url(&page), variant, accept: "text/html", parser: Parser::Text(rewrite) };
-        if file.is_empty() { fetch.document(&index).await } else { fetch.artifact(&index, file).await }
+        let index = Index { path, url, other_url, variant, accept: "text/html", parser: Parser::Text(rewrite) };
+        if let Some(version) = file.strip_prefix(API) {
+            let url = index
+                .url
+                .join(&format!("../../pypi/{project}{}/json", to_url(version)))
+                .map_err(|_| UpdateError::NotFound)?;
+            let (accept, parser) = ("application/json", Parser::Text(rewrite_api));
+            return fetch.document(&Index { url, other_url: None, variant: None, accept, parser, ..index }).await;
+        }
+        if file.is_empty() {
+            fetch.document(&index).await
+        } else {
+            fetch.artifact(&index, file).await?.ok_or(UpdateError::NotFound)
+        }
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
         let requested = exchange.request.uri.path();
-        if let Some((project, _)) = exchange.path.split_once('/') {
-            return exchange.serve_artifact(project, JSON).await;
+        match exchange.path.split_once('/') {
+            Some((_, rest)) if rest.starts_with(API) => return exchange.serve_document().await,
+            Some((project, rest)) if rest.starts_with('@') => {
+                return Box::pin(serve_by_origin_path(exchange, project, &rest[1..])).await;
+            }
+            Some((project, _)) => return exchange.serve_artifact(project, JSON).await,
+            None => {}
         }
         if requested.ends_with('/') {
             return exchange.serve_document().await;
@@ -106,6 +139,77 @@ impl Preset for Pypi {
         response.headers_mut().insert(header::LOCATION, location);
         Ok(response)
     }
+}
+
+/// Serves the file that the project's index has at `path`.
+async fn serve_by_origin_path(exchange: &Exchange<'_>, project: &str, path: &str) -> Reply {
+    let default = Some(exchange.site.key(project)?).filter(|key| exchange.cluster.is_held(key));
+    let (index, end) =
+        (default.unwrap_or(exchange.site.key(&with_header(project, &header::ACCEPT, JSON))?), format!("/{path}"));
+    let is_it = |url: &str| {
+        Url::parse(url).is_ok_and(|url| from_url(&format!("_{}", url.path())).is_ok_and(|it| it.ends_with(&end)))
+    };
+    for lifetime in [Lifetime::Forever, ALWAYS_VALIDATE] {
+        let stored = exchange.route_stored(&index, lifetime, &Method::GET, &[]).await?.into_body();
+        let select = |name: &str, _: &str, url: &str| {
+            (file_name(name) == file_name(path) && is_it(url)).then(|| name.to_owned())
+        };
+        let found = async { Stored::open(stored).await?.find_map(select).await };
+        if let Some(name) = found.await.map_err(|error| exchange.failure(error))? {
+            return exchange.serve(&exchange.site.key(&format!("{project}/{name}"))?).await;
+        }
+    }
+    Err(exchange.not_found())
+}
+
+/// Returns the project of a distribution. Only the names of old source archives have hyphens before the version.
+fn project_of(file: &str) -> Option<String> {
+    let mut hyphens = file.match_indices('-').map(|(at, _)| at);
+    let starts_version = |at: &usize| {
+        let rest = file[at + 1..].trim_start_matches(|letter: char| letter.is_ascii_digit());
+        rest.starts_with('.') || file.contains(".whl")
+    };
+    normalize(&file[..hyphens.find(starts_version).or(file.rfind('-'))?])
+}
+
+/// Points the files in a response of the JSON API at the mirror.
+pub(in crate::providers::mirror) fn rewrite_api(
+    editor: &mut Editor<'_>,
+    project: &str,
+    url: &Url,
+) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct File<'a> {
+        #[serde(borrow)]
+        url: &'a RawValue,
+        #[serde(default)]
+        digests: Value,
+    }
+    #[derive(Deserialize)]
+    struct Project<'a> {
+        #[serde(rename = "info")]
+        _info: IgnoredAny,
+        #[serde(borrow, default)]
+        urls: Vec<File<'a>>,
+        #[serde(default)]
+        releases: BTreeMap<String, Vec<File<'a>>>,
+    }
+    let Project { urls, releases, .. } = json(editor.text)?;
+    for file in urls.into_iter().chain(releases.into_values().flatten()) {
+        let digest = file.digests["sha256"].as_str().and_then(|hex| Digest::new("sha256", hex));
+        let name = url.join(&json::<String>(file.url.get())?).ok().and_then(|url| artifact_name(&url, digest.as_ref()));
+        editor.replace_with_url(
+            file.url.get(),
+            &format!("files/{project}/{}", to_url(&name.ok_or("a file has an invalid `url`")?)),
+        );
+    }
+    Ok(())
+}
+
+/// Returns `HASH/FILE`.
+fn artifact_name(url: &Url, digest: Option<&Digest>) -> Option<String> {
+    let hash = digest.filter(|digest| digest.algorithm == "sha256").map_or("_", |digest| &digest.hex[..16]);
+    Some(format!("{hash}/{}", from_url(url.path_segments()?.next_back().filter(|file| !file.is_empty())?).ok()?))
 }
 
 fn normalize(project: &str) -> Option<String> {
@@ -202,10 +306,7 @@ impl<'a> Page<'_, 'a> {
         let digest = digest.or_else(|| url.fragment()?.split('&').find_map(Digest::parse));
         let fragment = url[url::Position::AfterQuery..].to_owned();
         url.set_fragment(None);
-        let hash =
-            digest.as_ref().filter(|digest| digest.algorithm == "sha256").map_or("_", |digest| &digest.hex[..16]);
-        let name =
-            format!("{hash}/{}", from_url(url.path_segments()?.next_back().filter(|file| !file.is_empty())?).ok()?);
+        let name = artifact_name(&url, digest.as_ref())?;
         self.has_entries |= digest.is_some() || DISTRIBUTIONS.iter().any(|extension| name.ends_with(extension));
         self.editor.link(&name, url.as_str(), digest.as_ref());
         url.set_path(&format!("{}.metadata", url.path()));

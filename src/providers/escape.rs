@@ -3,9 +3,11 @@
 //! Each segment is percent-decoded, so equivalent spellings are one key. What a key cannot contain is then written as `%XX`.
 //! `Key::from_path` refuses that form, so the keys of other paths keep their names.
 
+use std::borrow::Cow;
+
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_decode_str, percent_encode, percent_encode_byte};
 
-use crate::key::KeyError;
+use crate::key::{Key, KeyError};
 
 /// An empty segment, as after a final slash. A dot is never escaped otherwise.
 pub(super) const EMPTY: &str = "%2E";
@@ -37,13 +39,31 @@ pub(super) fn from_url(path: &str) -> Result<String, KeyError> {
     }
     let mut text = String::with_capacity(path.len() + 1);
     for segment in path.split('/') {
-        let bytes = std::borrow::Cow::from(percent_decode_str(segment));
+        let bytes = Cow::from(percent_decode_str(segment));
         check(&bytes, DECODINGS_MAX)?;
         push_component(&mut text, &bytes);
         text.push('/');
     }
     text.pop();
     Ok(text)
+}
+
+/// Drops `.` segments and repeated slashes, which clients produce when they join a base URL and a path.
+pub(super) fn without_filler(path: &str) -> Cow<'_, str> {
+    let mut path = Cow::from(path);
+    while path.contains("//") || path.contains("/./") {
+        path = path.replace("//", "/").replace("/./", "/").into();
+    }
+    path
+}
+
+/// Converts the path of an object in a bucket, whose name may be no valid key.
+pub(super) fn object_key(path: &str) -> Result<Key, KeyError> {
+    Key::from_path(path).or_else(|error| {
+        let text = from_url(path.strip_prefix('/').unwrap_or(path)).ok();
+        let is_object = |text: &String| !text.contains(EMPTY) && !text.contains("%2F");
+        text.filter(is_object).map_or(Err(error), Key::new)
+    })
 }
 
 /// Reverses [`from_url`].

@@ -1,7 +1,8 @@
 //! The refresher: refreshes held keys from their origins at the configured intervals.
 //!
-//! Supervised by the node and restarted alone; it runs only if a policy is set. After a restart, it picks due times at
-//! random. *In*: finished updates; its own scan of the known keys. *Out*: refreshes, first here and then at the other
+//! Supervised by the node and restarted alone; it runs only if a policy or `drop_deleted` is set. After a restart, it picks
+//! due times at random.
+//! *In*: finished updates; its own scan of the known keys. *Out*: refreshes, first here and then at the other
 //! holders; forgets of keys that the origin has deleted.
 //!
 //! Invariants: only the first ready holder of a key asks the origin; at most half of the updaters
@@ -17,9 +18,8 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-use super::{Parts, survey::survey};
 use crate::{
-    config::Changeable,
+    config::{Changeable, RefreshPolicy},
     core::{
         membership::OriginProblemKind,
         refresh::{Schedule, Verdict},
@@ -29,6 +29,7 @@ use crate::{
     operations::{
         activity, forget,
         pages::{Page, page},
+        survey::{Parts, survey},
         update::{self, update_held},
     },
     route_error::RouteError,
@@ -130,6 +131,7 @@ impl Actor for Refresher {
         match message {
             Message::Asked(asked) => match asked.open() {
                 Request::Refreshed { key, changed } => state.refreshed(&key, changed),
+                Request::Deleted(key) => state.schedule_drop(&key),
                 Request::Due { key, reply } => {
                     _ = reply.send(state.schedule.due_in(state.parts.context.uptime(), &key))
                 }
@@ -156,6 +158,8 @@ impl State {
         let chance = self.rng.random();
         if let Some(policy) = self.parts.context.present.borrow().refresh_policy(key) {
             self.schedule.refreshed(self.parts.context.uptime(), key, policy, changed, chance);
+        } else {
+            self.schedule.forget(key);
         }
     }
 
@@ -185,6 +189,7 @@ impl State {
             match present.refresh_policy(key) {
                 Some(policy) if self.is_ready(key) => self.schedule.learn(now, key, policy, self.rng.random()),
                 Some(_) => {}
+                None if self.schedule.deleted_since(key).is_some() && !present.drop_deleted.is_zero() => {}
                 None => self.schedule.forget(key),
             }
         }
@@ -228,6 +233,18 @@ impl State {
         }
     }
 
+    /// Plans to check a deleted key again after `drop_deleted`, even if no policy refreshes it.
+    fn schedule_drop(&mut self, key: &Key) {
+        let (now, present) = (self.parts.context.uptime(), self.parts.context.present.borrow());
+        let is_kept = present.drop_deleted.is_zero() || self.parts.lookup.policy.pinned(key).is_some();
+        if !is_kept && self.schedule.deleted_since(key).is_none() {
+            let default = RefreshPolicy::every(present.drop_deleted);
+            self.schedule.learn(now, key, present.refresh_policy(key).unwrap_or(&default), 1.0);
+            self.schedule.deleted(now, key);
+            self.schedule.advance_to(key, now + present.drop_deleted);
+        }
+    }
+
     /// Handles a key that its origin lacks. Its copies are dropped after `drop_deleted`, if a survey agrees.
     fn deleted(&mut self, key: &Key) {
         let (now, kept) = (self.parts.context.uptime(), self.parts.context.present.borrow().drop_deleted);
@@ -259,7 +276,7 @@ impl State {
         let (parts, activity, myself) = (self.parts.clone(), self.activity.clone(), self.myself.clone());
         self.parts.context.spawn(async move {
             let began = parts.context.uptime();
-            let verdict = survey(&parts, &activity, &key).await;
+            let verdict = survey(&parts, &activity, &key, 1).await;
             let _ = myself.send_message(Message::Surveyed { origin, began, verdict });
         });
     }

@@ -1,0 +1,111 @@
+//! Answers for a key without a copy while its origin fails or hangs: from another variant, or with a remembered absence.
+
+use std::{pin::pin, time::Duration};
+
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    exchange::{ALWAYS_VALIDATE, Exchange, Reply},
+    resource::with_header,
+    rules::Lifetime,
+};
+use crate::{
+    key::Key,
+    provider::{FRESH, MountError, VALIDATION, empty},
+    route_error::RouteError,
+};
+
+/// For this long after a timeout, requests wait only briefly. Clients probe names one after the other.
+const HANG_TTL: Duration = Duration::from_secs(30);
+const HANG_WAIT: Duration = Duration::from_millis(250);
+
+const TIMEOUT: HeaderValue = HeaderValue::from_static("timeout");
+const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
+
+impl Exchange<'_> {
+    /// Fetches `key`, and falls back to what is known. A fetch that takes too long continues in the background.
+    pub(super) async fn route_cold(
+        &self,
+        key: &Key,
+        lifetime: Lifetime,
+        method: &Method,
+        conditions: &[HeaderName],
+    ) -> Reply {
+        let hangs = self.site.timed_out.load().as_ref().is_some_and(|at| at.elapsed() < HANG_TTL);
+        let mut fetch = pin!(self.route_listed(key, lifetime, method, conditions));
+        let fall_back = |cause| Box::pin(self.last_answer(key, method, conditions, cause));
+        let reply = match timeout(if hangs { HANG_WAIT } else { self.cluster.validation_timeout() }, &mut fetch).await {
+            Ok(reply) => reply,
+            Err(_) => tokio::select! {
+                biased;
+                reply = &mut fetch => reply,
+                Some(known) = fall_back(TIMEOUT) => {
+                    if !hangs {
+                        self.site.timed_out.store(Some(Instant::now().into()));
+                    }
+                    return known;
+                }
+            },
+        };
+        match &reply {
+            Err(MountError::Route(error)) if error.status().is_server_error() => {
+                fall_back(UNAVAILABLE).await.unwrap_or(reply)
+            }
+            // The held variant finds out whether this is a removal or an outage.
+            Err(MountError::Route(RouteError::NotFound { .. })) => {
+                let other = Box::pin(self.stand_in(key, method, conditions)).await;
+                other.filter(is_stale).unwrap_or(reply)
+            }
+            _ => reply.inspect(|_| _ = hangs.then(|| self.site.timed_out.store(None))),
+        }
+    }
+
+    async fn last_answer(
+        &self,
+        key: &Key,
+        method: &Method,
+        conditions: &[HeaderName],
+        cause: HeaderValue,
+    ) -> Option<Reply> {
+        match self.stand_in(key, method, conditions).await {
+            Some(reply) if is_stale(&reply) || reply.is_err() => return Some(reply),
+            // The origin works, and the requested variant is only slow.
+            Some(_) if cause == TIMEOUT => return None,
+            Some(reply) => return Some(reply.inspect(|_| _ = self.stale.set(cause))),
+            None => {}
+        }
+        let mut known = self.site.recall(key).await.map(|answer| (key.clone(), answer));
+        if known.is_none()
+            && let Some(other) = self.other_variant(key, "*/*")
+        {
+            known = self.site.recall(&other).await.map(|answer| (other, answer));
+        }
+        let (key, answer) = known.filter(|(_, answer)| answer.status != StatusCode::OK || method == Method::HEAD)?;
+        let _ = self.stale.set(cause);
+        Some(match answer.status {
+            200 => Ok(Response::new(empty())),
+            _ if answer.is_absence() => Err(RouteError::NotFound { key }.into()),
+            status => Err(RouteError::Forbidden { key, reason: format!("the origin responded with {status}") }.into()),
+        })
+    }
+
+    /// Validates and returns the other variant of `key`, if it is held and the client can use it.
+    async fn stand_in(&self, key: &Key, method: &Method, conditions: &[HeaderName]) -> Option<Reply> {
+        let accept = self.request.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+        let other = self.other_variant(key, accept.unwrap_or("*/*")).filter(|other| self.cluster.is_held(other))?;
+        Some(self.route_listed(&other, ALWAYS_VALIDATE, method, conditions).await)
+    }
+
+    fn other_variant(&self, key: &Key, accept: &str) -> Option<Key> {
+        let path = self.site.resource(key).path;
+        let default = self.site.key(path).ok()?;
+        let media_type = self.policy.stand_in(path, *key == default, accept)?;
+        let variant = self.site.key(&with_header(path, &header::ACCEPT, media_type)).ok()?;
+        if *key == default { Some(variant) } else { (*key == variant).then_some(default) }
+    }
+}
+
+fn is_stale(reply: &Reply) -> bool {
+    reply.as_ref().is_ok_and(|response| response.headers().get(VALIDATION).is_some_and(|state| state != FRESH))
+}

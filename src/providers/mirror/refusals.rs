@@ -1,0 +1,111 @@
+//! Tells an origin's absences and refusals from its failures, and remembers them.
+//!
+//! | response | without a copy | with one |
+//! | --- | --- | --- |
+//! | 404, 410 | absent | deleted |
+//! | a denial without credentials, by a bucket, a hub or a container registry | absent | stale |
+//! | a denial of the node's credentials | 502 | stale |
+//! | any other 400, 401, 403, 405, 406 or 451 | passed on | stale |
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::{Method, StatusCode};
+use url::Url;
+
+use super::{config::MirrorKind, engine::Engine, fetch::Fetched};
+use crate::{
+    key::Key,
+    provider::{Body, UpdateError},
+    providers::origin::{client::chunks, error::OriginError},
+};
+
+const REASON_BYTES_MAX: usize = 1_024;
+const REASON_TIMEOUT: Duration = Duration::from_secs(5);
+/// A path segment of this length may be a token.
+const TOKEN_BYTES_MIN: usize = 16;
+
+impl Engine {
+    /// Remembers what `result` says about `key`, and turns a refusal into [`UpdateError::Refused`].
+    pub(super) async fn classify(
+        &self,
+        method: &Method,
+        key: &Key,
+        result: Result<Fetched, UpdateError>,
+    ) -> Result<Fetched, UpdateError> {
+        let (site, http) = (&self.site, &self.site.client.http);
+        let remember = |status| site.remember(key, Some((status, String::new())));
+        match result {
+            Ok(fetched) if fetched.response.status().is_client_error() => {
+                return Box::pin(self.classify_error(method, key, fetched)).await;
+            }
+            Ok(Fetched { ref response, .. }) if response.status().is_success() => {
+                let is_probe = method == Method::HEAD && self.preset.is_probed(site.resource(key).path);
+                site.remember(key, is_probe.then(|| (StatusCode::OK, String::new())));
+            }
+            Err(UpdateError::NotFound) => remember(StatusCode::NOT_FOUND),
+            Err(UpdateError::Denied(_)) if !http.has_credentials(&http.origin) && !self.is_held(key) => {
+                remember(StatusCode::NOT_FOUND)
+            }
+            _ => {}
+        }
+        result
+    }
+
+    async fn classify_error(&self, method: &Method, key: &Key, mut fetched: Fetched) -> Result<Fetched, UpdateError> {
+        let (site, http, Fetched { url, response }) = (&self.site, &self.site.client.http, &mut fetched);
+        let (status, has_credentials) = (response.status(), http.has_credentials(url));
+        let error = OriginError::from_response(url, status, response.headers());
+        let is_absent = match &error {
+            OriginError::NotFound => true,
+            // A GET follows a refused HEAD, and has a body.
+            _ if method == Method::HEAD && self.kind != MirrorKind::Hf || self.is_held(key) => return Ok(fetched),
+            OriginError::Denied(_) if http.has_credentials(&http.origin) => return Ok(fetched),
+            OriginError::Denied(reason) if has_credentials => {
+                return Err(UpdateError::Unavailable(format!(
+                    "the download host rejected the node's credentials: {reason}"
+                )));
+            }
+            OriginError::Denied(_) => false,
+            _ if matches!(status.as_u16(), 400 | 405 | 406) => false,
+            _ => return Ok(fetched),
+        };
+        // Of all clients, only go shows the reason for an absence.
+        let has_reason = !is_absent || self.kind == MirrorKind::Go;
+        let mut reason = if has_reason { start_of(std::mem::take(response.body_mut())).await } else { String::new() };
+        let hides_absences =
+            matches!(self.kind, MirrorKind::Hf | MirrorKind::Oci) || reason.contains("<Code>AccessDenied</Code>");
+        if hides_absences && matches!(error, OriginError::Denied(_)) {
+            site.remember(key, Some((StatusCode::NOT_FOUND, String::new())));
+            return Ok(fetched);
+        }
+        let is_signed = url.query().is_some() && url.query() != site.resource(key).query().as_deref();
+        if has_credentials || is_signed || self.kind == MirrorKind::Oci || may_reveal_path(&http.origin, &reason) {
+            reason.clear();
+        }
+        site.remember(key, Some((status, reason)));
+        if is_absent { Ok(fetched) } else { Err(UpdateError::Refused(error.to_string())) }
+    }
+
+    fn is_held(&self, key: &Key) -> bool {
+        self.site.cluster().is_some_and(|cluster| cluster.is_held(key))
+    }
+}
+
+/// Returns whether the origin's path looks as if it has a token, or `text` quotes a part of it.
+fn may_reveal_path(origin: &Url, text: &str) -> bool {
+    let is_quoted = |segment: &str| !segment.is_empty() && text.contains(&format!("/{segment}"));
+    origin.path().split('/').any(|segment| segment == "t" || segment.len() >= TOKEN_BYTES_MIN || is_quoted(segment))
+}
+
+/// Reads the start of a body as text, without the control characters that a terminal would obey.
+async fn start_of(body: Body) -> String {
+    let (mut chunks, mut bytes) = (Box::pin(chunks(body).take_until(tokio::time::sleep(REASON_TIMEOUT))), Vec::new());
+    while bytes.len() < REASON_BYTES_MAX
+        && let Some(Ok(chunk)) = chunks.next().await
+    {
+        bytes.extend(chunk.iter().take(REASON_BYTES_MAX - bytes.len()));
+    }
+    let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    text.trim().chars().filter(|letter| !letter.is_control() || *letter == '\n').collect()
+}

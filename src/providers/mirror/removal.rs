@@ -1,0 +1,111 @@
+//! Indexes and tags that their origin has removed.
+//!
+//! A removal is a new version of the held index, with the header [`REMOVED`]. So it is replicated, and lasts exactly as long as the
+//! content that it hides.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use http::{HeaderName, Method};
+use tokio::{sync::Mutex, time::Instant};
+
+use super::{
+    engine::Engine,
+    exchange::{ALWAYS_VALIDATE, Exchange, Policy, Reply},
+    rules::Lifetime,
+};
+use crate::{
+    key::Key,
+    provider::{FRESH, UpdateError, VALIDATION, header_names::REMOVED},
+    providers::Files,
+    route_error::RouteError,
+};
+
+/// How long a survey also decides for the other keys of its package or, after a mass loss, for all keys.
+const SURVEY_TTL: Duration = Duration::from_secs(10);
+const CONCURRENT_CHECKS: usize = 8;
+const DELETED: &str = "deleted";
+
+/// Decides on a holder whether a 404 is a removal. One survey runs at a time.
+#[derive(Default)]
+pub(super) struct Removals(Mutex<Option<Survey>>);
+
+struct Survey {
+    began: Instant,
+    family: String,
+    has_vanished: bool,
+}
+
+impl Removals {
+    /// Succeeds if `key`, which its origin lacks, has to be marked as removed.
+    pub(super) async fn confirm(&self, engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
+        let (site, noticed) = (&engine.site, Instant::now());
+        let cluster = site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports_revisions());
+        let cluster = cluster.ok_or(UpdateError::NotFound)?;
+        if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
+            return Err(UpdateError::NotFound);
+        }
+        let (family, mut last) = (engine.family(key), self.0.lock().await);
+        let applies = |survey: &Survey| {
+            survey.began > noticed
+                || survey.began.elapsed() < SURVEY_TTL && (survey.has_vanished || survey.family == family)
+        };
+        if !last.as_ref().is_some_and(applies) {
+            let began = Instant::now();
+            *last = Some(Survey { began, family: family.to_owned(), has_vanished: cluster.has_vanished(key).await });
+        }
+        if last.as_ref().is_some_and(|survey| survey.has_vanished) {
+            cluster.note_deleted(key);
+            return Err(UpdateError::Unavailable(format!(
+                "{} lacks most of the held names, so their copies are served",
+                site.origin()
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Exchange<'_> {
+    /// Requests `key`, and turns a removed index into "not found".
+    pub(super) async fn route_listed(
+        &self,
+        key: &Key,
+        lifetime: Lifetime,
+        method: &Method,
+        conditions: &[HeaderName],
+    ) -> Reply {
+        let mut response = self.route_stored(key, lifetime, method, conditions).await?;
+        // It may have been published again.
+        if response.headers().contains_key(REMOVED)
+            && response.headers().get(VALIDATION).is_none_or(|state| state == FRESH)
+        {
+            drop(response);
+            response = self.route_stored(key, ALWAYS_VALIDATE, method, conditions).await?;
+        }
+        let Some(origin) = response.headers_mut().remove(REMOVED) else { return Ok(response) };
+        if !(self.policy.hides_removed(key) && origin.to_str().is_ok_and(|origin| self.site.is_in_use(origin))) {
+            return Ok(response);
+        }
+        let state = response.into_parts().0.headers.remove(VALIDATION);
+        match state.filter(|state| state != DELETED && state != FRESH) {
+            Some(cause) => _ = self.stale.set(cause),
+            None => Box::pin(self.validate_relatives(key)).await,
+        }
+        Err(RouteError::NotFound { key: key.clone() }.into())
+    }
+
+    /// Checks the other variants of a removed name now, because an outage would leave them installable.
+    async fn validate_relatives(&self, key: &Key) {
+        let Ok(name) = self.site.key(self.site.resource(key).path) else { return };
+        let mut others = self.cluster.mutable_children(&name).await;
+        others.push(name);
+        others.retain(|other| other != key && self.cluster.is_held(other));
+        let validate = |other: Key| async move {
+            let stored = self.route_stored(&other, Lifetime::Forever, &Method::HEAD, &[]).await;
+            if stored.is_ok_and(|stored| !stored.headers().contains_key(REMOVED)) {
+                let _ = self.route_stored(&other, ALWAYS_VALIDATE, &Method::HEAD, &[]).await;
+            }
+        };
+        stream::iter(others).for_each_concurrent(CONCURRENT_CHECKS, validate).await;
+    }
+}
