@@ -32,6 +32,9 @@ pub struct Location {
     /// The keys that belong to this one, such as the LFS objects of a repository. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Children>,
+    /// For a pattern or a package: its first 1,000 keys. `children` counts all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<Listed>,
 }
 
 /// The keys that belong to another key. Each is placed by itself.
@@ -60,7 +63,7 @@ impl Children {
 impl From<crate::client::Location> for Location {
     fn from(location: crate::client::Location) -> Self {
         let crate::client::Location { key, owners, holders, pinned } = location;
-        Self { key, owners, holders: documents(holders), pinned, children: None }
+        Self { key, owners, holders: documents(holders), pinned, children: None, keys: Vec::new() }
     }
 }
 

@@ -6,19 +6,15 @@ use std::{
 };
 
 use clap::Args;
-use datad_gossip::{
-    Event,
-    api::History,
-    key::{Key, NodeName},
-    syntax::parse_duration,
-};
+use datad_gossip::{Event, api::History, key::NodeName, syntax::parse_duration};
 
 use super::{
-    ask::{Ask, parse_key, print},
-    endpoint::{Endpoint, in_path},
+    ask::{Ask, print},
+    endpoint::Endpoint,
     failure::Failure,
     output,
     stream::{Message, Messages},
+    target::Target,
 };
 
 /// Delay before reconnecting a broken stream.
@@ -45,9 +41,9 @@ pub(crate) struct Watch {
 #[derive(Args)]
 #[command(after_help = "Example:\n  datad-gossip history github.com/octocat/Hello-World")]
 pub(crate) struct OfKey {
-    /// The key: for git the repository's path without .git, for files the file's path
-    #[arg(value_name = "KEY", value_parser = parse_key)]
-    key: Key,
+    /// A key (a repository's path without .git, a file's path, a package), a pattern, or a client's URL
+    #[arg(value_name = "KEY")]
+    key: Target,
     #[command(flatten)]
     ask: Ask,
 }
@@ -118,7 +114,7 @@ fn is_new(event: &Event, last_ids: &mut BTreeMap<NodeName, u64>) -> bool {
 }
 
 pub(super) async fn history(of: &OfKey) -> Result<(), Failure> {
-    let document = of.ask.endpoint.get(&format!("history/{}", in_path(&of.key)), &[]).await?;
+    let document = of.ask.endpoint.get(&format!("history/{}", of.key.path), &[]).await?;
     print(document, of.ask.json, |history: &History| {
         let mut lines: Vec<String> = history.events.iter().map(line).collect();
         if lines.is_empty() {

@@ -23,6 +23,7 @@ use super::{
     failure::Failure,
     input, output,
     table::Table,
+    target::Target,
 };
 
 /// How often a long import reports progress.
@@ -62,9 +63,9 @@ Examples:
   datad-gossip forget github.com/octocat/Hello-World
   datad-gossip forget 'github.com/my-org/*'")]
 pub(crate) struct ForgetKey {
-    /// The key, or a pattern: `*` matches any characters, including slashes; `?` matches one
-    #[arg(value_name = "KEY", value_parser = parse_key)]
-    key: Key,
+    /// A key, a client's URL, or a pattern: `*` matches any characters, including slashes; `?` matches one
+    #[arg(value_name = "KEY")]
+    key: Target,
     #[command(flatten)]
     ask: Ask,
 }
@@ -142,7 +143,7 @@ pub(super) async fn unpin(unpin: &UnpinKey) -> Result<(), Failure> {
 }
 
 pub(super) async fn forget(forget: &ForgetKey) -> Result<(), Failure> {
-    let path = format!("keys/{}", in_path(&forget.key));
+    let path = format!("keys/{}", forget.key.path);
     let document = forget.ask.endpoint.change(Method::DELETE, &path, &[]).await?;
     let ack: IntentAck = typed(document.clone())?;
     recorded(&forget.ask, document)?;

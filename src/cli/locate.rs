@@ -8,14 +8,14 @@ use std::{
 use clap::Args;
 use datad_gossip::{
     api::{Data, Explanation, Location, NodeReport},
-    key::{Key, NodeName, Zone},
+    key::{NodeName, Zone},
 };
 
 use super::{
-    ask::{Ask, parse_key, print},
-    endpoint::in_path,
+    ask::{Ask, print},
     failure::Failure,
     table::{Table, bytes_text, yes_no},
+    target::Target,
 };
 
 #[derive(Args)]
@@ -24,9 +24,9 @@ Examples:
   datad-gossip locate github.com/octocat/Hello-World
   datad-gossip locate github.com/octocat/Hello-World --explain")]
 pub(crate) struct Locate {
-    /// The key: for git the repository's path without .git, for files the file's path
-    #[arg(value_name = "KEY", value_parser = parse_key)]
-    key: Key,
+    /// A key (a repository's path without .git, a file's path, a package), a pattern, or a client's URL
+    #[arg(value_name = "KEY")]
+    key: Target,
     /// Query the nodes involved, and show why they own the key, which version they hold, and their next action
     #[arg(long)]
     explain: bool,
@@ -66,7 +66,7 @@ fn row(report: &NodeReport) -> [String; 7] {
 }
 
 async fn explain(locate: &Locate) -> Result<(), Failure> {
-    let path = format!("locate/{}", in_path(&locate.key));
+    let path = format!("locate/{}", locate.key.path);
     let document = locate.ask.endpoint.get(&path, &[("explain", "true")]).await?;
     print(document, locate.ask.json, |found: &Explanation| {
         let hot = if found.extra > 0 { format!(", {} of them because it is hot", found.extra) } else { String::new() };
@@ -95,7 +95,7 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
     if locate.explain {
         return explain(locate).await;
     }
-    let document = locate.ask.endpoint.get(&format!("locate/{}", in_path(&locate.key)), &[]).await?;
+    let document = locate.ask.endpoint.get(&format!("locate/{}", locate.key.path), &[]).await?;
     print(document, locate.ask.json, |location: &Location| {
         let pairs = [
             ("key", location.key.to_string()),
@@ -110,6 +110,16 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
             )
         });
         let head = Table::of_pairs(pairs.into_iter().chain(children)).text();
+        if !location.keys.is_empty() {
+            let mut table = Table::new(&["key", "node", "state"]);
+            let others = location.keys.iter().map(|listed| (&listed.key, &listed.holders));
+            for (key, holders) in [(&location.key, &location.holders)].into_iter().chain(others) {
+                for holding in holders {
+                    table.row([key.to_string(), holding.node.to_string(), holding.state.to_string()]);
+                }
+            }
+            return format!("{head}\n\n{}", table.text());
+        }
         if location.holders.is_empty() {
             return format!("{head}\n\nNo node holds this key; the first request will fetch it.");
         }

@@ -71,6 +71,7 @@ mod status;
 mod store_options;
 mod stream;
 mod table;
+mod target;
 mod top;
 #[cfg(feature = "otlp")]
 mod traces;

@@ -4,18 +4,17 @@ use anyhow::anyhow;
 use clap::Args;
 use datad_gossip::{
     api::{Explanation, Started, UpdateResult, UpdatedKey, UpdatedKeys, counted},
-    key::Key,
     provider::AtLeast,
 };
 use reqwest::Method;
 use serde_json::Value;
 
 use super::{
-    ask::{Ask, parse_key, print, typed},
-    endpoint::in_path,
+    ask::{Ask, print, typed},
     failure::Failure,
     progress::with_progress,
     table::Table,
+    target::Target,
 };
 
 #[derive(Args)]
@@ -24,9 +23,9 @@ Examples:
   datad-gossip update github.com/octocat/Hello-World --wait
   datad-gossip update 'github.com/my-org/*'")]
 pub(crate) struct Update {
-    /// The key, or a pattern for up to 10,000 known keys: `*` matches any characters, including slashes; `?` matches one
-    #[arg(value_name = "KEY", value_parser = parse_key)]
-    key: Key,
+    /// A key, a client's URL, or a pattern for up to 10,000 known keys: `*` matches any characters, including slashes; `?` matches one
+    #[arg(value_name = "KEY")]
+    key: Target,
     /// Wait for completion, and show each node's result
     #[arg(long)]
     wait: bool,
@@ -38,7 +37,7 @@ pub(crate) struct Update {
 }
 
 pub(super) async fn update(update: &Update) -> Result<(), Failure> {
-    let path = format!("update/{}", in_path(&update.key));
+    let path = format!("update/{}", update.key.path);
     let waits = update.wait || update.at_least.is_some();
     let at_least = update.at_least.as_ref().map(ToString::to_string);
     let mut query: Vec<(&str, &str)> = waits.then_some(("wait", "true")).into_iter().collect();
@@ -99,7 +98,7 @@ fn first_error(result: &UpdateResult) -> Option<String> {
 
 /// Describes what each node is waiting for.
 async fn progress(update: &Update) -> Option<String> {
-    let path = format!("locate/{}", in_path(&update.key));
+    let path = format!("locate/{}", update.key.path);
     let explained = update.ask.endpoint.get(&path, &[("explain", "true")]).await.ok()?;
     let nodes = typed::<Explanation>(explained).ok()?.nodes.into_iter();
     let lines = nodes.filter_map(|report| Some(format!("{}: {}", report.node, report.intention.waits_for?)));

@@ -51,7 +51,7 @@ use crate::{
         forget, key_sets,
         pages::pages,
         sole_copies::keys_only_with,
-        update::{UpdatedReplica, update, update_at_least},
+        update::{CONCURRENT_VARIANTS, UpdatedReplica, merged, update, update_at_least},
     },
     provider::{Admission, AtLeast, UpdateError},
     route_error::RouteError,
@@ -201,12 +201,23 @@ impl Client {
 
     /// Updates every replica of `key`: one holder fetches from the origin, regardless of cached failures, and the
     /// others copy from it. If no node holds the key, its first owner fetches it. Returns each node's result.
+    /// For a package of a mirror, it updates all held indexes, tags and variants.
     ///
     /// Cancelling stops the waiting, not the updates.
     ///
     /// # Errors
     /// The key could not be fetched, or the node that fetches it from the origin failed.
     pub async fn update(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
+        let mut keys = key_sets::mutable_children(&self.shared.as_ref().into(), key).await;
+        if keys.is_empty() {
+            return self.update_one(key).await;
+        }
+        keys.extend((!self.nodes_for_key(key).is_empty()).then(|| key.clone()));
+        let updates = futures::stream::iter(keys).map(|key| async move { self.update_one(&key).await });
+        merged(updates.buffered(CONCURRENT_VARIANTS).collect().await)
+    }
+
+    async fn update_one(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
         let updated = self.shared.context.while_running(key, Box::pin(update(&self.shared, key))).await;
         // Invalidate cached responses.
         self.shared.lookup.index.count_change(key);

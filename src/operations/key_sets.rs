@@ -3,6 +3,8 @@
 //!
 //! The registry also knows the keys of dead members, so the sets include those.
 
+use std::collections::BTreeSet;
+
 use crate::{
     core::catalog::KeyPattern,
     key::Key,
@@ -37,6 +39,17 @@ pub(crate) async fn matching(parts: &Parts, pattern: &KeyPattern) -> Result<Vec<
         pattern.matches(key) || parts.lookup.policy.ancestors(key).any(|ancestor| pattern.matches(&ancestor))
     };
     find(parts, Which::All, pattern.prefix(), usize::MAX, matches).await
+}
+
+/// Returns the keys to update for `pattern`: those without a parent, and for a mirror's indexes and tags the outermost key that
+/// matches, even if it is not held itself.
+pub(crate) async fn to_update(parts: &Parts, pattern: &KeyPattern) -> Vec<Key> {
+    let outermost = |key: Key| {
+        let ancestors = Vec::from_iter(parts.lookup.policy.ancestors(&key));
+        let is_wanted = ancestors.is_empty() || parts.context.mount_of(&key)?.0.is_mutable(&key);
+        is_wanted.then(|| ancestors.into_iter().rfind(|ancestor| pattern.matches(ancestor)).unwrap_or(key))
+    };
+    Vec::from_iter(BTreeSet::from_iter(matching(parts, pattern).await.into_iter().flatten().filter_map(outermost)))
 }
 
 /// Returns the first `limit` keys with `prefix` that pass `filter`, in order.

@@ -27,6 +27,9 @@ use crate::{
     runtime::{Shared, ports::updater::Interest, shared::parts},
 };
 
+/// The keys of one package that are updated at once.
+pub(crate) const CONCURRENT_VARIANTS: usize = 8;
+
 /// The result of updating one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -55,6 +58,17 @@ pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
         Some(updated) => updated,
         None => create(shared, key).await,
     }
+}
+
+/// Combines the results for the keys of one package. A deleted tag is no failure while others exist.
+pub(crate) fn merged(results: Vec<Result<Vec<UpdatedReplica>, RouteError>>) -> Result<Vec<UpdatedReplica>, RouteError> {
+    let (exists, mut replicas) = (results.iter().any(Result::is_ok), Vec::new());
+    for result in results.into_iter().filter(|result| !(exists && matches!(result, Err(RouteError::Deleted { .. })))) {
+        replicas.extend(result?);
+    }
+    replicas.sort_by_key(|replica| (replica.node.clone(), replica.error.is_none()));
+    replicas.dedup_by_key(|replica| replica.node.clone());
+    Ok(replicas)
 }
 
 /// Returns the holders of `key` that an update leaves out because they are down.

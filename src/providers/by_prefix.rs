@@ -98,6 +98,8 @@ impl Provider for ByPrefix {
     }
 
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
+        let target = self.alias.as_ref().and_then(|alias| alias(&path.parse().ok()?)?.ok());
+        let path = target.as_ref().map_or(path, Uri::path);
         let provider = self.part_at(path).map_or(&self.others, |(_, provider)| provider);
         self.checked(path, provider.key_of(path)?)
     }

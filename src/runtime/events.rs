@@ -13,6 +13,7 @@ use tracing::{debug, info, warn};
 use super::{Context, lookup::Lookup};
 use crate::{
     core::{
+        catalog::KeyPattern,
         events::{Event, EventLog, Feed, Part, What, Why, of_claim},
         registry::{ClaimState, HolderState},
     },
@@ -129,7 +130,12 @@ impl Events {
 
     /// This node's events after number `after` about `key`, or all of them; `limit` at most.
     pub(crate) fn own(&self, after: u64, key: Option<&Key>, limit: usize) -> Vec<Event> {
-        let is_asked_for = |event: &&Event| key.is_none_or(|key| event.key.as_ref() == Some(key));
+        let pattern = key.map(KeyPattern::new);
+        let covers = |wanted: &Key, key: &Key| {
+            pattern.as_ref().is_some_and(|pattern| pattern.matches(key)) || self.lookup.belongs_to(key, wanted)
+        };
+        let is_asked_for =
+            |event: &&Event| key.is_none_or(|wanted| event.key.as_ref().is_some_and(|key| covers(wanted, key)));
         self.known().log.after(after).into_iter().filter(is_asked_for).take(limit).cloned().collect()
     }
 

@@ -18,13 +18,16 @@ use super::{
 use crate::{
     api,
     config::REPLICAS_MAX,
-    core::{catalog::is_pattern, registry::HolderState},
+    core::{
+        catalog::{KeyPattern, is_pattern},
+        registry::HolderState,
+    },
     gateway::{
         auth::{principal::Principal, rules::Right},
         problem::Problem,
         state::{Controls, State},
     },
-    operations::update::skipped_holders,
+    operations::{key_sets, update::skipped_holders},
     provider::AtLeast,
 };
 
@@ -49,7 +52,7 @@ pub(super) async fn update(
     let overloaded = || Problem::overloaded("too many updates are in progress; retry later");
     if is_pattern(&key) {
         let permit = state.background.permit().ok_or_else(overloaded)?;
-        let mut keys = state.client.keys_matching(&key).await;
+        let mut keys = key_sets::to_update(&state.client.shared().as_ref().into(), &KeyPattern::new(&key)).await;
         keys.retain(|key| principal.may(Right::Update, key.as_str()));
         // File names may contain wildcard characters.
         let is_literal = keys.contains(&key) || (keys.is_empty() && !key.as_str().contains('*'));

@@ -122,15 +122,15 @@ impl<S: Send + Sync> FromRequestParts<S> for MemberName {
     }
 }
 
-/// The key in the path, which the client must be allowed to see. The provider normalizes it as in a data request:
-/// `org/repo.git` becomes `org/repo`.
+/// The key or pattern in the path, which the client must be allowed to see. The provider normalizes a key as in a
+/// data request: `org/repo.git` becomes `org/repo`.
 pub(super) struct VisibleKey(pub(super) Key);
 
 impl FromRequestParts<Arc<State>> for VisibleKey {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        let key = provider_key(state, &parts.uri);
+        let key = key_or_pattern(state, &parts.uri);
         let parent = key.as_ref().ok().map(|key| state.client.read_as(key));
         principal(parts).authorize_metadata(parent.as_ref().map_or(ALL, Key::as_str))?;
         key.map(Self)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "metrics")]
 use axum::response::IntoResponse;
-use axum::{extract::State as Shared, response::Response};
+use axum::{Extension, extract::State as Shared, response::Response};
 #[cfg(feature = "metrics")]
 use http::HeaderMap;
 use http::{HeaderValue, header};
@@ -17,8 +17,11 @@ use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
 use crate::gateway::metrics::{CONTENT_TYPE, PLAIN_CONTENT_TYPE, as_plain_text};
 use crate::{
     api,
-    client::Condition,
-    core::registry::HoldingState,
+    client::{Condition, KeyEntry},
+    core::{
+        catalog::{KeyPattern, is_pattern},
+        registry::HoldingState,
+    },
     gateway::{
         auth::{
             principal::{ALL, Principal},
@@ -28,7 +31,8 @@ use crate::{
         state::State,
     },
     key::Key,
-    operations,
+    operations::{self, key_sets},
+    provider::Block,
 };
 
 const KEYS_DEFAULT: usize = 1_000;
@@ -217,15 +221,29 @@ pub(super) struct LocateParams {
 pub(super) async fn locate(
     Shared(state): Shared<Arc<State>>,
     VisibleKey(key): VisibleKey,
+    Extension(principal): Extension<Principal>,
     Parameters(LocateParams { explain }): Parameters<LocateParams>,
 ) -> Result<Response, Problem> {
     if explain {
         let _permit = state.admin_limits.explanations.acquire().await?;
         return Ok(json_response(api::Explanation::from(state.client.explain(&key).await)));
     }
-    let children = state.client.children(&key).await;
+    let (client, has_wildcards) = (&state.client, is_pattern(&key));
+    let children = if has_wildcards {
+        let _permit = state.admin_limits.listings.acquire().await?;
+        let found = key_sets::matching(&client.shared().as_ref().into(), &KeyPattern::new(&key)).await;
+        found.into_iter().flatten().filter(|found| *found != key && principal.may_see_key(client, found)).collect()
+    } else {
+        client.children(&key).await
+    };
+    let is_listed =
+        |child: &&Key| (has_wildcards || state.transport.mount_of(child).is_some()) && Block::parse(child).is_none();
+    let entry = |key: &Key| {
+        api::Listed::from(KeyEntry { key: key.clone(), holders: client.holders(key), reason: None, bytes: None })
+    };
+    let keys = children.iter().filter(is_listed).take(KEYS_DEFAULT).map(entry).collect();
     let children = api::Children::count(children.iter().map(|child| state.client.nodes_for_key(child)));
-    Ok(json_response(api::Location { children, ..state.client.locate(&key).into() }))
+    Ok(json_response(api::Location { children, keys, ..state.client.locate(&key).into() }))
 }
 
 #[cfg(feature = "metrics")]
