@@ -202,4 +202,12 @@ mod tests {
             assert!(!format!("{stored:?}").contains(EXTENSION));
         }
     }
+
+    #[test]
+    fn private_replaces_the_directives_for_shared_caches() {
+        let mut headers = HeaderMap::new();
+        replace(&mut headers, "public, max-age=600, s-maxage=5");
+        set_private(&mut headers);
+        assert_eq!(headers[CACHE_CONTROL], "max-age=600, private");
+    }
 }

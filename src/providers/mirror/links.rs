@@ -31,7 +31,8 @@ impl Fetch<'_> {
             Some(Some(link)) => match self.follow(&link).await {
                 // A signed link may have expired since the index was stored, or lead to the mirror's former origin.
                 Ok(fetched) if fetched.is_dead_link() => {}
-                Err(_) if !link.url.starts_with(&format!("{}/", self.site.origin())) => {}
+                Ok(fetched) if !fetched.response.status().is_server_error() => return Ok(Some(fetched)),
+                _ if !link.url.starts_with(&format!("{}/", self.site.origin())) => {}
                 result => return result.map(Some),
             },
             None => {}

@@ -112,3 +112,14 @@ async fn throttling_is_a_rate_limit() {
         assert_eq!(origin.count(|request| request.path().ends_with(path)), 1);
     }
 }
+
+#[tokio::test]
+async fn objects_whose_names_are_no_keys_are_served() {
+    let names = ["/d%3D2024-01-01%2000%253A00/p.csv", "/-x"];
+    let origin =
+        Mock::start(None, move |request| names.contains(&request.path().strip_prefix("/files")?).then(object)).await;
+    let cluster = cluster(&origin.url, &[]).await;
+    for name in names {
+        assert_eq!(get(cluster.nodes[0].http, name).await.unwrap().text(), "newest", "{name}");
+    }
+}

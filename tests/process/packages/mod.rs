@@ -1,10 +1,14 @@
 //! Web origins and package mirrors.
 
+mod answers;
 mod cold;
+mod commands;
 mod conda;
 mod error_pages;
 mod installs;
 mod protocols;
+mod quirks;
+mod registry;
 mod settings;
 mod web;
 

@@ -77,7 +77,7 @@ async fn npm_metadata_names_each_clients_host_and_survives_a_broken_origin() {
             .await;
     let port = cluster.nodes[0].http;
     assert_eq!(get(port, "/js/@s/a/-/a-1.tgz").await.text(), "/t?signed");
-    for (path, status) in [("/js/@s/a/-/a-2.tgz", 502), ("/js/@s/a/-/a-3.tgz", 404), ("/js/-/whoami", 404)] {
+    for (path, status) in [("/js/@s/a/-/a-2.tgz", 502), ("/js/-/whoami", 404)] {
         assert_eq!(get(port, path).await.status, status, "{path}");
     }
     assert_eq!(other.count(|_| true), 0);
@@ -89,11 +89,9 @@ async fn npm_metadata_names_each_clients_host_and_survives_a_broken_origin() {
         cluster.until_stored().await;
         is_broken.store(true, SeqCst);
     }
-    for (method, path, status, reason) in [
-        ("GET", "/js/b", 502, "malformed JSON"),
-        ("PUT", "/js/b", 405, &*format!("publish to {}", origin.url)),
-        ("POST", "/js/-/npm/v1/security/advisories/bulk", 405, "audit"),
-    ] {
+    for (method, path, status, reason) in
+        [("GET", "/js/b", 502, "malformed JSON"), ("PUT", "/js/b", 405, &*format!("publish to {}", origin.url))]
+    {
         let refused = request(port, method, path, &[]).await;
         assert!(refused.status == status && refused.text().contains(reason), "{refused:?}");
     }

@@ -1,0 +1,219 @@
+//! Absences, refusals and removals, while the origin works and in an outage.
+
+use std::time::Duration;
+
+use super::{
+    get,
+    harness::{Answer, Cluster, eventually},
+    registry::{ABBREVIATED, RELOAD, Registry},
+    request,
+};
+
+fn is_stale(answer: &Answer) -> bool {
+    answer.header("cache-status").contains("stale")
+}
+
+/// Restarts the last two of three nodes, and leaves the first one down.
+async fn restart_without_first(cluster: &mut Cluster) {
+    cluster.until_converged().await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill9());
+    let seeds = [cluster.nodes[1].quic, cluster.nodes[2].quic];
+    for node in &mut cluster.nodes[1..] {
+        node.add_seeds(&seeds);
+        node.start();
+    }
+    for node in &cluster.nodes[1..] {
+        node.until_ready().await;
+    }
+}
+
+#[tokio::test]
+async fn absences_and_refusals_outlast_a_restart_and_a_node() {
+    let origin = Registry::start().await;
+    let cases =
+        [(404, "no such module"), (410, "retired"), (403, "blocked"), (400, "bad"), (405, "no"), (406, "never")];
+    cases.iter().for_each(|(status, reason)| origin.respond(&format!("/m{status}/@v/list"), *status, *reason));
+    origin.respond("/bucket/@v/list", 403, "<Error><Code>AccessDenied</Code></Error>");
+    let mut cluster = origin.cluster(3, "go=URL", &[]).await;
+    let port = cluster.nodes[1].http;
+    let check = async || {
+        assert_eq!(get(port, "/go/bucket/@v/list").await.status, 404);
+        for (status, reason) in cases {
+            let answer = get(port, &format!("/go/m{status}/@v/list")).await;
+            assert_eq!((answer.status.as_u16(), answer.text().trim()), (status, reason));
+        }
+    };
+    check().await;
+    eventually("absences are no keys", || async { cluster.nodes[0].ask(&["keys"]).await.unwrap().is_empty() }).await;
+    restart_without_first(&mut cluster).await;
+    origin.state().outage = Some(503);
+    check().await;
+    assert!(is_stale(&get(port, "/go/m404/@v/list").await));
+    assert_eq!(get(port, "/go/never-requested/@v/list").await.status, 502);
+    origin.put("/m404/@v/list", "v1.0.0");
+    origin.state().outage = None;
+    eventually("the new name appears", || async { get(port, "/go/m404/@v/list").await.status == 200 }).await;
+}
+
+#[tokio::test]
+async fn known_names_are_answered_while_the_origin_hangs() {
+    let origin = Registry::start().await;
+    origin.publish("a", "1.0.0", "code");
+    let cluster = origin.cluster(1, "npm=URL", &[]).await;
+    for (delay, headers) in [(0, ABBREVIATED), (3_600, &[])] {
+        origin.state().delay = Duration::from_secs(delay);
+        for (path, status) in [("/npm/absent", 404), ("/npm/a", 200)] {
+            let answer = request(cluster.nodes[0].http, "GET", path, headers).await;
+            assert!(
+                answer.status == status && (delay == 0 || answer.header("cache-status").ends_with("timeout")),
+                "{answer:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reason_is_withheld_if_the_request_had_a_secret() {
+    let origin = Registry::start().await;
+    origin.respond("/t/canary/a", 403, "canary may not");
+    origin.respond("/a", 400, "canary is wrong");
+    origin.respond("/b", 403, "canary is wrong");
+    let mirrors = format!("path:npm=URL/t/canary,user:npm={}", origin.url.replace("//", "//ci:canary@"));
+    let cluster = origin.cluster(1, &mirrors, &[]).await;
+    for (path, status) in [("/path/a", 403), ("/user/a", 400), ("/user/b", 502)] {
+        let answer = get(cluster.nodes[0].http, path).await;
+        assert!(answer.status == status && !answer.text().contains("canary"), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn variants_stand_in_for_each_other_in_an_outage() {
+    let origin = Registry::start().await;
+    ["short", "full"].iter().for_each(|name| origin.publish(name, "1.0.0", "code"));
+    origin.put("/simple/a/", "<a href=a-1.whl>");
+    let cluster = origin.cluster(1, "npm=URL,pypi=URL", &[]).await;
+    let (port, json) = (cluster.nodes[0].http, "application/vnd.pypi.simple.v1+json");
+    request(port, "GET", "/npm/short", ABBREVIATED).await;
+    for path in ["/npm/full", "/npm/absent", "/pypi/simple/a/"] {
+        get(port, path).await;
+    }
+    cluster.until_stored().await;
+    origin.state().outage = Some(503);
+    for (path, accept, status) in [
+        ("/npm/short", "application/json", 200),
+        ("/npm/full", ABBREVIATED[0].1, 200),
+        ("/npm/absent", ABBREVIATED[0].1, 404),
+        ("/pypi/simple/a/", &format!("{json}, text/html;q=0.01"), 200),
+    ] {
+        let answer = request(port, "GET", path, &[("accept", accept)]).await;
+        assert!(answer.status == status && is_stale(&answer), "{path}: {answer:?}");
+    }
+    assert_eq!(request(port, "GET", "/pypi/simple/a/", &[("accept", json)]).await.status, 502);
+}
+
+#[tokio::test]
+async fn a_removed_package_stays_removed_in_every_variant_until_it_returns() {
+    let origin = Registry::start().await;
+    origin.publish("bad", "1.0.0", "code");
+    let mut cluster = origin.cluster(3, "npm=URL,kept:npm=URL deleted=keep", &[]).await;
+    let port = cluster.nodes[1].http;
+    for path in ["/npm/bad/-/bad-1.0.0.tgz", "/npm/bad", "/kept/bad"] {
+        assert_eq!(get(port, path).await.status, 200);
+    }
+    cluster.nodes[0].ask(&["pin", "npm/bad"]).await.unwrap();
+    cluster.until_converged().await;
+    origin.state().files.clear();
+    assert_eq!(request(port, "GET", "/npm/bad", RELOAD).await.status, 404);
+    let kept = request(port, "GET", "/kept/bad", RELOAD).await;
+    assert!(kept.status == 200 && is_stale(&kept), "{kept:?}");
+    let listed = cluster.nodes[2].ask(&["keys", "--deleted"]).await.unwrap();
+    assert!(listed.contains("npm/bad") && listed.contains("kept/bad"), "{listed}");
+    eventually("doctor notes it", || async {
+        cluster.nodes[2].ask(&["doctor"]).await.is_ok_and(|text| text.contains("kept/bad"))
+    })
+    .await;
+    origin.state().outage = Some(503);
+    restart_without_first(&mut cluster).await;
+    cluster.until_held("npm/bad/bad-1.0.0.tgz", 2).await;
+    for headers in [&[][..], ABBREVIATED] {
+        let answer = request(port, "GET", "/npm/bad", headers).await;
+        assert!(answer.status == 404 && is_stale(&answer), "{answer:?}");
+    }
+    assert_eq!(get(port, "/npm/bad/-/bad-1.0.0.tgz").await.text(), "code");
+    origin.publish("bad", "1.0.0", "code");
+    origin.state().outage = None;
+    eventually("it is back", || async { get(port, "/npm/bad").await.status == 200 }).await;
+}
+
+#[tokio::test]
+async fn the_loss_of_most_names_is_an_outage() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(1, "npm=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    for name in ["a", "b", "c", "d"] {
+        origin.publish(name, "1.0.0", "code");
+        request(node.http, "GET", &format!("/npm/{name}"), ABBREVIATED).await;
+    }
+    cluster.until_stored().await;
+    origin.state().files.retain(|path, _| path.starts_with("/d"));
+    for headers in [[RELOAD, ABBREVIATED].concat(), Vec::new()] {
+        let answer = request(node.http, "GET", "/npm/a", &headers).await;
+        assert!(answer.status == 200 && is_stale(&answer), "{answer:?}");
+    }
+    assert!(node.ask(&["keys", "--deleted"]).await.unwrap().contains("npm/a"));
+}
+
+#[tokio::test]
+async fn deleted_keys_are_dropped_without_a_refresh_policy() {
+    let origin = Registry::start().await;
+    origin.publish("a", "1.0.0", "code");
+    let cluster = origin.cluster(1, "npm=URL,files=URL", &["--drop-deleted", "1s"]).await;
+    let (node, paths) = (&cluster.nodes[0], ["/npm/a", "/files/a"]);
+    for path in paths {
+        assert_eq!(get(node.http, path).await.status, 200);
+    }
+    cluster.until_stored().await;
+    origin.state().files.clear();
+    for path in paths {
+        request(node.http, "GET", path, RELOAD).await;
+    }
+    eventually("both are dropped", || async { node.ask(&["keys"]).await.unwrap().is_empty() }).await;
+}
+
+#[tokio::test]
+async fn a_slow_index_is_updated_after_its_client_has_left() {
+    let origin = Registry::start().await;
+    origin.publish("a", "1.0.0", "code");
+    let cluster = origin.cluster(1, "npm=URL", &[]).await;
+    let port = cluster.nodes[0].http;
+    get(port, "/npm/a").await;
+    cluster.until_stored().await;
+    origin.publish("a", "2.0.0", "code");
+    origin.state().delay = Duration::from_secs(5);
+    request(port, "GET", "/npm/a", RELOAD).await;
+    eventually("the new version is listed", || async { get(port, "/npm/a").await.text().contains("2.0.0") }).await;
+    assert_eq!(origin.take_log(), ["GET /a 200"; 2]);
+}
+
+#[tokio::test]
+async fn a_replaced_tarball_follows_its_index_unless_it_is_pinned() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(3, "npm=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    node.ask(&["pin", "npm/pinned*"]).await.unwrap();
+    for (name, expected) in [("free", "new"), ("pinned", "old")] {
+        let (index, tarball) = (format!("/npm/{name}"), format!("/npm/{name}/-/{name}-1.0.0.tgz"));
+        origin.publish(name, "1.0.0", "old");
+        get(node.http, &index).await;
+        assert_eq!(get(node.http, &tarball).await.text(), "old");
+        cluster.until_converged().await;
+        origin.publish(name, "1.0.0", "new");
+        request(node.http, "GET", &index, RELOAD).await;
+        assert_eq!(get(node.http, &tarball).await.text(), expected);
+    }
+    eventually("the conflict is reported", || async {
+        node.ask(&["status"]).await.unwrap().contains("conflict in npm/pinned/")
+    })
+    .await;
+    assert!(node.ask(&["doctor"]).await.is_err());
+}
