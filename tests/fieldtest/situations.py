@@ -25,7 +25,8 @@ class Trial:
     def __init__(self, lab: Lab, report: Report, names: Iterable[str]) -> None:
         self.report = report
         self.workflows = side_by_side(lambda name: Workflow(lab, name), lab.options.workflows or names, CORES)
-        self.cluster = Cluster(lab, [workflow.origin for workflow in self.workflows], size=3)
+        self.origins = [origin for workflow in self.workflows for origin in workflow.origins]
+        self.cluster = Cluster(lab, self.origins, size=3)
         self.direct: dict[Workflow, Outcome] = {}
         # Each situation enters the cluster at another node.
         self.entries = (node for node in itertools.cycle(self.cluster.nodes) if node.process.poll() is None)
@@ -35,7 +36,9 @@ class Trial:
 
         def change(workflow: Workflow) -> None:
             workflow.change_origin(f"publish {version}" if version else "remove")
-            outcome = self.direct[workflow] = workflow.install(Site(workflow.origin.url))
+            if workflow.recipe.is_locked and not version:
+                return
+            outcome = self.direct[workflow] = workflow.install(lambda origin: Site(origin.url))
             if not (outcome.version == version and outcome.files if version else outcome.error):
                 problem = f"{outcome.summary} and {len(outcome.files)} files\n{outcome.error}"
                 self.report.add(Row(workflow.name, "direct", problem=problem))
@@ -59,7 +62,7 @@ class Trial:
 
         def check(workflow: Workflow) -> None:
             client = workflow.recipe.outage_client if is_outage else None
-            direct, found = self.direct[workflow], workflow.install(self.cluster.site(workflow.origin, node), client)
+            direct, found = self.direct[workflow], workflow.install(lambda at: self.cluster.site(at, node), client)
             with self.report.row(workflow.name, situation) as row:
                 row.seconds, row.speed, row.traffic = found.seconds, direct.seconds / found.seconds, found.traffic
                 check_answer(found, direct)
@@ -76,8 +79,8 @@ class Trial:
     @contextlib.contextmanager
     def outage(self, kind: Outage) -> Iterator[None]:
         with contextlib.ExitStack() as outages:
-            for workflow in self.workflows:
-                outages.enter_context(workflow.origin.outage(kind))
+            for origin in self.origins:
+                outages.enter_context(origin.outage(kind))
             yield
 
     def restart_without_one_node(self) -> None:
@@ -114,7 +117,7 @@ def outlasting_ttls() -> Iterator[None]:
 
 
 def short(lab: Lab, report: Report) -> None:
-    trial = Trial(lab, report, ["git", "curl", "pip", "npm", "skopeo", "cargo", "apt"])
+    trial = Trial(lab, report, ["git", "curl-probe", "pip", "npm", "skopeo", "cargo", "apt"])
     trial.begin()
     with trial.outage("503"):
         trial.restart_without_one_node()
@@ -141,3 +144,7 @@ def workflows(lab: Lab, report: Report) -> None:
         trial.cluster.nodes[0].start()
         trial.change_origins(None)
     trial.compare("removed")
+    trial.cluster.until_converged()
+    with trial.outage("503"):
+        trial.restart_without_one_node()
+        trial.compare("removed, 503", is_outage=True)

@@ -4,6 +4,7 @@ import os
 import shutil
 import tempfile
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -26,6 +27,10 @@ class Recipe:
     server: str = "serve"
     # Another client, which depends in an outage on what the first one has fetched.
     outage_client: str | None = None
+    # Whether the client has a lock file, which keeps working through a mirror after the origin has removed its package.
+    is_locked: bool = False
+    # Whether the client first asks another, empty origin at `FIRST_URL`.
+    has_two_origins: bool = False
 
 
 RECIPES = {
@@ -34,9 +39,15 @@ RECIPES = {
     "curl-probe": Recipe("files", "curl_probe", "demo.tar"),
     "pip": Recipe("pypi", "pip", "site/**/*"),
     "uv": Recipe("pypi", "uv", "site/**/*", "serve_pypiserver"),
+    "uv-two-indexes": Recipe("pypi", "uv_two_indexes", "site/**/*", has_two_origins=True),
+    "uv-origin-lock": Recipe("pypi", "uv_origin_lock", ".venv/lib/**/demo.txt", "serve_pypiserver", is_locked=True),
+    "poetry": Recipe("pypi", "poetry", ".venv/lib/**/demo.txt", "serve_pypiserver"),
     "npm": Recipe("npm", "npm", "node_modules/[!.]*/**/*"),
     "npm-ci": Recipe("npm", "npm_ci", "node_modules/[!.]*/**/*", "serve_verdaccio"),
     "pnpm": Recipe("npm", "pnpm", "node_modules/.pnpm/*/node_modules/**/*", "serve_verdaccio"),
+    "npm-origin-lock": Recipe("npm", "npm_origin_lock", "node_modules/demo/*", "serve_verdaccio", is_locked=True),
+    "yarn": Recipe("npm", "yarn", "node_modules/[!.]*/**/*"),
+    "bun": Recipe("npm", "bun", "node_modules/[!.]*/**/*"),
     "npm-then-pnpm": Recipe("npm", "npm", "node_modules/demo/*", outage_client="pnpm"),
     "skopeo": Recipe("oci", "skopeo", "image/*"),
     "containerd": Recipe("oci", "containerd", "root/*.content/blobs/*/*"),
@@ -44,8 +55,11 @@ RECIPES = {
     "hf-file": Recipe("hf", "hf_hub_download", "**/snapshots/*/*"),
     "cargo": Recipe("cargo", "cargo", ".cargo/registry/src/**/*"),
     "go": Recipe("go", "go", "go/pkg/mod/example.test/**/*"),
+    "go-get": Recipe("go", "go_get", "go/pkg/mod/example.test/**/*"),
+    "gradle": Recipe("maven", "gradle", "lib/*"),
     "mvn": Recipe("maven", "mvn", "repository/**/*.jar"),
     "micromamba": Recipe("conda", "micromamba", "env/*"),
+    "pixi": Recipe("conda", "pixi", ".pixi/envs/default/version"),
     "apt": Recipe("apt", "apt", "var/cache/apt/archives/*.deb"),
 }
 
@@ -72,6 +86,7 @@ class Workflow:
             proxy_pass http://127.0.0.1:{port}; proxy_http_version 1.1;
             proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Proto https;"""
         self.origin = Forge(lab) if kind == "git" else Origin(lab, name, kind, proxy)
+        self.origins = [Origin(lab, f"{name}-first", kind), self.origin] if self.recipe.has_two_origins else [self.origin]
         self.env = {"SCRIPTS": str(SCRIPTS), "ROOT": str(self.origin.root), "ORIGIN": self.origin.url}
         self.env |= {"PORT": str(port), "NAME_MIRROR": "1"}
         if kind == "cargo":
@@ -90,9 +105,11 @@ class Workflow:
     def change_origin(self, call: str) -> None:
         self.lab.run(self._command(call), self._new_home(), self.env)
 
-    def install(self, site: Site, client: str | None = None) -> Outcome:
+    def install(self, site_of: Callable[[Origin], Site], client: str | None = None) -> Outcome:
         """Runs the client with an empty cache."""
+        site, first = site_of(self.origin), site_of(self.origins[0])
         env = self.env | {"URL": site.url, "HTTPS": site.url, "NODE": site.address, "TOKEN": site.token}
+        env["FIRST_URL"] = first.url.replace("//", f"//ci:{first.token}@")
         command, home = self._command(f"with_{client or self.recipe.client}"), self._new_home()
         before, started = self.origin.traffic(), time.monotonic()
         try:

@@ -38,3 +38,10 @@ with_micromamba() {
 }
 
 with_micromamba_shards() { MAMBA_USE_SHARDS=true with_micromamba; }
+
+with_pixi() {
+  echo "machine 127.0.0.1 login ci password $TOKEN" >.netrc
+  printf '%s\n' '[workspace]' 'name = "app"' "channels = ['$URL']" 'platforms = ["linux-64"]' '[dependencies]' 'demo = "*"' >pixi.toml
+  pixi install >&2
+  cat .pixi/envs/default/version
+}

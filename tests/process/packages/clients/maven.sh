@@ -23,9 +23,13 @@ publish_jar() { # GROUP ARTIFACT VERSION [JAR]
 
 remove() { rm -r "$ROOT/test/demo"; }
 
-with_mvn() {
+java_options() {
   local trust=$CA.p12
   flock "$CA" sh -c '[ -e "$0" ] || keytool -importcert -noprompt -file "$1" -keystore "$0" -storepass public' "$trust" "$CA"
+  echo "-XX:TieredStopAtLevel=1 -Djavax.net.ssl.trustStore=$trust -Djavax.net.ssl.trustStorePassword=public"
+}
+
+with_mvn() {
   cat >settings.xml <<END
 <settings>
   <localRepository>$PWD/repository</localRepository>
@@ -39,7 +43,22 @@ END
   <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
 </project>
 END
-  MAVEN_OPTS="-XX:TieredStopAtLevel=1 -Djavax.net.ssl.trustStore=$trust -Djavax.net.ssl.trustStorePassword=public" \
-    mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
+  MAVEN_OPTS=$(java_options) mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
   unzip -p repository/test/demo/*/*.jar version
+}
+
+# Gradle asks the first repository for every artifact, and stops if that fails.
+with_gradle() {
+  local login="credentials { username 'ci'; password '$TOKEN' }"
+  cat >build.gradle <<END
+repositories {
+  maven { url '$URL/empty'; $login }
+  maven { url '$URL'; $login }
+}
+configurations { app }
+dependencies { app 'test:demo:1.+' }
+task install(type: Copy) { from configurations.app; into 'lib' }
+END
+  GRADLE_OPTS=$(java_options) gradle --no-daemon --gradle-user-home "$PWD/gradle" install >&2
+  unzip -p lib/*.jar version
 }

@@ -58,3 +58,16 @@ install_with() {
 with_npm() { install_with npm install; }
 with_npm_ci() { install_with sh -c 'npm install --package-lock-only && npm ci --cache empty'; }
 with_pnpm() { install_with pnpm install; }
+with_yarn() { install_with sh -c 'echo always-auth=true >>.npmrc && yarn install --non-interactive --registry "$URL/"'; }
+with_bun() { install_with bun install; }
+
+# Installs from the lock file that the last direct run has made.
+with_npm_origin_lock() {
+  if [ "$URL" = "$ORIGIN" ]; then
+    with_npm
+    cp package-lock.json "$ROOT"
+  else
+    sed "s|$ORIGIN|$URL|" "$ROOT/package-lock.json" >package-lock.json
+    install_with npm ci
+  fi
+}

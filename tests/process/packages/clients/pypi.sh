@@ -35,3 +35,32 @@ with_uv() {
   uv pip install --no-config --no-python-downloads --default-index "$(url_with_login)/simple/" --target site Demo
   cat site/demo.txt
 }
+
+# uv asks the first index for every package.
+with_uv_two_indexes() { UV_INDEX=$FIRST_URL/simple/ with_uv; }
+
+write_project() {
+  printf '%s\n' '[project]' 'name = "app"' 'version = "1"' 'requires-python = ">=3.9"' 'dependencies = ["demo"]' "$@" >pyproject.toml
+  echo "machine 127.0.0.1 login ci password $TOKEN" >.netrc
+}
+
+# Installs from the lock file that the last direct run has made.
+with_uv_origin_lock() {
+  export UV_PYTHON_DOWNLOADS=never UV_NO_CONFIG=1 UV_DEFAULT_INDEX=$URL/simple/
+  write_project
+  if [ "$URL" = "$ORIGIN" ]; then
+    uv lock
+    cp uv.lock "$ROOT"
+  fi
+  sed "s|$ORIGIN|$URL|g" "$ROOT/uv.lock" >uv.lock
+  uv sync --frozen
+  cat .venv/lib/*/site-packages/demo.txt
+}
+
+with_poetry() {
+  export POETRY_KEYRING_ENABLED=false POETRY_HTTP_BASIC_MIRROR_USERNAME=ci POETRY_HTTP_BASIC_MIRROR_PASSWORD=$TOKEN
+  write_project '[[tool.poetry.source]]' 'name = "mirror"' "url = '$URL/simple/'"
+  python3 -m venv --without-pip .venv
+  poetry install --no-root --no-interaction >&2
+  cat .venv/lib/*/site-packages/demo.txt
+}
