@@ -103,7 +103,7 @@ impl Client {
         states.boxed()
     }
 
-    pub(super) fn holders(&self, key: &Key) -> Vec<Holding> {
+    pub(crate) fn holders(&self, key: &Key) -> Vec<Holding> {
         listed(self.shared.lookup.live_holders(key))
     }
 }
