@@ -17,7 +17,7 @@ fn is_stale(answer: &Answer) -> bool {
 async fn restart_without_first(cluster: &mut Cluster) {
     cluster.until_converged().await;
     cluster.nodes.iter_mut().for_each(|node| node.kill9());
-    let seeds = [cluster.nodes[1].quic, cluster.nodes[2].quic];
+    let seeds = [cluster.nodes[1].port, cluster.nodes[2].port];
     for node in &mut cluster.nodes[1..] {
         node.add_seeds(&seeds);
         node.start();
@@ -78,8 +78,9 @@ async fn a_reason_is_withheld_if_the_request_had_a_secret() {
     origin.respond("/t/canary/a", 403, "canary may not");
     origin.respond("/a", 400, "canary is wrong");
     origin.respond("/b", 403, "canary is wrong");
-    let mirrors = format!("path:npm=URL/t/canary,user:npm={}", origin.url.replace("//", "//ci:canary@"));
-    let cluster = origin.cluster(1, &mirrors, &[]).await;
+    let mirrors = format!("path:npm={}/t/canary,user:npm={}", origin.url, origin.url.replace("//", "//ci:canary@"));
+    let cluster =
+        Cluster::start_with(1, &super::config(), &[], |node| node.with_variable("DATAD_MIRROR", &mirrors)).await;
     for (path, status) in [("/path/a", 403), ("/user/a", 400), ("/user/b", 502)] {
         let answer = get(cluster.nodes[0].http, path).await;
         assert!(answer.status == status && !answer.text().contains("canary"), "{answer:?}");

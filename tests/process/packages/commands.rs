@@ -63,7 +63,7 @@ async fn a_changed_url_is_reported_until_all_nodes_have_it_and_voids_old_answers
         let node = &mut cluster.nodes[number];
         node.sigterm().await;
         node.without("--mirror");
-        node.with("--mirror", &format!("npm={}", new.url.replace("//", "//ci:canary@")));
+        node.with_variable("DATAD_MIRROR", &format!("npm={}", new.url.replace("//", "//ci:canary@")));
         node.restart().await;
         eventually("status shows whether they differ", || async {
             let status = cluster.nodes[0].ask(&["status"]).await.unwrap();

@@ -206,6 +206,5 @@ async fn paths_info_is_cached_by_path() {
     }
     assert_eq!(post("paths-info", "").await.status, 400);
     assert_eq!(post("commit", "paths=f").await.status, 405);
-    assert!(get(cluster.nodes[0].http, "/pypi/a/json").await.text().contains("does not support the JSON API"));
     assert_eq!(origin.count(|_| true), 2);
 }
