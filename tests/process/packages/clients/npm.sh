@@ -58,7 +58,7 @@ install_with() {
 with_npm() { install_with npm install; }
 with_npm_ci() { install_with sh -c 'npm install --package-lock-only && npm ci --cache empty'; }
 with_pnpm() { install_with pnpm install; }
-with_yarn() { install_with sh -c 'echo always-auth=true >>.npmrc && yarn install --non-interactive --registry "$URL/"'; }
+with_yarn() { npm_config_always_auth=true npm_config_cafile=$CA install_with yarn install --registry "$URL/"; }
 with_bun() { install_with bun install; }
 
 # Installs from the lock file that the last direct run has made.

@@ -46,7 +46,7 @@ key_id = sha256(f"{NAME}\n".encode() + public).digest()[:4]
 write("verifier", f"{NAME}+{key_id.hex()}+{base64(public)}".encode())
 
 source = Path(f"example.test/Demo@{VERSION}")
-record = f"example.test/Demo {VERSION} {h1({str(path): path for path in source.iterdir()})}\n"
+record = f"example.test/Demo {VERSION} {h1({str(path): path for path in source.rglob('*') if path.is_file()})}\n"
 record += f"example.test/Demo {VERSION}/go.mod {h1({'go.mod': source / 'go.mod'})}\n"
 leaves = LEAVES.read_bytes() + sha256(b"\0" + record.encode()).digest()
 count = len(leaves) // 32
