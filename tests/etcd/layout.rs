@@ -128,6 +128,9 @@ async fn thousands_of_assignments_at_once_are_all_carried_out() {
         outsider.txn(etcd_client::Txn::new().and_then(puts)).await.unwrap();
     }
     let memory = &cluster.members["n1"].memory;
+    for count in (100..=COUNT).step_by(100) {
+        eventually("more are fetched", || async { cluster.upstream.asks() >= count }).await;
+    }
     eventually("all are there", || async { keys.iter().all(|text| memory.bytes(&key(text)).is_some()) }).await;
     assert_eq!(cluster.upstream.asks(), COUNT);
 }

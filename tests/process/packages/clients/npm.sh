@@ -58,7 +58,8 @@ install_with() {
 with_npm() { install_with npm install; }
 with_npm_ci() { install_with sh -c 'npm install --package-lock-only && npm ci --cache empty'; }
 with_pnpm() { install_with pnpm install; }
-with_yarn() { npm_config_always_auth=true npm_config_cafile=$CA install_with yarn install --registry "$URL/"; }
+# For root, the cache of yarn is outside the home folder.
+with_yarn() { npm_config_always_auth=true npm_config_cafile=$CA install_with yarn install --registry "$URL/" --cache-folder cache; }
 with_bun() { install_with bun install; }
 
 # Installs from the lock file that the last direct run has made.
