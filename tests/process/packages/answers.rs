@@ -197,6 +197,25 @@ async fn a_slow_index_is_updated_after_its_client_has_left() {
 }
 
 #[tokio::test]
+async fn an_expired_copy_is_not_fresh_because_its_holder_returns_during_a_fetch() {
+    let origin = Registry::start().await;
+    origin.publish("a", "1.0.0", "code");
+    let mut cluster = origin.cluster(2, "npm=URL max-age=1s", &["--replicas", "1"]).await;
+    get(cluster.nodes[0].http, "/npm/a").await;
+    let holders = cluster.until_held("npm/a", 1).await;
+    let port = cluster.other_than(&holders).http;
+    cluster.by_name_mut(&holders[0]).kill9();
+    cluster.until_members_are(1).await;
+    // The copy expires.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    origin.state().delay = Duration::from_secs(3_600);
+    let waiting = tokio::spawn(get(port, "/npm/a"));
+    cluster.by_name_mut(&holders[0]).restart().await;
+    let answer = waiting.await.unwrap();
+    assert!(answer.status == 200 && is_stale(&answer), "{answer:?}");
+}
+
+#[tokio::test]
 async fn a_replaced_tarball_follows_its_index_unless_it_is_pinned() {
     let origin = Registry::start().await;
     let cluster = origin.cluster(3, "npm=URL", &[]).await;

@@ -195,7 +195,7 @@ async fn paths_info_is_cached_by_path() {
             .then(|| response(200, &[], entries.to_string()))
     })
     .await;
-    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("hf={0},pypi={0}", origin.url)]).await;
+    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("hf={}", origin.url)]).await;
     let post = async |section: &str, body: &'static str| {
         let request = Request::post(format!("/hf/api/datasets/a/b/{section}/main"));
         send(cluster.nodes[0].http, request.body(Full::new(Bytes::from(body))).unwrap()).await.unwrap()
