@@ -41,14 +41,17 @@ impl KeyObservation {
         // A node that has just restarted is not on the ring yet. Its copy is not surplus while an owner is missing.
         let owners_wanted = live_owners.len() + usize::from(live_owners.len() < asked && view.is_a_member_arriving());
         live_owners.retain(|name| view.is_staying(name));
-        // A failure on another node does not make a key exist. Neither does a copy of a forgotten
-        // or disposable key on a dead member.
-        let standing = parts.lookup.policy.standing(key);
-        let counted = if standing.forgotten || parts.lookup.is_disposable(key) { &live } else { &claims };
-        let known = standing.pinned.is_some() || counted.iter().any(|(_, state)| state.has_it());
         let dead = || claims.iter().filter(|(name, state)| state.has_it() && !view.is_alive(name));
         let dead_have_it = dead().next().is_some();
         let holder_may_return = dead().any(|(name, _)| view.ring().nodes().binary_search(name).is_ok());
+        // Only a provider knows which keys are disposable. Without one, the members' attempts to fetch a lost key show it.
+        let is_given_up = parts.context.provider.is_none() && live.is_empty() && !holder_may_return;
+        // A failure on another node does not make a key exist. Neither does a copy of a forgotten
+        // or disposable key on a dead member.
+        let standing = parts.lookup.policy.standing(key);
+        let counted =
+            if standing.forgotten || is_given_up || parts.lookup.is_disposable(key) { &live } else { &claims };
+        let known = standing.pinned.is_some() || counted.iter().any(|(_, state)| state.has_it());
         Self {
             known,
             dead_have_it,
