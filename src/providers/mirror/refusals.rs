@@ -3,7 +3,7 @@
 //! | response | without a copy | with one |
 //! | --- | --- | --- |
 //! | 404, 410 | absent | deleted |
-//! | a denial without credentials, by a bucket, a hub or a container registry | absent | stale |
+//! | a denial without credentials, by a bucket, a hub, a container registry or the origin of `--files` | absent | stale |
 //! | a denial of the node's credentials | 502 | stale |
 //! | any other 400, 401, 403, 405, 406 or 451 | passed on | stale |
 
@@ -73,8 +73,9 @@ impl Engine {
         // Of all clients, only go shows the reason for an absence.
         let has_reason = !is_absent || self.kind == MirrorKind::Go;
         let mut reason = if has_reason { start_of(std::mem::take(response.body_mut())).await } else { String::new() };
-        let hides_absences =
-            matches!(self.kind, MirrorKind::Hf | MirrorKind::Oci) || reason.contains("<Code>AccessDenied</Code>");
+        let hides_absences = site.prefix.is_empty()
+            || matches!(self.kind, MirrorKind::Hf | MirrorKind::Oci)
+            || reason.contains("<Code>AccessDenied</Code>");
         if hides_absences && matches!(error, OriginError::Denied(_)) {
             site.remember(key, Some((StatusCode::NOT_FOUND, String::new())));
             return Ok(fetched);
