@@ -154,10 +154,12 @@ pub(crate) fn redirect_refusal(from: &Url, to: &Url, origin: &Url, private: bool
     }
     // The source's name may resolve to any address, so its other ports would be reachable, too.
     if to.host() == origin.host() {
-        return Some("it leads to another port of its host");
+        return Some("it leads to another port of its host, which needs --private-origins");
     }
     // Names are checked when they are resolved.
-    to.host().is_none_or(|host| is_private_host(&host)).then_some("it leads to a private network")
+    to.host()
+        .is_none_or(|host| is_private_host(&host))
+        .then_some("it leads to a private network, which needs --private-origins")
 }
 
 /// Resolves this host to public addresses only. Any other name is that of a proxy, which the operator has configured.

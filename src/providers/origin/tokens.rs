@@ -24,9 +24,15 @@ const TOKEN_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The lifetime of a token without `expires_in`, by the distribution specification.
 const TOKEN_SECONDS: u32 = 60;
 
+type Sent = Result<(Url, Response<Body>), UpdateError>;
+
+/// A response extension: the responder got a token that its own token service has issued.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SentToken;
+
 pub(crate) struct TokenClient {
     pub(crate) http: OriginHttp,
-    /// Bearer tokens and their expiry, by scope.
+    /// Bearer tokens and their expiry: the origin's by scope, and those of other registries by host and realm.
     tokens: Cache<String, (HeaderValue, Instant)>,
     exchanges: SingleFlight<String, Result<HeaderValue, UpdateError>>,
 }
@@ -43,32 +49,76 @@ impl TokenClient {
         Self { http, tokens: Cache::new(TOKENS_MAX), exchanges: SingleFlight::default() }
     }
 
-    /// Returns the final URL and its response. With a `scope`, it answers a bearer challenge of the origin.
-    pub(crate) async fn send(
-        &self,
-        url: &Url,
-        mut request: Request<Bytes>,
-        scope: Option<&String>,
-    ) -> Result<(Url, Response<Body>), UpdateError> {
+    /// Returns the final URL and its response. With a `scope`, it answers bearer challenges.
+    pub(crate) async fn send(&self, url: &Url, request: Request<Bytes>, scope: Option<&String>) -> Sent {
         let Some(scope) = scope else { return self.http.send(url, request).await };
-        if let Some((token, _)) = self.tokens.get(scope).filter(|(_, expiry)| Instant::now() < *expiry) {
-            request.headers_mut().insert(header::AUTHORIZATION, token);
-        }
-        let (responder, response) = self.http.send(url, request.clone()).await?;
-        // Only the configured origin may name a realm, because the realm receives its credentials.
-        let is_challenge = response.status() == StatusCode::UNAUTHORIZED && is_same_host(&self.http.origin, &responder);
-        let Some(realm) = token_url(response.headers(), scope).filter(|_| is_challenge) else {
-            return Ok((responder, response));
+        let (mut responder, mut response) = self.send_with(self.cached(scope), url, &request).await?;
+        let realm = match response.status() {
+            // Only the configured origin may name a realm that receives its credentials.
+            _ if !self.is_origin(&responder) => None,
+            // ECR Public rejects a password or an invalid token like this, without a challenge.
+            StatusCode::BAD_REQUEST => self.realm_of_root(url, scope).await?,
+            _ => challenge(&response, scope),
         };
-        let token = self.exchanges.join_running(scope, Box::pin(self.exchange(&realm, scope))).await?;
-        request.headers_mut().insert(header::AUTHORIZATION, token);
-        self.http.send(url, request).await
+        if let Some(realm) = realm {
+            let token = self.exchanges.join_running(scope, Box::pin(self.exchange(&self.http, &realm, scope))).await?;
+            (responder, response) = self.send_with(Some(token), url, &request).await?;
+        }
+        match challenge(&response, scope).filter(|_| !self.is_origin(&responder)) {
+            Some(realm) => Box::pin(self.send_to_other_registry(&responder, &request, &realm)).await,
+            None => Ok((responder, response)),
+        }
     }
 
-    async fn exchange(&self, realm: &Url, scope: &str) -> Result<HeaderValue, UpdateError> {
-        let credentials = self.http.authorization(&self.http.origin).await?.filter(|_| realm.scheme() == "https");
+    /// Asks the root of the registry at `url` for its challenge.
+    async fn realm_of_root(&self, url: &Url, scope: &str) -> Result<Option<Url>, UpdateError> {
+        let Some((base, _)) = url.path().split_once("/v2/") else { return Ok(None) };
+        let mut root = self.http.origin.clone();
+        root.set_path(&format!("{base}/v2/"));
+        let (responder, response) = Box::pin(self.anonymous().send(&root, Request::default())).await?;
+        Ok(challenge(&response, scope).filter(|_| self.is_origin(&responder)))
+    }
+
+    /// Repeats a redirected request with an anonymous token.
+    async fn send_to_other_registry(&self, url: &Url, request: &Request<Bytes>, realm: &Url) -> Sent {
+        let (name, http) = (format!("{} {realm}", host(url)), self.anonymous());
+        if let Some(token) = self.cached(&name) {
+            let (responder, response) = self.send_with(Some(token), url, request).await?;
+            if response.status() != StatusCode::UNAUTHORIZED {
+                return Ok((responder, response));
+            }
+        }
+        let token = self.exchanges.join_running(&name, Box::pin(self.exchange(&http, realm, &name))).await?;
+        self.send_with(Some(token), url, request).await
+    }
+
+    async fn send_with(&self, token: Option<HeaderValue>, url: &Url, request: &Request<Bytes>) -> Sent {
+        let (mut request, has_token) = (request.clone(), token.is_some());
+        request.headers_mut().extend(token.map(|token| (header::AUTHORIZATION, token)));
+        let (responder, mut response) = Box::pin(self.http.send(url, request)).await?;
+        if has_token && is_same_host(url, &responder) {
+            response.extensions_mut().insert(SentToken);
+        }
+        Ok((responder, response))
+    }
+
+    fn cached(&self, name: &str) -> Option<HeaderValue> {
+        self.tokens.get(name).filter(|(_, expiry)| Instant::now() < *expiry).map(|(token, _)| token)
+    }
+
+    fn is_origin(&self, url: &Url) -> bool {
+        is_same_host(&self.http.origin, url)
+    }
+
+    fn anonymous(&self) -> OriginHttp {
+        OriginHttp { authorization: None, credentials: None, ..self.http.clone() }
+    }
+
+    /// Gets a token with the credentials of `http`, and caches it as `name`.
+    async fn exchange(&self, http: &OriginHttp, realm: &Url, name: &str) -> Result<HeaderValue, UpdateError> {
+        let credentials = http.authorization(&http.origin).await?.filter(|_| realm.scheme() == "https");
         let headers = credentials.map(|value| (header::AUTHORIZATION, value)).into_iter().collect();
-        let (url, response) = self.http.send(realm, request(Method::GET, headers)).await?;
+        let (url, response) = http.send(realm, request(Method::GET, headers)).await?;
         let no_token = || UpdateError::Unavailable(format!("the token service {} returned no token", host(realm)));
         if !response.status().is_success() {
             return Err(match OriginError::from_response(&url, response.status(), response.headers()) {
@@ -82,9 +132,13 @@ impl TokenClient {
         let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| no_token())?;
         value.set_sensitive(true);
         let lifetime = Duration::from_secs(issued.expires_in.unwrap_or(TOKEN_SECONDS).into());
-        self.tokens.insert(scope.to_owned(), (value.clone(), Instant::now() + lifetime));
+        self.tokens.insert(name.to_owned(), (value.clone(), Instant::now() + lifetime));
         Ok(value)
     }
+}
+
+fn challenge(response: &Response<Body>, scope: &str) -> Option<Url> {
+    token_url(response.headers(), scope).filter(|_| response.status() == StatusCode::UNAUTHORIZED)
 }
 
 /// Returns the URL at which a `Bearer` challenge offers a token for `scope`.
