@@ -31,7 +31,7 @@ use crate::{
     core::membership::MemberState,
     key::{Key, KeyError},
     provider::{
-        self, AT_LEAST, CLIENT, FetchQuota, Mount, MountError, RequiresLogin, ServedBy,
+        self, AT_LEAST, CLIENT, ClientName, FetchQuota, Mount, MountError, RequiresLogin, ServedBy,
         tier::{LowerTier, OriginCall},
     },
     route_error::ORIGIN_LOOP,
@@ -134,6 +134,11 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     match mount.filter(|mount| !mount.0.name().is_empty()) {
         Some(mount) => authorize_package(principal, mount, &acl_key)?,
         None => authorize(state, principal, &acl_key, request.headers()).await?,
+    }
+    if let Identity::Subject(subject) = &principal.identity
+        && mount.is_some_and(|mount| mount.0.is_handshake(&key))
+    {
+        request.extensions_mut().insert(ClientName(subject.name.to_string()));
     }
     joined(state).await?;
     if state.client_limits.limits_new_keys() {

@@ -43,7 +43,7 @@ pub use http;
 
 pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
-pub(crate) use self::mount::RequiresLogin;
+pub(crate) use self::mount::{ClientName, RequiresLogin};
 pub use self::{
     at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},

@@ -76,7 +76,7 @@ pub(crate) trait Frontend: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// The start of the body, if clients may see it.
+    /// The start of the body, if clients may see it; an error code of the protocol; or the headers of a HEAD.
     pub(crate) reason: String,
     /// The fingerprint of the origin's URL.
     pub(crate) origin: String,
@@ -92,6 +92,11 @@ impl Answer {
 #[cfg(any(feature = "files", feature = "gateway"))]
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequiresLogin;
+
+/// A request extension for a [handshake](Frontend::is_handshake): the name of the authenticated client.
+#[cfg(any(feature = "files", feature = "gateway"))]
+#[derive(Debug, Clone)]
+pub(crate) struct ClientName(pub(crate) String);
 
 /// A request extension that charges the client before the origin is asked for a missing part. The error is the time to wait.
 #[derive(Clone)]

@@ -98,7 +98,7 @@ impl Exchange<'_> {
     /// Serves the path that `target` derives from the requested key, which is a pointer. The response is as fresh as the pointer.
     pub(super) async fn serve_pointer(&self, target: impl FnOnce(&str) -> String) -> Reply {
         let pointer = self.text(self.key, self.policy.lifetime(self.key)).await?;
-        let mut response = self.serve(&self.site.key(&target(pointer.body()))?).await?;
+        let mut response = self.serve_immutable(&self.site.key(&target(pointer.body()))?).await?;
         copy_freshness(pointer.headers(), response.headers_mut());
         Ok(response)
     }

@@ -104,7 +104,7 @@ impl MirrorFrontend {
         };
         let status = answer.as_ref().and_then(|answer| answer.status.try_into().ok()).unwrap_or(error.status());
         let reason = answer.map(|answer| answer.reason).filter(|reason| !reason.is_empty());
-        let response = reason.map(|reason| plain(status, reason + "\n"));
+        let response = reason.map(|reason| self.engine.preset.repeat(status, &reason));
         let mut response =
             match response.or_else(|| self.engine.preset.error(exchange.path, status, &error.to_string())) {
                 Some(response) => response,

@@ -20,6 +20,7 @@
 //! | `frontend`, `exchange`, `admission` | a client's request |
 //! | `fetch`, `links` | a request to the origin, and the lookup of an artifact in its index |
 //! | `refusals`, `answers`, `outage` | absences and refusals: recognizing, storing and repeating them |
+//! | `heads` | headers of immutable content without a copy |
 //! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
@@ -41,6 +42,7 @@ mod frontend;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz_targets;
 mod gzip;
+mod heads;
 mod html;
 mod links;
 mod outage;

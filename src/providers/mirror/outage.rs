@@ -2,17 +2,18 @@
 
 use std::{pin::pin, time::Duration};
 
-use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use tokio::time::{Instant, timeout};
 
 use super::{
     exchange::{ALWAYS_VALIDATE, Exchange, Reply},
+    heads,
     resource::with_header,
     rules::Lifetime,
 };
 use crate::{
     key::Key,
-    provider::{FRESH, MountError, VALIDATION, empty},
+    provider::{FRESH, MountError, VALIDATION},
     route_error::RouteError,
 };
 
@@ -84,7 +85,7 @@ impl Exchange<'_> {
         let (key, answer) = known.filter(|(_, answer)| answer.status != StatusCode::OK || method == Method::HEAD)?;
         let _ = self.stale.set(cause);
         Some(match answer.status {
-            200 => Ok(Response::new(empty())),
+            200 => Ok(heads::response(&answer)),
             _ if answer.is_absence() => Err(RouteError::NotFound { key }.into()),
             status => Err(RouteError::Forbidden { key, reason: format!("the origin responded with {status}") }.into()),
         })

@@ -104,6 +104,17 @@ pub(super) trait Preset: Send + Sync {
         None
     }
 
+    /// Returns the status and the reason to remember for an absence or a denial, if the protocol says that it concerns only the
+    /// requested name.
+    fn refusal(&self, _response: &Response<Body>, _has_credentials: bool) -> Option<(StatusCode, String)> {
+        None
+    }
+
+    /// Builds the response for a remembered status and reason.
+    fn repeat(&self, status: StatusCode, reason: &str) -> Response<Body> {
+        plain(status, format!("{reason}\n"))
+    }
+
     /// Requests a key from the origin. Its path may come from a pin, so it need not be one that `resolve` returns.
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         fetch.file(fetch.path).await

@@ -3,7 +3,8 @@
 //! | response | without a copy | with one |
 //! | --- | --- | --- |
 //! | 404, 410 | absent | deleted |
-//! | a denial without credentials, by a bucket, a hub, a container registry or the origin of `--files` | absent | stale |
+//! | a denial of one name, such as a gated model; see `Preset::refusal` | 403 | stale |
+//! | another denial without credentials, by a bucket, a hub, a container registry or the origin of `--files` | absent | stale |
 //! | a denial of the node's credentials | 502 | stale |
 //! | any other 400, 401, 403, 405, 406 or 451 | passed on | stale |
 
@@ -13,7 +14,7 @@ use futures::StreamExt;
 use http::{Method, StatusCode};
 use url::Url;
 
-use super::{config::MirrorKind, engine::Engine, fetch::Fetched};
+use super::{config::MirrorKind, engine::Engine, fetch::Fetched, heads};
 use crate::{
     key::Key,
     provider::{Body, UpdateError},
@@ -41,7 +42,9 @@ impl Engine {
             }
             Ok(Fetched { ref response, .. }) if response.status().is_success() => {
                 let is_probe = method == Method::HEAD && self.preset.is_probed(site.resource(key).path);
-                site.remember(key, is_probe.then(|| (StatusCode::OK, String::new())));
+                if method != Method::HEAD || site.recall_here(key).is_none_or(|known| !heads::is_kept(&known)) {
+                    site.remember(key, is_probe.then(|| (StatusCode::OK, String::new())));
+                }
             }
             Err(UpdateError::NotFound) => remember(StatusCode::NOT_FOUND),
             Err(UpdateError::Denied(_)) if !http.has_credentials(&http.origin) && !self.is_held(key) => {
@@ -56,6 +59,13 @@ impl Engine {
         let (site, http, Fetched { url, response }) = (&self.site, &self.site.client.http, &mut fetched);
         let (status, has_credentials) = (response.status(), http.has_credentials(url));
         let error = OriginError::from_response(url, status, response.headers());
+        if (error == OriginError::NotFound || matches!(error, OriginError::Denied(_)) && !self.is_held(key))
+            && let Some((status, reason)) = self.preset.refusal(response, has_credentials)
+        {
+            site.remember(key, Some((status, reason)));
+            let is_absent = status == StatusCode::NOT_FOUND;
+            return Err(if is_absent { UpdateError::NotFound } else { UpdateError::Refused(error.to_string()) });
+        }
         let is_absent = match &error {
             OriginError::NotFound => true,
             // A GET follows a refused HEAD, and has a body.

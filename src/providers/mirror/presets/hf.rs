@@ -1,11 +1,11 @@
-//! Downloads from a Hugging Face hub. `REPO` is `[datasets/|spaces/][OWNER/]NAME`.
+//! Downloads from a Hugging Face hub. `REPO` is `[datasets/|spaces/][OWNER/]NAME` or `kernels/OWNER/NAME`.
 //!
 //! | request | key |
 //! | --- | --- |
 //! | `REPO/resolve/COMMIT/FILE` | `REPO/@resolve/COMMIT/FILE` |
 //! | `REPO/resolve/BRANCH/FILE` | `REPO/@resolve/BRANCH/FILE`, a pointer to a commit |
 //! | `api/models/REPO` | `REPO` |
-//! | `api/models/REPO/tree/...` | `REPO/@tree/...`; likewise `revision`, `refs` and `commits` |
+//! | `api/models/REPO/tree/...` | `REPO/@tree/...`; likewise `revision`, `refs`, `commits` and `auth-check` |
 //! | POST `api/models/REPO/paths-info/REVISION` | `REPO/@paths-info/REVISION`, with a query for each path |
 //!
 //! Clients that learn a file's Xet hash download it from the hub's storage directly, so no header or listing passes it on.
@@ -14,13 +14,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use headers::{ContentLength, HeaderMapExt};
+use headers::{CacheControl, ContentLength, HeaderMapExt};
 use http::{HeaderMap, Method, Response, StatusCode};
 use serde_json::{Value, json};
 use url::{Url, form_urlencoded};
 
 use crate::{
-    provider::{Body, MountError, UpdateError},
+    key::Key,
+    provider::{Answer, Body, ClientName, MountError, UpdateError},
     providers::mirror::{
         digest::{Digest, is_hex},
         document::Editor,
@@ -40,7 +41,9 @@ const LINKED_ETAG: &str = "x-linked-etag";
 const LINKED_SIZE: &str = "x-linked-size";
 const ERROR_CODE: &str = "x-error-code";
 const PATHS_INFO: &str = "paths-info";
-const API_SECTIONS: [&str; 5] = ["revision", "tree", "refs", "commits", PATHS_INFO];
+const AUTH_CHECK: &str = "auth-check";
+const WHOAMI: &str = "@whoami";
+const API_SECTIONS: [&str; 6] = ["revision", "tree", "refs", "commits", PATHS_INFO, AUTH_CHECK];
 /// How many paths one `paths-info` request may name, and how many of them are looked up at once.
 const PATHS_MAX: usize = 1_000;
 const CONCURRENT_PATHS: usize = 8;
@@ -64,11 +67,14 @@ impl Preset for Hf {
         let all = segments(requested);
         let (is_api, names) = match &all[..] {
             ["api", "models", "datasets" | "spaces", ..] => return None,
+            ["api", "whoami-v2"] => return Some(WHOAMI.to_owned()),
             ["api", "models", names @ ..] => (true, names),
-            ["api", "datasets" | "spaces", ..] => (true, &all[1..]),
+            ["api", "datasets" | "spaces", ..] | ["api", "kernels", _, _, ..] => (true, &all[1..]),
             names => (false, names),
         };
-        (1..=3).rev().find_map(|length| {
+        // `kernels` may also be the owner of a model.
+        let longest = if all.starts_with(&["api", "models"]) { 2 } else { 3 };
+        (1..=longest).rev().find_map(|length| {
             let (repository, rest) = names.split_at_checked(length)?;
             let repository = Some(repository.join("/")).filter(|name| is_repository(name))?;
             match rest {
@@ -103,22 +109,55 @@ impl Preset for Hf {
         Some(json_response(status, &json!({ "error": message })))
     }
 
+    fn handshake(&self) -> Option<&'static str> {
+        Some(WHOAMI)
+    }
+
+    /// The reason is `CODE COMMIT`. By the code, clients tell an optional file from a missing or gated repository.
+    fn refusal(&self, response: &Response<Body>, has_credentials: bool) -> Option<(StatusCode, String)> {
+        let header = |name| response.headers().get(name)?.to_str().ok().filter(|text| is_name(text, ""));
+        let code = match (response.status(), header(ERROR_CODE)) {
+            (StatusCode::UNAUTHORIZED, code) if has_credentials => code.filter(|code| *code == "GatedRepo")?,
+            (StatusCode::UNAUTHORIZED, None) => "RepoNotFound",
+            (_, code) => code?,
+        };
+        // A 401 would be about the node's token, not the client's.
+        let status = if code.ends_with("NotFound") { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
+        Some((status, format!("{code} {}", header(COMMIT).unwrap_or_default())))
+    }
+
+    fn repeat(&self, status: StatusCode, reason: &str) -> Response<Body> {
+        let parts = reason.split_once(' ').filter(|_| matches!(status.as_u16(), 403 | 404));
+        let Some((code, commit)) = parts else { return json_response(status, &json!({ "error": reason })) };
+        let mut response = json_response(status, &json!({ "error": format!("the origin reports {code}") }));
+        for (name, value) in [(ERROR_CODE, code), (COMMIT, commit)] {
+            if let Some(value) = value.parse().ok().filter(|_| !value.is_empty()) {
+                response.headers_mut().insert(name, value);
+            }
+        }
+        response
+    }
+
     fn is_text(&self, path: &str) -> bool {
         Location::of(path).section != "resolve"
     }
 
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (location, path) = (Location::of(fetch.path), fetch.path.replacen("/@", "/", 1));
+        let has_type = matches!(segments(location.repository)[..], ["datasets" | "spaces", ..] | [_, _, _]);
+        let api = if has_type { "api" } else { "api/models" };
         match location.section {
             _ if !is_repository(location.repository) => Err(UpdateError::NotFound),
             "resolve" if is_hex(location.revision, 40) => {
                 Ok(describe_file(request_file(&Fetch { is_bulk: true, ..fetch }, &path).await?, location.revision))
             }
             "resolve" => resolve_branch(request_file(&fetch.unconditional(Method::HEAD), &path).await?),
+            AUTH_CHECK if location.revision.is_empty() => fetch.file(&format!("{api}/{path}")).await,
+            // This would describe the rights of the node's account.
+            AUTH_CHECK => Err(UpdateError::Forbidden("this mirror is read-only".to_owned())),
             section if section.is_empty() || API_SECTIONS.contains(&section) => {
                 let fetch = if section == PATHS_INFO { fetch.unconditional(Method::POST) } else { fetch };
-                let models = if path.starts_with("datasets/") || path.starts_with("spaces/") { "" } else { "models/" };
-                let url = fetch.url(&format!("api/{models}{path}"));
+                let url = fetch.url(&format!("{api}/{path}"));
                 let index = Index {
                     path,
                     url,
@@ -136,18 +175,16 @@ impl Preset for Hf {
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
         let Location { repository, section, revision, file } = Location::of(exchange.path);
         let reply = match section {
-            "resolve" if is_hex(revision, 40) => exchange.serve(exchange.key).await,
+            "" if repository == WHOAMI => Ok(whoami(exchange)),
+            "resolve" if is_hex(revision, 40) => serve_at_commit(exchange).await,
             "resolve" => exchange.serve_pointer(|commit| format!("{repository}/@resolve/{commit}/{file}")).await,
             PATHS_INFO => Box::pin(serve_paths_info(exchange)).await,
             _ => exchange.serve_document().await,
         };
-        match reply {
-            Err(MountError::Route(error @ (RouteError::NotFound { .. } | RouteError::Failed { .. }))) => {
-                let explained = tokio::time::timeout(EXPLAIN_TIMEOUT, explain(exchange)).await;
-                explained.ok().flatten().ok_or(error.into())
-            }
-            reply => reply,
+        if let Err(MountError::Route(RouteError::NotFound { key })) = &reply {
+            let _ = tokio::time::timeout(EXPLAIN_TIMEOUT, Box::pin(learn_error_code(exchange, key))).await;
         }
+        reply
     }
 }
 
@@ -171,7 +208,7 @@ impl<'a> Location<'a> {
 fn is_repository(name: &str) -> bool {
     let is_shaped = match segments(name)[..] {
         ["api", ..] | ["datasets" | "spaces"] => false,
-        [_] | [_, _] | ["datasets" | "spaces", _, _] => true,
+        [_] | [_, _] | ["datasets" | "spaces" | "kernels", _, _] => true,
         _ => false,
     };
     is_shaped && is_name(name, "._-/")
@@ -244,20 +281,40 @@ pub(in crate::providers::mirror) fn path_queries(body: &[u8]) -> Result<Vec<Stri
     Ok(encoded.map(|path| format!("expand={expand}&paths={path}")).collect())
 }
 
-/// Asks the origin for its error code, by which clients tell an optional file from a missing or gated repository.
-async fn explain(exchange: &Exchange<'_>) -> Option<Response<Body>> {
-    exchange.cluster.pace(exchange.key).await.ok()?;
-    let (_, origin) = exchange.policy.send(Method::HEAD, exchange.key, HeaderMap::new()).await.ok()?;
-    let code = origin.headers().get(ERROR_CODE).filter(|_| origin.status().is_client_error())?.to_str().ok()?;
-    // A 401 would be about the node's token, not the client's.
-    let status = if code.ends_with("NotFound") { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
-    let mut response = Hf.error(exchange.path, status, &format!("the origin reports {code}"))?;
-    for name in [ERROR_CODE, COMMIT] {
-        if let Some(value) = origin.headers().get(name) {
-            response.headers_mut().insert(name, value.clone());
-        }
+/// Serves a file of a commit. One that the commit lacks never appears, so the origin is not asked again.
+async fn serve_at_commit(exchange: &Exchange<'_>) -> Reply {
+    let Exchange { site, cluster, key, .. } = exchange;
+    if !cluster.is_held(key) && site.recall_here(key).is_some_and(|answer| is_missing_entry(&answer)) {
+        return Err(exchange.not_found());
     }
-    Some(response)
+    exchange.serve_immutable(key).await
+}
+
+fn is_missing_entry(answer: &Answer) -> bool {
+    answer.is_absence() && answer.reason.starts_with("EntryNotFound ")
+}
+
+/// Makes sure that the error code of an absent `key` is remembered. Members of earlier releases do not record it.
+async fn learn_error_code(exchange: &Exchange<'_>, key: &Key) {
+    match exchange.site.recall(key).await {
+        Some(answer) if is_missing_entry(&answer) && exchange.policy.lifetime(key) == Lifetime::Forever => {
+            exchange.site.remember_here(key, Some(answer));
+        }
+        None if exchange.cluster.pace(key).await.is_ok() => {
+            let _ = exchange.policy.send(Method::HEAD, key, HeaderMap::new()).await;
+        }
+        _ => {}
+    }
+}
+
+/// Names the cluster's client, never the node's account at the hub.
+fn whoami(exchange: &Exchange<'_>) -> Response<Body> {
+    let name = exchange.request.extensions.get().map_or("anonymous", |ClientName(name)| name);
+    let auth = json!({ "type": "access_token", "accessToken": { "displayName": name, "role": "read" } });
+    let mut response =
+        json_response(StatusCode::OK, &json!({ "type": "user", "name": name, "orgs": [], "auth": auth }));
+    response.headers_mut().typed_insert(CacheControl::new().with_no_store());
+    response
 }
 
 pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, _: &str, _: &Url) -> Result<(), String> {

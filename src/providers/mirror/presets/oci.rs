@@ -15,16 +15,19 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     provider::{Body, UpdateError},
-    providers::mirror::{
-        accept,
-        digest::Digest,
-        escape::EMPTY,
-        exchange::{Exchange, Reply},
-        fetch::{Fetch, Fetched},
-        format::{Format, json_with},
-        preset::{INDEX, Preset, is_name, json_response, segments},
-        registries::namespace,
-        rules::Lifetime,
+    providers::{
+        mirror::{
+            accept,
+            digest::Digest,
+            escape::EMPTY,
+            exchange::{Exchange, Reply},
+            fetch::{Fetch, Fetched},
+            format::{Format, json_with},
+            preset::{INDEX, Preset, is_name, json_response, segments},
+            registries::namespace,
+            rules::Lifetime,
+        },
+        origin::tokens::SentToken,
     },
 };
 
@@ -106,6 +109,15 @@ impl Preset for Oci {
         Some(json_response(status, &json!({ "errors": [{ "code": code, "message": message }] })))
     }
 
+    /// A registry issues a token for any name, and denies its use if the image is private or does not exist.
+    fn refusal(&self, response: &Response<Body>, _has_credentials: bool) -> Option<(StatusCode, String)> {
+        let challenge = response.headers().get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
+        let is_denied =
+            response.status() == StatusCode::FORBIDDEN || challenge.is_some_and(|it| it.contains("insufficient_scope"));
+        (is_denied && response.extensions().get::<SentToken>().is_some())
+            .then(|| (StatusCode::FORBIDDEN, String::new()))
+    }
+
     async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (repository, section, reference) = split(fetch.path);
         fetch.is_bulk = section == "blobs";
@@ -127,7 +139,7 @@ impl Preset for Oci {
                 Ok(fetched)
             }
             ("manifests" | "blobs", Some(digest)) => {
-                let mut fetched = fetch.file(&format!("{base}/{section}/{digest}")).await?;
+                let mut fetched = request_content(&fetch, &format!("{base}/{section}/{digest}")).await?;
                 fetched.store(CONTENT_DIGEST, digest.to_string());
                 Ok(fetched.verified(Some(digest)))
             }
@@ -141,6 +153,7 @@ impl Preset for Oci {
             (repository, "tags", _) => {
                 exchange.serve_pointer(|digest| format!("{repository}/@manifests/{digest}")).await?
             }
+            (_, "manifests" | "blobs", _) => exchange.serve_immutable(exchange.key).await?,
             _ => exchange.serve(exchange.key).await?,
         };
         let headers = response.headers_mut();
@@ -152,8 +165,22 @@ impl Preset for Oci {
     }
 }
 
+/// Repeats a refused HEAD as GET, because some registries and their storage support nothing else.
+async fn request_content(fetch: &Fetch<'_>, path: &str) -> Result<Fetched, UpdateError> {
+    let fetched = fetch.file(path).await?;
+    let is_refused = matches!(fetched.response.status().as_u16(), 400 | 403 | 405 | 501)
+        && !fetched.response.headers().contains_key(header::RETRY_AFTER);
+    if fetch.method == Method::HEAD && is_refused {
+        return fetch.unconditional(Method::GET).file(path).await;
+    }
+    Ok(fetched)
+}
+
 async fn resolve_tag(fetch: &Fetch<'_>, path: &str) -> Result<Fetched, UpdateError> {
-    let head = fetch.unconditional(Method::HEAD).file(path).await?.successful()?;
+    let head = request_content(&fetch.unconditional(Method::HEAD), path).await?;
+    if !head.response.status().is_success() {
+        return Ok(head);
+    }
     let digest = match head.header(CONTENT_DIGEST).and_then(Digest::parse) {
         Some(digest) => digest.to_string(),
         None => {

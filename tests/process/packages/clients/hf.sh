@@ -43,9 +43,12 @@ snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
 version = pathlib.Path(hub.hf_hub_download("team/demo", "version", cache_dir="single")).read_text().strip()
 assert (snapshot / "model.bin").read_bytes() == pathlib.Path(os.environ["ROOT"], snapshot.name, "model.bin").read_bytes()
 hub.hf_hub_download("team/demo", "model.bin", cache_dir="single")
-# Only the origin can confirm an absence, and it is down for the last install.
-if version == "1.0.0":
-    assert not hub.file_exists("team/demo", "optional.json")
+assert not hub.file_exists("team/demo", "optional.json")
+assert not hub.repo_exists("team/typo")
+hub.auth_check("team/demo")
+if not xet_hash:
+    hub.login(os.environ["HF_TOKEN"])
+    assert hub.whoami()["name"] != "anonymous"
 print(version)
 END
 }

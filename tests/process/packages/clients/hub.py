@@ -54,6 +54,10 @@ def route(method, url, form):
         case ["api", "models", "team", "demo", "paths-info", revision] if method == "POST":
             files = [ROOT / revision / name for name in form["paths"]]
             return 200, {}, json.dumps([entry(file) for file in files if file.exists()]).encode()
+        case ["api", "models", "team", "demo", "auth-check"]:
+            return 200, {}, b"OK"
+        case ["api", "models", "team", "typo"]:
+            return 404, {"X-Error-Code": "RepoNotFound"}, b""
         case ["api", "models", "team", "demo", *rest]:
             folder = (ROOT / (rest[-1] if rest else "main")).resolve()
             siblings = [{"rfilename": file.name} for file in sorted(folder.iterdir())]

@@ -1,0 +1,69 @@
+//! The error codes and the less common routes of a Hugging Face hub.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use super::{
+    config, get,
+    harness::Cluster,
+    mock::{Mock, response},
+    request,
+};
+
+const COMMIT: &str = "0123456789012345678901234567890123456789";
+
+#[tokio::test]
+async fn error_codes_are_repeated_in_an_outage_and_a_commit_is_not_asked_again() {
+    let is_down = Arc::new(AtomicBool::new(false));
+    let down = is_down.clone();
+    let origin = Mock::start(None, move |request| {
+        Some(match request.path() {
+            _ if down.load(SeqCst) => response(503, &[], ""),
+            path if path.contains("/typo") => response(401, &[], ""),
+            path if path.contains("/gated") => response(403, &[("x-error-code", "GatedRepo")], ""),
+            _ => response(404, &[("x-error-code", "EntryNotFound"), ("x-repo-commit", COMMIT)], ""),
+        })
+    })
+    .await;
+    let mirrors = format!("hf={},own:hf={}", origin.url, origin.url.replace("//", "//a:b@"));
+    let options = ["--not-found-ttl", "1ms"];
+    let cluster =
+        Cluster::start_with(3, &config(), &options, |node| node.with_variable("DATAD_MIRROR", &mirrors)).await;
+    let port = cluster.nodes[0].http;
+    for outage in [false, false, true] {
+        is_down.store(outage, SeqCst);
+        for (path, expected) in [
+            (&*format!("/hf/a/b/resolve/{COMMIT}/optional"), (404, "EntryNotFound", COMMIT)),
+            ("/hf/a/b/resolve/main/optional", (404, "EntryNotFound", COMMIT)),
+            ("/hf/api/models/a/typo", (404, "RepoNotFound", "")),
+            ("/own/a/gated/resolve/main/file", (403, "GatedRepo", "")),
+            (&*format!("/own/a/gated/resolve/{COMMIT}/file"), (403, "GatedRepo", "")),
+        ] {
+            let found = request(port, "HEAD", path, &[]).await;
+            let actual = (found.status.as_u16(), found.header("x-error-code"), found.header("x-repo-commit"));
+            assert_eq!(actual, expected, "{path}, outage: {outage}");
+        }
+    }
+    // A GET confirms a failed HEAD.
+    assert_eq!(origin.count(|request| request.path().ends_with(&format!("{COMMIT}/optional"))), 2);
+}
+
+#[tokio::test]
+async fn kernels_and_access_checks_are_mirrored_but_the_account_is_not() {
+    let origin = Mock::start(None, |request| Some(response(200, &[], format!("[\"{}\"]", request.path())))).await;
+    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("hf={}", origin.url)]).await;
+    let port = cluster.nodes[0].http;
+    assert!(get(port, "/hf/api/whoami-v2").await.text().contains("anonymous"));
+    assert_eq!(get(port, "/hf/api/models/a/b/auth-check/write").await.status, 403);
+    assert_eq!(origin.count(|_| true), 0);
+    for path in [
+        "/api/kernels/a/b/tree/main",
+        "/api/models/kernels/b/refs",
+        "/api/datasets/a/b/auth-check",
+        &format!("/kernels/a/b/resolve/{COMMIT}/file"),
+    ] {
+        assert_eq!(get(port, &format!("/hf{path}")).await.text(), format!("[\"{path}\"]"));
+    }
+}
