@@ -27,6 +27,8 @@ def soak(lab: Lab, report: Report) -> None:
     with load.phase("full", 2 * tenth):
         pass
     with report.row("soak", "replicas of popular keys") as row:
+        # The last push may still be on its way to a replica.
+        first.ask("wait", "--timeout", "2m")
         held = first.copies()
         popular = [key for key, _ in load.requested.most_common() if key in held][: len(held) // 10]
         lacking = [key for key in popular if held[key] < REPLICAS]

@@ -5,7 +5,7 @@
 //! 1. surplus copies;
 //! 2. replicas of keys that are rarely read;
 //! 3. keys that were read once, except for the newest, so that a scan displaces only itself (as in S3-FIFO);
-//! 4. all others, by their [rate of reads](super::reads). A replica counts a third, because its key stays cached without it.
+//! 4. all others, by their [rate of reads](super::reads). A replica counts half, because its key stays cached without it.
 //!
 //! Views differ, so a decision is only a proposal: another owner has to vouch for a replica, and the [`LastCopyRule`] may
 //! require the origin to confirm a last copy.
@@ -112,7 +112,7 @@ impl Value {
         match reason {
             EvictionReason::Surplus => Self::Surplus(rate),
             EvictionReason::Replica if reads.count() < READS_FOR_REPLICAS => Self::ColdReplica(rate),
-            EvictionReason::Replica => Self::InDemand(rate / 3),
+            EvictionReason::Replica => Self::InDemand(rate / 2),
             EvictionReason::LastCopy if reads.count() <= 1 => Self::ReadOnce(rate),
             EvictionReason::LastCopy => Self::InDemand(rate),
         }

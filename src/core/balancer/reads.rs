@@ -51,9 +51,9 @@ impl Reads {
         self.count
     }
 
-    /// Returns the estimated reads per billion seconds. The first read counts half, because it starts the measurement.
+    /// Returns the estimated reads per billion seconds. The first read only starts the measurement; alone, it counts half.
     pub(crate) fn rate(self, now: Duration) -> u64 {
-        u64::from(2 * self.count.max(1) - 1) * 500_000_000_000 / (self.age_ms(now) + 1_000)
+        u64::from((2 * self.count.saturating_sub(1)).max(1)) * 500_000_000_000 / (self.age_ms(now) + 1_000)
     }
 
     /// Returns the time since the last read.
