@@ -18,6 +18,8 @@ from .workflow import RECIPES, Outcome, Workflow
 LONGEST_TTL_SECONDS = 62
 # A client may lose this much time to failing validations, but it must not wait for the request timeout of 60 s.
 OUTAGE_DELAY_SECONDS_MAX = 45
+# Before a removal counts, a node probes the other held names of its origin, to rule out an outage.
+OTHER_NAMES_MAX = 5
 CORES = len(os.sched_getaffinity(0))
 
 
@@ -57,7 +59,7 @@ class Trial:
         self.cluster.until_converged()
         self.compare("warm", is_held=True)
 
-    def compare(self, situation: str, *, is_held: bool = False, is_outage: bool = False) -> None:
+    def compare(self, situation: str, *, is_held: bool = False, is_outage: bool = False, probes: int = 0) -> None:
         node = next(self.entries)
 
         def check(workflow: Workflow) -> None:
@@ -67,7 +69,7 @@ class Trial:
                 row.seconds, row.speed, row.traffic = found.seconds, direct.seconds / found.seconds, found.traffic
                 check_answer(found, direct)
                 if not is_outage:
-                    check_traffic(found, direct, is_held)
+                    check_traffic(found, direct, is_held, probes)
                 # These installs are too short for a tight bound; speed.py has the measurements.
                 seconds_max = 2 * direct.seconds + (OUTAGE_DELAY_SECONDS_MAX if is_outage else 2)
                 if self.report.judges_time and found.seconds > seconds_max:
@@ -100,9 +102,9 @@ def check_answer(found: Outcome, direct: Outcome) -> None:
         raise Failure(f"the installed files differ\n{names}")
 
 
-def check_traffic(found: Outcome, direct: Outcome, is_held: bool) -> None:
+def check_traffic(found: Outcome, direct: Outcome, is_held: bool, probes: int) -> None:
     """Allows a validation for each request, and a few small documents more than the client needs."""
-    if found.traffic.requests > 2 * direct.traffic.requests + 2:
+    if found.traffic.requests > 2 * direct.traffic.requests + 2 + probes:
         raise Failure(f"too many origin requests: {direct.traffic.requests} directly")
     if found.traffic.body_bytes > (0 if is_held else 1.1 * direct.traffic.body_bytes) + 8 * KIB:
         raise Failure(f"too many origin bytes: {direct.traffic.body_bytes:,} directly")
@@ -143,7 +145,7 @@ def workflows(lab: Lab, report: Report) -> None:
     with outlasting_ttls():
         trial.cluster.nodes[0].start()
         trial.change_origins(None)
-    trial.compare("removed")
+    trial.compare("removed", probes=OTHER_NAMES_MAX)
     trial.cluster.until_converged()
     with trial.outage("503"):
         trial.restart_without_one_node()
