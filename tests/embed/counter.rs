@@ -55,7 +55,7 @@ pub(crate) enum Request {
     Forward(Vec<Key>),
     /// Sends `CallBack` to the actor of this key.
     Call(Key),
-    /// Replies from another task after `Probe::handle_time`, and meanwhile waits for the actor of this key.
+    /// Replies from another task after `Probe::handle_time`, and concurrently calls the actor of this key.
     CallBack(Key),
 }
 
