@@ -61,6 +61,9 @@ pub(crate) struct Net {
     pub(super) inbound: OnceLock<Weak<dyn PeerService>>,
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
+    /// Makes the `open` connections close gracefully.
+    pub(super) closing: CancellationToken,
+    pub(super) open: TaskTracker,
     pub(super) gossip_in_flight: Arc<Semaphore>,
     pub(super) gossip_messages: AtomicU64,
     pub(super) gossip_bytes: AtomicU64,
@@ -167,6 +170,8 @@ impl Net {
             inbound: OnceLock::new(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
+            closing: CancellationToken::new(),
+            open: TaskTracker::new(),
             gossip_in_flight: Arc::new(Semaphore::new(GOSSIP_IN_FLIGHT_MAX)),
             gossip_messages: AtomicU64::new(0),
             gossip_bytes: AtomicU64::new(0),
@@ -253,6 +258,9 @@ impl Net {
     /// Stops everything and waits, at most `timeout`, until peers know that connections are
     /// closed. Then the port is free.
     pub(crate) async fn close(&self, timeout: Duration) {
+        self.closing.cancel();
+        self.open.close();
+        let _ = tokio::time::timeout(timeout, self.open.wait()).await;
         self.abort();
         self.tasks.close();
         let told = async {

@@ -27,6 +27,7 @@ use tracing::{Instrument, Span};
 
 use super::{
     errors::{CallError, code},
+    graceful_close::has_answered_all,
     headers::{list, map},
     peer::{Peer, StreamPermit},
     peer_service::PeerService,
@@ -79,7 +80,13 @@ impl Peer {
         request: Request<Body>,
     ) -> Result<Response<Body>, ExchangeError> {
         let span = trace::span!("exchange", peer = %self.name, %key);
-        self.exchange_in(&span, key, purpose, request).instrument(span.clone()).await
+        let is_message = matches!(purpose, Purpose::Message { .. });
+        match self.exchange_in(&span, key, purpose, request).instrument(span.clone()).await {
+            Err(ExchangeError::Call(CallError::Broken(_))) if is_message && has_answered_all(&self.connection) => {
+                Err(NOT_HANDLED.into())
+            }
+            result => result,
+        }
     }
 
     async fn exchange_in(
@@ -165,8 +172,39 @@ fn response(
     Ok(response)
 }
 
+/// The result of a message that a stopping node has not handled. After `Stopping`, a sender would not repeat it.
+const NOT_HANDLED: Rejection = Rejection::Overloaded;
+
 /// Serves one exchange.
 pub(super) async fn answer(
+    inbound: Arc<dyn PeerService>,
+    from: &Peer,
+    head: RequestHead,
+    send: quinn::SendStream,
+    recv: quinn::RecvStream,
+) -> Result<(), CodecError> {
+    let message = match matches!(head.purpose, Purpose::Message { .. }).then(|| from.messages.admit()) {
+        Some(None) => return refuse(send, NOT_HANDLED).await,
+        admitted => admitted.flatten().map(|handling| (handling, send.stopped())),
+    };
+    let mut responded = std::pin::pin!(respond(inbound, from, head, send, recv));
+    let Some((handling, received)) = message else { return responded.await };
+    tokio::select! {
+        biased;
+        Ok(_) = received => handling.acknowledged(),
+        Err(error) = &mut responded => return Err(error),
+        else => {}
+    }
+    Ok(())
+}
+
+async fn refuse(mut send: quinn::SendStream, refusal: Rejection) -> Result<(), CodecError> {
+    codec::write_frame(&mut send, &ResponseHead::Refused(refusal)).await?;
+    let _ = send.finish();
+    Ok(())
+}
+
+async fn respond(
     inbound: Arc<dyn PeerService>,
     from: &Peer,
     head: RequestHead,
@@ -193,11 +231,7 @@ pub(super) async fn answer(
             codec::write_frame(&mut send, &head).await?;
             send_body(send, body).await.map_err(|error| CodecError::Broken(error.to_string()))
         }
-        Err(refusal) => {
-            codec::write_frame(&mut send, &ResponseHead::Refused(refusal)).await?;
-            let _ = send.finish();
-            Ok(())
-        }
+        Err(refusal) => refuse(send, refusal).await,
     }
 }
 

@@ -23,6 +23,7 @@ mod endpoint;
 mod errors;
 mod exchange;
 mod gossip;
+mod graceful_close;
 mod headers;
 pub(crate) mod identity;
 mod no_socket;

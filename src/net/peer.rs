@@ -14,6 +14,7 @@ use tracing::Instrument;
 
 use super::{
     errors::CallError,
+    graceful_close::Messages,
     headers::list,
     transport::DIAL_TIMEOUT,
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
@@ -48,6 +49,7 @@ pub(crate) struct Peer {
     /// When the connection was accepted, by this node or by the peer.
     pub(super) since: Instant,
     pub(super) rooms: StreamLimits,
+    pub(super) messages: Messages,
     /// When the peer last answered on this connection, in milliseconds after `since`; 0 if never.
     answered_ms: AtomicU64,
     /// Likewise, when this node last probed it.
@@ -93,7 +95,18 @@ impl Peer {
         let revision = revision.min(theirs);
         let rooms = StreamLimits::default();
         let (since, answered_ms, probed_ms) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
-        Self { name, incarnation, revision, advertise, connection, since, rooms, answered_ms, probed_ms }
+        Self {
+            name,
+            incarnation,
+            revision,
+            advertise,
+            connection,
+            since,
+            rooms,
+            messages: Messages::default(),
+            answered_ms,
+            probed_ms,
+        }
     }
 
     /// Whether this connection stays although the peer has opened `other`.

@@ -6,7 +6,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::{FutureExt, StreamExt, stream::BoxStream};
 use serde::Serialize;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tracing::{Instrument, Span, debug, debug_span, info, warn};
@@ -185,6 +185,7 @@ impl Net {
                         peer.connection.close(code::PAUSED, b"was stopped for a while");
                         break;
                     }
+                    () = net.closing.cancelled().then(|()| peer.messages.close(&peer.connection)) => break,
                     () = net.stop.cancelled() => break,
                 }
             }
@@ -193,7 +194,7 @@ impl Net {
             info!(peer = %peer.name, %reason, "disconnected");
             net.forget(address, &peer);
         };
-        self.tasks.spawn(serving.instrument(span));
+        self.tasks.spawn(self.open.track_future(serving.instrument(span)));
     }
 
     fn spawn_stream<F, T>(self: &Arc<Self>, peer: &Arc<Peer>, task: F)
