@@ -184,7 +184,10 @@ impl PathTransport {
             return Ok(Box::pin(route(&self.shared, key, request)).await?);
         };
         let (parts, body) = request.into_parts();
-        match mirror.verbatim_lifetime(key).and_then(|lifetime| from_memory(&self.shared, key, &parts, Some(lifetime)))
+        match mirror
+            .verbatim_lifetime(key)
+            .filter(|_| !provider::is_resumption(&parts.headers))
+            .and_then(|lifetime| from_memory(&self.shared, key, &parts, Some(lifetime)))
         {
             Some(response) => Ok(response),
             None => mirror.respond(key, Request::from_parts(parts, body)).await,

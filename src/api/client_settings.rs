@@ -42,6 +42,7 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
         ),
         "oci" => format!(
             "# {name}: pull {host}/{name}/IMAGE, or keep the image names of {registry} as follows\n\
+             # dockerd: pull by that name, because `registry-mirrors` does not use this login and then bypasses the cluster\n\
              # podman and skopeo: /etc/containers/registries.conf\n[[registry]]\nprefix = \"{registry}\"\n\
              location = \"{host}/{name}\"\ninsecure = {is_plain}\n\
              # containerd: /etc/containerd/certs.d/{registry}/hosts.toml\n[host.\"{url}\"]\n\

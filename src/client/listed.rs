@@ -80,7 +80,7 @@ impl Client {
         let asked = unexplained.take(EXPLAINED).map(|one| async { one.reason = self.reason(&one.key).await });
         futures::stream::iter(asked).for_each_concurrent(QUERY_CONCURRENCY, |asked| asked).await;
         if sizes {
-            let asked = listed.iter_mut().map(|one| async { one.bytes = self.total_size(&one.key).await });
+            let asked = listed.iter_mut().map(|one| async { one.bytes = self.total_size(&one.key, prefix).await });
             let all = futures::stream::iter(asked).for_each_concurrent(QUERY_CONCURRENCY, |asked| asked);
             let _ = tokio::time::timeout(SIZES_TIMEOUT, all).await;
         }
@@ -100,7 +100,7 @@ impl Client {
     async fn top_level_keys(&self, prefix: &str, limit: usize) -> Vec<Key> {
         let lookup = &self.shared.lookup;
         let is_listed = |parent: Key| parent.as_str().starts_with(prefix) && lookup.index.contains(&parent);
-        let is_top_level = |key: &Key| !lookup.policy.ancestors(key).any(is_listed);
+        let is_top_level = |key: &Key| !lookup.policy.ancestors(key).chain(lookup.index.links_to(key)).any(is_listed);
         key_sets::find(&self.shared.as_ref().into(), Which::All, prefix, limit, is_top_level).await.unwrap_or_default()
     }
 
@@ -120,11 +120,18 @@ impl Client {
         reasons
     }
 
-    /// Returns the size of one copy of `key` and of its held children, or `None` if any of them is unknown.
-    async fn total_size(&self, key: &Key) -> Option<u64> {
+    /// Returns the size of one copy of `key` and of its held children, or `None` if any of them is unknown. Shared content counts for
+    /// the first of its links with `prefix`.
+    async fn total_size(&self, key: &Key, prefix: &str) -> Option<u64> {
         let mut total = size(&self.shared, key).await?;
-        for child in self.children(key).await {
-            if !self.nodes_for_key(&child).is_empty() {
+        let (lookup, linked) =
+            (&self.shared.lookup, key_sets::with_content(&self.shared.as_ref().into(), vec![key.clone()]).await.ok()?);
+        for child in self.children(key).await.into_iter().chain(linked.into_iter().skip(1)) {
+            let first =
+                lookup.index.links_to(&child).into_iter().filter(|link| link.as_str().starts_with(prefix)).min();
+            if first.is_none_or(|link| link == *key || lookup.belongs_to(&link, key))
+                && !self.nodes_for_key(&child).is_empty()
+            {
                 total += size(&self.shared, &child).await?;
             }
         }

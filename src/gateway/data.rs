@@ -31,7 +31,7 @@ use crate::{
     core::membership::MemberState,
     key::{Key, KeyError},
     provider::{
-        self, AT_LEAST, CLIENT, ClientName, FetchQuota, Mount, MountError, RequiresLogin, ServedBy,
+        self, AT_LEAST, CLIENT, ClientName, FetchQuota, MayRead, Mount, MountError, RequiresLogin, ServedBy,
         tier::{LowerTier, OriginCall},
     },
     route_error::ORIGIN_LOOP,
@@ -135,11 +135,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         Some(mount) => authorize_package(principal, mount, &acl_key)?,
         None => authorize(state, principal, &acl_key, request.headers()).await?,
     }
-    if let Identity::Subject(subject) = &principal.identity
-        && mount.is_some_and(|mount| mount.0.is_handshake(&key))
-    {
-        request.extensions_mut().insert(ClientName(subject.name.to_string()));
-    }
+    mount.inspect(|mount| describe_client(principal, mount, &key, request.extensions_mut()));
     joined(state).await?;
     if state.client_limits.limits_new_keys() {
         let refusal = QuotaRefusal::default();
@@ -171,6 +167,19 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         provider::expiry::set_private(response.headers_mut());
     }
     Ok(response)
+}
+
+/// Tells a mirror what it needs to know about the client.
+fn describe_client(principal: &Principal, mount: &Mount, key: &Key, extensions: &mut http::Extensions) {
+    if let Identity::Subject(subject) = &principal.identity
+        && mount.0.is_handshake(key)
+    {
+        extensions.insert(ClientName(subject.name.to_string()));
+    }
+    if principal.rights.is_some() && matches!(mount.0.kind(), "oci" | "hf") {
+        let principal = principal.clone();
+        extensions.insert(MayRead(Arc::new(move |key| principal.may(Right::Read, key.as_str()))));
+    }
 }
 
 /// Reports a URL without a key. Only web origins have valid URLs that are too long; for other providers that stays a 400.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use tracing::warn;
@@ -17,11 +18,11 @@ use crate::{
         refresh::Verdict,
     },
     key::{Key, NodeName},
-    operations::{answers, key_sets, survey::survey},
+    operations::{answers, blocks, key_sets, pull, survey::survey},
     provider::{Answer, Body, Cluster, UpdateError},
-    request::route,
+    request::{blocks::report_corrupt, derived, route},
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::{Shared, nested::without_slot},
+    runtime::{Shared, nested::without_slot, ports::registry::Which},
 };
 
 /// A client waits for the survey, and this many probes usually decide it.
@@ -136,6 +137,54 @@ impl Cluster for Handle {
         let Some(shared) = self.shared.upgrade() else { return true };
         let (parts, activity) = (shared.as_ref().into(), shared.as_ref().into());
         survey(&parts, &activity, missing, SURVEY_CONCURRENCY).await == Some(Verdict::Vanished)
+    }
+
+    async fn held_keys(&self, prefix: &str) -> Vec<Key> {
+        let Some(shared) = self.shared.upgrade() else { return Vec::new() };
+        key_sets::find(&shared.as_ref().into(), Which::All, prefix, usize::MAX, |key| self.is_held(key))
+            .await
+            .unwrap_or_default()
+    }
+
+    async fn is_complete(&self, key: &Key) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return false };
+        blocks::is_complete(&shared, key).await
+    }
+
+    async fn store(&self, key: &Key, content: Bytes) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return false };
+        derived::store(&shared, key, content).await
+    }
+
+    fn supports_content(&self) -> bool {
+        self.shared.upgrade().is_some_and(|shared| shared.lookup.view.load().all_support(Capability::CONTENT))
+    }
+
+    fn has_own_settings(&self, key: &Key) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return false };
+        let present = shared.context.present.borrow();
+        let mut prefixes = present.upstreams.keys().chain(shared.context.config.prefix_replicas.keys());
+        prefixes.any(|prefix| prefix.trim_end_matches('/').contains('/') && key.as_str().starts_with(prefix))
+    }
+
+    fn link_of(&self, name: &Key) -> Option<Key> {
+        self.shared.upgrade()?.lookup.index.link_of(name).filter(|link| self.is_held(link))
+    }
+
+    fn links_to(&self, content: &Key) -> Vec<Key> {
+        self.shared.upgrade().map(|shared| shared.lookup.index.links_to(content)).unwrap_or_default()
+    }
+
+    async fn sync(&self) {
+        if let Some(shared) = self.shared.upgrade() {
+            pull::sync(&shared).await;
+        }
+    }
+
+    fn report_corrupt(&self, key: &Key) {
+        if let Some(shared) = self.shared.upgrade() {
+            report_corrupt(&shared, key);
+        }
     }
 
     fn note_deleted(&self, key: &Key) {

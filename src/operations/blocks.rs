@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use http::Request;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -19,8 +19,8 @@ use crate::{
     core::registry::Changes,
     key::{Key, NodeName},
     net::wire::Purpose,
-    provider::{self, Block, BlockMap, BoxError},
-    request::blocks::fits_in_cache,
+    provider::{self, Block, BlockMap, BoxError, UpdateError, digest::Digest},
+    request::blocks::{fits_in_cache, verify},
     route_error::RouteError,
     runtime::{
         Shared,
@@ -41,7 +41,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// A block cannot be fetched.
 pub(crate) async fn complete(shared: &Arc<Shared>, file: &Key, holder: &NodeName) -> Result<(), RouteError> {
-    let Some(map) = map_at(shared, file, holder).await else { return Ok(()) };
+    let Some((map, digest)) = map_at(shared, file, holder).await else { return Ok(()) };
     if !fits_in_cache(shared, &map) {
         warn!(key = %file, bytes = map.version().size, "the file is larger than the cache, so it is not stored");
         return Ok(());
@@ -54,22 +54,43 @@ pub(crate) async fn complete(shared: &Arc<Shared>, file: &Key, holder: &NodeName
         }
         Ok(())
     };
-    stream::iter(blocks).map(Ok).try_for_each_concurrent(FETCH_CONCURRENCY, fetch).await
+    stream::iter(blocks).map(Ok::<_, RouteError>).try_for_each_concurrent(FETCH_CONCURRENCY, fetch).await?;
+    let Some(digest) = digest.filter(|_| shared.lookup.index.contains(file)) else { return Ok(()) };
+    // After a mismatch, the second attempt fetches the blocks again.
+    let verified = verify(shared, &map, &digest).or_else(|_| verify(shared, &map, &digest));
+    Box::pin(verified)
+        .await
+        .map_err(|reason| UpdateError::Unavailable(reason).at(shared.context.name.clone(), file.clone()))
 }
 
-/// Reads the map of `file` at `holder`. A failure is only logged, because it must not fail the update of an ordinary file.
-async fn map_at(shared: &Shared, file: &Key, holder: &NodeName) -> Option<BlockMap> {
-    let source = shared.context.provider.as_ref()?.block_source(file)?;
+/// Returns whether `key` is held, with all its blocks if it is split.
+pub(crate) async fn is_complete(shared: &Shared, key: &Key) -> bool {
+    let Some(holder) = shared.lookup.ready_holders(key).pop() else { return false };
+    let map = map_at(shared, key, &holder).await;
+    map.is_none_or(|(map, _)| map.blocks().all(|block| !shared.lookup.ready_holders(&block).is_empty()))
+}
+
+/// Reads the map and the digest of `file` at `holder`. A failure is only logged, because it must not fail the update of an ordinary file.
+async fn map_at(shared: &Shared, file: &Key, holder: &NodeName) -> Option<(BlockMap, Option<Digest>)> {
+    let provider = shared.context.provider.as_ref()?;
+    let source = provider.block_source(file)?;
     if *holder == shared.context.name {
-        return source.block_map(file).await;
+        source.block_map(file).await?;
     }
     let head = async {
-        let (request, peer) = (Request::head("/").body(provider::empty())?, shared.peers.peer(holder).await?);
+        let request = Request::head("/").body(provider::empty())?;
+        if *holder == shared.context.name {
+            return Ok(provider.export(file, request).await?);
+        }
+        let peer = shared.peers.peer(holder).await?;
         let exchange = peer.exchange(file, Purpose::Export, request);
         Ok::<_, BoxError>(timeout(shared.context.config.request_patience, exchange).await??)
     };
     let response = head.await.inspect_err(|error| warn!(key = %file, %holder, %error, "cannot check for blocks"));
-    BlockMap::from_headers(file, response.ok()?.headers())
+    let headers = response.ok()?.into_parts().0.headers;
+    let map = BlockMap::from_headers(file, &headers)?;
+    let digest = Digest::of_file(&headers, map.version().size);
+    Some((map, digest))
 }
 
 /// Reacts to pins and to updates of split files, for as long as the node runs.
@@ -81,7 +102,22 @@ pub(crate) async fn maintain(shared: Arc<Shared>) {
         return;
     };
     queue.all_changed();
-    tokio::join!(biased; follow_changes(&shared, &intents, &queue), complete_pinned(&shared, &queued));
+    tokio::join!(biased; follow_changes(&shared, &intents, &queue), complete_pinned(&shared, &queued), follow_links(&shared));
+}
+
+/// Reports shared content as changed when a pinned key links to it, because it inherits the pin.
+async fn follow_links(shared: &Shared) {
+    let has_mirrors = shared.context.provider.as_ref().is_some_and(|provider| !provider.mounts().is_empty());
+    let Some(links) = has_mirrors.then(|| shared.lookup.watches.join(About::Links)).flatten() else { return };
+    loop {
+        if let News::Key(link) = links.next().await
+            && shared.lookup.policy.pinned(&link).is_some()
+        {
+            let keys = key_sets::with_content(&shared.into(), vec![link]).await.unwrap_or_default();
+            keys.iter().for_each(|key| shared.lookup.intents.changed(key));
+            shared.ports.balancer.keys_changed(keys);
+        }
+    }
 }
 
 /// Forgets replaced blocks, and adds files that may need their blocks to `queue`.
@@ -91,7 +127,14 @@ async fn follow_changes(shared: &Shared, intents: &Watch, queue: &Watches) {
             biased;
             change = shared.routing.blocks.next_change() => match change {
                 FileChange::PinnedFileUpdated(file) => queue.changed(&file),
-                FileChange::Replaced(map) => forget_blocks(shared, &map).await,
+                FileChange::Replaced(map) => {
+                    let known = Vec::from_iter(map.blocks().filter(|block| shared.lookup.index.contains(block)));
+                    forget_blocks(shared, &map.version().file, &known).await;
+                }
+                FileChange::Corrupt { file, blocks, forgotten } => {
+                    forget_blocks(shared, &file, &blocks).await;
+                    drop(forgotten);
+                }
             },
             news = intents.next() => match news {
                 News::Key(key) => queue.changed(&key),
@@ -101,11 +144,9 @@ async fn follow_changes(shared: &Shared, intents: &Watch, queue: &Watches) {
     }
 }
 
-async fn forget_blocks(shared: &Shared, map: &BlockMap) {
-    let file = &map.version().file;
-    let known: Vec<Key> = map.blocks().filter(|block| shared.lookup.index.contains(block)).collect();
-    if let Err(error) = forget::children(&shared.into(), file, &known).await {
-        warn!(key = %file, %error, "cannot forget the blocks of a replaced version");
+async fn forget_blocks(shared: &Shared, file: &Key, blocks: &[Key]) {
+    if let Err(error) = forget::children(&shared.into(), file, blocks).await {
+        warn!(key = %file, %error, "cannot forget replaced or corrupt blocks");
     }
 }
 
@@ -139,6 +180,12 @@ async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
                 if matches!(error, RouteError::NotFound { .. }) {
                     // The origin has another version.
                     shared.ports.updater.note_refresh(file.clone(), Vec::new());
+                }
+                // An origin that keeps sending corrupt content would be downloaded without end.
+                if let Some(mount) = shared.context.mount_of(&file)
+                    && mount.0.was_corrupt(&file).await
+                {
+                    continue;
                 }
                 failed.insert(file);
                 retry.set(sleep(RETRY_INTERVAL));

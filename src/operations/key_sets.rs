@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use crate::{
     core::catalog::KeyPattern,
     key::Key,
+    provider::content,
     runtime::{mailbox::Gone, ports::registry::Which, shared::parts},
 };
 
@@ -19,10 +20,18 @@ parts! {
     }
 }
 
-/// Returns the keys that belong to `parent`, in order.
+/// Returns the keys that belong to `parent`, in order, and then the shared content that they use.
 pub(crate) async fn children(parts: &Parts, parent: &Key) -> Result<Vec<Key>, Gone> {
     let is_child = |key: &Key| parts.lookup.belongs_to(key, parent);
-    find(parts, Which::All, &format!("{parent}/"), usize::MAX, is_child).await
+    with_content(parts, find(parts, Which::All, &format!("{parent}/"), usize::MAX, is_child).await?).await
+}
+
+/// Appends the shared content that `keys` link to, with its blocks.
+pub(crate) async fn with_content(parts: &Parts, mut keys: Vec<Key>) -> Result<Vec<Key>, Gone> {
+    for target in BTreeSet::from_iter(keys.iter().filter_map(content::target)) {
+        keys.extend(find(parts, Which::All, target.as_str(), usize::MAX, |_| true).await?);
+    }
+    Ok(keys)
 }
 
 /// Returns the held indexes, tags and variants that belong to a key of a mirror.

@@ -15,7 +15,7 @@ use crate::{
         membership::{MemberState, OriginProblem},
     },
     key::{Key, NodeName},
-    provider::UpdateError,
+    provider::{UpdateError, content},
     runtime::{Context, Shared, gossip::GossipState, lookup::Lookup, origins::Origins},
 };
 
@@ -60,8 +60,11 @@ impl<'a> LastCopyGuard<'a> {
         let is_down =
             |name: &NodeName| !view.is_alive(name) && view.member(name).is_none_or(|it| it.state != MemberState::Left);
         let holders = self.lookup.holders(key);
+        // After a restart of the cluster, the pinned links to shared content may not be claimed yet.
+        let is_starting = self.context.uptime() < self.context.config.repair_delay;
+        let may_be_pinned = is_starting && content::id(key).is_some() && self.lookup.policy.has_pins();
         let input = LastCopyInput {
-            is_pinned: self.lookup.policy.pinned(key).is_some(),
+            is_pinned: may_be_pinned || self.lookup.policy.pinned(key).is_some(),
             is_disposable: self.lookup.is_disposable(key),
             is_origin_failing: self.is_origin_failing(key),
             dead_have_it: holders.iter().any(|(name, state)| state.has_it() && is_down(name)),

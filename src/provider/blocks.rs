@@ -104,6 +104,10 @@ impl BlockMap {
         &self.version
     }
 
+    pub(crate) fn block_bytes(&self) -> u64 {
+        self.block_bytes
+    }
+
     /// Iterates over the keys of all blocks.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = Key> {
         self.segments(0..self.version.size).map(|segment| segment.block)
@@ -133,6 +137,11 @@ impl fmt::Display for BlockMap {
 }
 
 impl Block {
+    /// Returns the key for the checksums of a verified file. It has the form of a block, so that it belongs to the file.
+    pub(crate) fn checksums_of(file: &Key) -> Option<Key> {
+        Key::new(format!("{file}{MARKER}1.sums/0-1")).ok()
+    }
+
     /// Returns the block that `key` names, if it names one.
     pub(crate) fn parse(key: &Key) -> Option<Self> {
         let (file, name) = key.as_str().split_once(MARKER)?;
@@ -143,6 +152,14 @@ impl Block {
         let range: Range<u64> = start.parse().ok()?..end.parse().ok()?;
         (!range.is_empty() && range.end <= version.size).then_some(Self { version, range })
     }
+}
+
+/// Returns whether a request asks for the rest of a file, as a client does that resumes a download.
+pub(crate) fn is_resumption(request: &HeaderMap) -> bool {
+    let start = request
+        .get(http::header::RANGE)
+        .and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")?.strip_suffix('-'));
+    start.is_some_and(|start| start != "0")
 }
 
 impl Segment {

@@ -43,3 +43,9 @@ pub(crate) const LOOP_CHECK: HeaderName = HeaderName::from_static("x-datad-loop-
 pub(crate) const REMOVED: HeaderName = HeaderName::from_static("x-datad-removed");
 /// Marks a stored object whose headers a 304 response has changed.
 pub(crate) const REVISED: HeaderName = HeaderName::from_static("x-datad-revised");
+/// The digest that the content of a split file must have.
+pub(crate) const DIGEST: HeaderName = HeaderName::from_static("x-datad-digest");
+/// In a request, demands a stored copy. In the response, has the SHA-256 of that whole copy.
+pub(crate) const SHA256: HeaderName = HeaderName::from_static("x-datad-sha256");
+/// The earlier targets of a tag or a branch, oldest first and separated by commas.
+pub(crate) const EARLIER: HeaderName = HeaderName::from_static("x-datad-earlier");

@@ -12,6 +12,8 @@
 mod at_least;
 mod blocks;
 mod body;
+pub(crate) mod content;
+pub(crate) mod digest;
 mod errors;
 pub(crate) mod expiry;
 mod freshness;
@@ -43,7 +45,7 @@ pub use http;
 
 pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
-pub(crate) use self::mount::{ClientName, RequiresLogin};
+pub(crate) use self::mount::{ClientName, MayRead, RequiresLogin};
 pub use self::{
     at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},
@@ -65,7 +67,7 @@ pub use self::{
 #[cfg(feature = "files")]
 pub(crate) use self::{blocks::FileVersion, mount::Frontend};
 pub(crate) use self::{
-    blocks::{Block, Segment},
+    blocks::{Block, Segment, is_resumption},
     errors::is_shortage,
     freshness::FRESH,
     header_names::BLOCK_MAP,

@@ -68,6 +68,14 @@ pub(crate) trait Frontend: Send + Sync {
     /// Stores the answer that a peer has received, or drops an outdated one.
     fn remember(&self, _key: &Key, _answer: Option<Answer>) {}
 
+    /// Remembers that a download of `key` has failed its digest.
+    fn note_corrupt(&self, _key: &Key) {}
+
+    /// Returns whether clients may have a part of such a download.
+    async fn was_corrupt(&self, _key: &Key) -> bool {
+        false
+    }
+
     /// Responds to an authorized request.
     async fn respond(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError>;
 }
@@ -97,6 +105,11 @@ pub(crate) struct RequiresLogin;
 #[cfg(any(feature = "files", feature = "gateway"))]
 #[derive(Debug, Clone)]
 pub(crate) struct ClientName(pub(crate) String);
+
+/// A request extension that checks the client's right to read another package. Without it, the client may read all.
+#[cfg(any(feature = "files", feature = "gateway"))]
+#[derive(Clone)]
+pub(crate) struct MayRead(pub(crate) Arc<dyn Fn(&Key) -> bool + Send + Sync>);
 
 /// A request extension that charges the client before the origin is asked for a missing part. The error is the time to wait.
 #[derive(Clone)]
@@ -160,6 +173,33 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Checks whether the origin has lost most held keys together with `missing`.
     async fn has_vanished(&self, missing: &Key) -> bool;
+
+    /// Returns the held keys with this prefix.
+    async fn held_keys(&self, prefix: &str) -> Vec<Key>;
+
+    /// Returns whether `key` is held with all its blocks.
+    async fn is_complete(&self, key: &Key) -> bool;
+
+    /// Stores a small object that was derived from others. Returns whether a node has taken it.
+    async fn store(&self, key: &Key, content: bytes::Bytes) -> bool;
+
+    /// Returns whether all members understand shared content, derived objects and the pointers of branches.
+    fn supports_content(&self) -> bool;
+
+    /// Returns whether a replica count or an origin limit is set for a prefix of `key` below its mirror.
+    fn has_own_settings(&self, key: &Key) -> bool;
+
+    /// Returns the held [link](super::content) of `name`.
+    fn link_of(&self, name: &Key) -> Option<Key>;
+
+    /// Returns the links to shared content, newest first.
+    fn links_to(&self, content: &Key) -> Vec<Key>;
+
+    /// Pulls the latest claims of all members.
+    async fn sync(&self);
+
+    /// Reports that a download of `key` has failed its digest.
+    fn report_corrupt(&self, key: &Key);
 
     /// Lists `key` as deleted at its origin, without dropping it.
     fn note_deleted(&self, key: &Key);

@@ -61,6 +61,8 @@ pub struct UpdateContext {
     copied: Arc<Mutex<Option<(NodeName, AskedAt)>>>,
     is_damaged: bool,
     may_split: bool,
+    /// The content to store, if the cluster has computed it.
+    pub(crate) derived: Option<bytes::Bytes>,
     wanted_parts: Vec<String>,
 }
 
@@ -133,6 +135,7 @@ impl UpdateContext {
             copied,
             is_damaged: false,
             may_split: false,
+            derived: None,
             wanted_parts: Vec::new(),
         }
     }

@@ -25,7 +25,7 @@ use crate::{
     core::scrub::Why,
     key::Key,
     net::wire::{Ensured, Purpose, Rejection},
-    provider::{self, AT_LEAST, AtLeast, Body, Provider, ServeError, version_in},
+    provider::{self, AT_LEAST, AtLeast, Block, Body, Provider, ServeError, version_in},
     runtime::{Shared, ports::updater::Interest, uses_of},
     util::{body::GuardedBody, trace},
 };
@@ -49,6 +49,10 @@ pub(crate) async fn serve_local(
     // damaged copy, which may be an intact older version after a lost write.
     let stays_here = || shared.lookup.policy.standing(key).pending || shared.disk.integrity.is_damaged(key);
     if matches!(purpose, Purpose::Export) && stays_here() {
+        return Err(Rejection::NotHeld);
+    }
+    // Blocks are also forgotten because they are corrupt.
+    if shared.lookup.policy.standing(key).pending && Block::parse(key).is_some() {
         return Err(Rejection::NotHeld);
     }
     let is_message = matches!(purpose, Purpose::Message { .. });

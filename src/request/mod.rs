@@ -33,6 +33,7 @@ mod age;
 mod attempt;
 pub(crate) mod blocks;
 pub(crate) mod correct_claim;
+pub(crate) mod derived;
 mod early_response;
 mod entry;
 pub(crate) mod failover;

@@ -5,12 +5,19 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use tokio::sync::mpsc;
+use bytes::Bytes;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::{key::Key, provider::BlockMap};
+use crate::{
+    key::Key,
+    provider::BlockMap,
+    util::{single_flight::SingleFlight, ttl_map::TtlMap},
+};
 
 /// Concurrent prefetches. Each takes one of the 1,024 streams to the block's leader.
 const PREFETCHES_MAX: usize = 256;
+const BUFFERS_MAX: usize = 16;
+const CHECKSUM_LISTS_MAX: usize = 256;
 /// The backlog of changes at which updates wait.
 const CHANGES_MAX: usize = 1_024;
 
@@ -21,11 +28,18 @@ pub(crate) enum FileChange {
     PinnedFileUpdated(Key),
     /// The origin has replaced this version, so its blocks are garbage.
     Replaced(BlockMap),
+    /// These blocks are corrupt. `forgotten` is dropped when no node serves them any more.
+    Corrupt { file: Key, blocks: Vec<Key>, forgotten: oneshot::Sender<()> },
 }
 
 /// The running prefetches, and the changes that await `operations::blocks`.
 #[derive(Debug)]
 pub(crate) struct BlockWork {
+    /// The running verifications, by file.
+    pub(crate) verifications: SingleFlight<Key, Result<(), String>>,
+    /// Limits the blocks that are being read into memory, to be compared with their checksums.
+    pub(crate) buffers: Semaphore,
+    checksums: Mutex<TtlMap<Key, Bytes>>,
     prefetches: Mutex<BTreeSet<Key>>,
     sender: mpsc::Sender<FileChange>,
     receiver: tokio::sync::Mutex<mpsc::Receiver<FileChange>>,
@@ -34,7 +48,14 @@ pub(crate) struct BlockWork {
 impl Default for BlockWork {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
-        Self { prefetches: Mutex::default(), sender, receiver: receiver.into() }
+        Self {
+            verifications: SingleFlight::default(),
+            buffers: Semaphore::new(BUFFERS_MAX),
+            checksums: TtlMap::new(CHECKSUM_LISTS_MAX).into(),
+            prefetches: Mutex::default(),
+            sender,
+            receiver: receiver.into(),
+        }
     }
 }
 
@@ -60,6 +81,18 @@ impl BlockWork {
     /// Waits for the next change. Cancel safe.
     pub(crate) async fn next_change(&self) -> FileChange {
         self.receiver.lock().await.recv().await.expect("the sender lives as long as the receiver")
+    }
+
+    /// Returns the checksums of the files that were read recently.
+    pub(crate) fn checksums(&self) -> MutexGuard<'_, TtlMap<Key, Bytes>> {
+        self.checksums.lock().expect("no panic under this lock")
+    }
+
+    /// Forgets corrupt blocks, and waits for that.
+    pub(crate) async fn discard(&self, file: Key, blocks: Vec<Key>) {
+        let (forgotten, done) = oneshot::channel();
+        self.report(FileChange::Corrupt { file, blocks, forgotten }).await;
+        let _ = done.await;
     }
 
     fn prefetches(&self) -> MutexGuard<'_, BTreeSet<Key>> {

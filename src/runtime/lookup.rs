@@ -47,11 +47,13 @@ impl Lookup {
         let intents = Arc::<Watches>::default();
         let view = View::new(context.name.clone(), std::collections::BTreeMap::new(), ring, Duration::ZERO);
         let provider = context.provider.clone();
+        let index = IndexWriter::new(KeyHasher::seeded(context.world.seed())).index();
         Self {
             view: Published::new(view),
-            index: IndexWriter::new(KeyHasher::seeded(context.world.seed())).index(),
+            index: index.clone(),
             policy: PolicyIndex::new(&context.config, KeyHasher::seeded(context.world.seed()))
                 .telling(intents.clone())
+                .with_links(index)
                 .with_parents(Box::new(move |key: &Key| provider.as_ref()?.parent_of(key))),
             watches: Arc::default(),
             intents,

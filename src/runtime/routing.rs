@@ -1,7 +1,8 @@
 //! The state that all requests share while they are routed.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::{
@@ -18,12 +19,13 @@ use crate::{
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions},
     key::Key,
     provider::tier::NodeId,
-    util::{fair_semaphore::FairSemaphore, published::Published},
+    util::{fair_semaphore::FairSemaphore, published::Published, ttl_map::TtlMap},
 };
 
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
 /// each takes a stream to the node that fetches, and a connection has 1,024.
 const LONG_WAITS_MAX: usize = 256;
+const DERIVED_BYTES_MAX: usize = 32 << 20;
 /// Concurrent HEAD requests to origins, as many as one origin gets of the small lane. Further ones fetch their key.
 const ORIGIN_HEADS_MAX: usize = 128;
 
@@ -53,9 +55,15 @@ pub(crate) struct Routing {
     pub(crate) counts: Counts,
     pub(crate) validations: Validations,
     pub(crate) tiers: Tiers,
+    derived: Mutex<TtlMap<Key, Bytes>>,
 }
 
 impl Routing {
+    /// Returns the derived objects that wait for the job that stores them.
+    pub(crate) fn derived(&self) -> MutexGuard<'_, TtlMap<Key, Bytes>> {
+        self.derived.lock().expect("no panic under this lock")
+    }
+
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             peer_stats: Published::new(PeerStats::default()),
@@ -71,6 +79,7 @@ impl Routing {
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
             validations: Validations::default(),
+            derived: TtlMap::new(DERIVED_BYTES_MAX).into(),
             tiers: Tiers::new(NodeId(context.world.seed())),
         }
     }

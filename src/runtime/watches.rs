@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::{core::registry::Changes, key::Key};
+use crate::{core::registry::Changes, key::Key, provider::content};
 
 /// Concurrent watchers. Each change is matched against all of them.
 const WATCHES_MAX: usize = 1_024;
@@ -33,12 +33,15 @@ struct Reader {
 pub(crate) enum About {
     Key(Key),
     Prefix(String),
+    /// The links to shared content.
+    Links,
 }
 
 impl About {
     fn includes(&self, key: &Key) -> bool {
         match self {
             Self::Key(only) => key == only,
+            Self::Links => content::parse_link(key).is_some(),
             Self::Prefix(prefix) => key.as_str().starts_with(prefix),
         }
     }

@@ -34,7 +34,7 @@ use crate::{
     provider::{self, Body, UpdateReason},
     request::{
         correct_claim::correct_claim,
-        failover,
+        derived, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         local::serve_part,
@@ -125,6 +125,7 @@ impl PeerService for PeerServer {
             Call::Remember(call) => noted(|| answers::on_remember(shared, call)),
             Call::Recall(call) => Reply::Recalled(answers::on_recall(shared, &call.key)),
             Call::DeletedKeys(call) => Reply::FailingKeys(KeyList::Deleted.page(&shared.as_ref().into(), &call.0)),
+            Call::Store(call) => Reply::Stored(derived::store_here(shared, &call.key, call.content).await),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),

@@ -53,6 +53,8 @@ RECIPES = {
     "containerd": Recipe("oci", "containerd", "root/*.content/blobs/*/*"),
     "hf-snapshot": Recipe("hf", "huggingface_hub", "**/snapshots/*/*"),
     "hf-file": Recipe("hf", "hf_hub_download", "**/snapshots/*/*"),
+    "transformers": Recipe("hf", "transformers", "**/snapshots/*/*"),
+    "datasets": Recipe("hf", "datasets", "**/snapshots/*/*"),
     "cargo": Recipe("cargo", "cargo", ".cargo/registry/src/**/*"),
     "go": Recipe("go", "go", "go/pkg/mod/example.test/**/*"),
     "go-get": Recipe("go", "go_get", "go/pkg/mod/example.test/**/*"),

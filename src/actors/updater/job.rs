@@ -120,6 +120,9 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
     if !apply_forget(parts, provider, key).await {
         return Outcome::Failed(UpdateError::Failed("a copy with a pending forget cannot be removed".into()));
     }
+    if parts.routing.derived().get(key, parts.context.uptime()).is_some() {
+        return store_derived(parts, provider, task).await;
+    }
     // It may be here unclaimed: the scan has not reached it, or another process put it here. Not an unreadable copy.
     let unreadable = parts.lookup.own_claim(key) == Some(HolderState::Failed) || parts.disk.integrity.is_damaged(key);
     if !unreadable && provider.has(key).await.unwrap_or(false) {
@@ -180,6 +183,16 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
             }
             Step::Stop(stop) => return stopped(parts, key, unreadable, stop, failure).await,
         };
+    }
+}
+
+async fn store_derived(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task) -> Outcome {
+    let stored =
+        if accepts_keys(parts) { update(parts, provider, task, Vec::new()).await } else { Err(no_room(parts)) };
+    parts.routing.derived().remove(&task.key);
+    match stored {
+        Ok(updated) => publish(parts, provider, &task.key, Some(updated), Why::Fetched(task.reason)).await,
+        Err(error) => Outcome::Failed(error),
     }
 }
 
@@ -426,7 +439,8 @@ async fn update_once(
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
     let context = context.with_wanted_parts(parts.routing.wanted_parts.of(key));
     let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
-    let context = context.with_parent_holders(parent_holders.unwrap_or_default());
+    let mut context = context.with_parent_holders(parent_holders.unwrap_or_default());
+    context.derived = parts.routing.derived().get(key, parts.context.uptime()).cloned();
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     // Boxed, because each wrapper would double the size of the future.
     let running = Box::pin(blocks::update(parts, provider.clone(), key.clone(), context.clone()));
@@ -442,6 +456,7 @@ async fn update_once(
     parts.routing.counts.fetched(source, bytes, has_failed);
     // After a successful copy, the key is up to date no matter what the origin told this node.
     match context.peers() {
+        [] if context.derived.is_some() => {}
         // A preempted update says nothing about the origin.
         [] if cancel.is_cancelled() && matches!(outcome, Err(UpdateError::Unavailable(_))) => {}
         [] => parts.routing.origins.record(key, outcome.as_ref().err()),

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     config::{NodeConfig, of_prefix},
-    core::registry::{Changes, KeyHasher},
+    core::registry::{Changes, Index, KeyHasher},
     key::Key,
     provider::Block,
 };
@@ -35,6 +35,8 @@ type ParentOf = Box<dyn Fn(&Key) -> Option<Key> + Send + Sync>;
 /// Only the catalog actor writes it; all other parts of the node read it.
 pub(crate) struct PolicyIndex {
     parent_of: ParentOf,
+    /// Knows the links to shared content.
+    index: Option<Index>,
     standings: HashMap<Key, KeyPolicy, KeyHasher>,
     patterns: ArcSwap<Vec<Pattern>>,
     prefixes: BTreeMap<String, usize>,
@@ -51,6 +53,7 @@ impl PolicyIndex {
             prefixes: config.prefix_replicas.clone(),
             replicas: config.replicas,
             changes: None,
+            index: None,
             parent_of: Box::new(|_| None),
         }
     }
@@ -63,6 +66,16 @@ impl PolicyIndex {
     /// Makes keys inherit the pins of their parents.
     pub(crate) fn with_parents(self, parent_of: ParentOf) -> Self {
         Self { parent_of, ..self }
+    }
+
+    /// Makes shared content inherit the pins of its links.
+    pub(crate) fn with_links(self, index: Index) -> Self {
+        Self { index: Some(index), ..self }
+    }
+
+    /// Returns whether anything is pinned.
+    pub(crate) fn has_pins(&self) -> bool {
+        !self.patterns.load().is_empty() || self.standings.pin().values().any(|standing| standing.pinned.is_some())
     }
 
     /// Returns the key that `key` belongs to, if any.
@@ -93,9 +106,16 @@ impl PolicyIndex {
         of_prefix(&self.prefixes, key).is_some()
     }
 
-    /// Returns the replica count of the pin that covers `key`: its own, a pattern's or an ancestor's.
+    /// Returns the replica count of the pin that covers `key`: its own, a pattern's, an ancestor's or a link's.
     pub(crate) fn pinned(&self, key: &Key) -> Option<u8> {
-        self.pinned_directly(key).or_else(|| self.ancestors(key).find_map(|ancestor| self.pinned_directly(&ancestor)))
+        if self.standings.is_empty() && self.patterns.load().is_empty() {
+            return None;
+        }
+        let of = |key: &Key| {
+            self.pinned_directly(key)
+                .or_else(|| self.ancestors(key).find_map(|ancestor| self.pinned_directly(&ancestor)))
+        };
+        of(key).max(self.index.iter().flat_map(|index| index.links_to(key)).filter_map(|link| of(&link)).max())
     }
 
     fn pinned_directly(&self, key: &Key) -> Option<u8> {

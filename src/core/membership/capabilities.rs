@@ -16,6 +16,8 @@ impl Capability<'static> {
     pub(crate) const REVISIONS: Self = Self("revisions");
     /// Announces its actor types and caches as further capabilities, such as `cache/users/1`.
     pub(crate) const SERVICES: Self = Self("services");
+    /// Understands shared content, derived objects and the pointers of branches.
+    pub(crate) const CONTENT: Self = Self("content");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
@@ -23,7 +25,7 @@ impl Capability<'static> {
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
     pub(super) const OWN: &[Self] =
-        &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS, Self::REVISIONS];
+        &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS, Self::REVISIONS, Self::CONTENT];
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.

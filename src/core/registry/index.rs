@@ -22,7 +22,7 @@ use std::{
     fmt,
     ops::Bound,
     sync::{
-        Arc,
+        Arc, RwLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -31,8 +31,11 @@ use arc_swap::ArcSwap;
 use papaya::{HashMap, ResizeMode};
 use smallvec::SmallVec;
 
-use super::{claim::HolderState, hash::KeyHasher};
-use crate::key::{Key, NodeName};
+use super::{claim::HolderState, hash::KeyHasher, links::Links};
+use crate::{
+    key::{Key, NodeName},
+    provider::content,
+};
 
 /// A slot has 24 bits: more names than a cluster sees in its life.
 const SLOTS_MAX: usize = 1 << 24;
@@ -81,6 +84,8 @@ struct Shared {
     names: ArcSwap<Vec<NodeName>>,
     /// Change counters, each for a share of the keys.
     marks: Box<[AtomicU64]>,
+    /// Only requests for shared content take this lock.
+    links: RwLock<Links>,
 }
 
 impl Shared {
@@ -129,6 +134,18 @@ impl Index {
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         self.0.table(key).pin().contains_key(key)
+    }
+
+    /// Returns the [link](content) of `name` that a member holds, dead or alive.
+    pub(crate) fn link_of(&self, name: &Key) -> Option<Key> {
+        self.0.links.read().expect("no panic under this lock").by_name.get(name.as_str()).cloned()
+    }
+
+    /// Returns such links to the shared content that `key` is a part of, newest first.
+    pub(crate) fn links_to(&self, key: &Key) -> Vec<Key> {
+        let Some(content) = content::of(key) else { return Vec::new() };
+        let links = self.0.links.read().expect("no panic under this lock");
+        links.by_content.get(content).into_iter().flatten().rev().cloned().collect()
     }
 
     /// Number of keys.
@@ -197,7 +214,13 @@ impl IndexWriter {
         let mode = || ResizeMode::Incremental(MOVED_AT_ONCE);
         let table = |_| HashMap::builder().hasher(hasher.clone()).resize_mode(mode()).build();
         let marks = (0..MARKS).map(|_| AtomicU64::new(0)).collect();
-        let shared = Shared { tables: (0..TABLES).map(table).collect(), hasher, names: ArcSwap::default(), marks };
+        let shared = Shared {
+            tables: (0..TABLES).map(table).collect(),
+            hasher,
+            names: ArcSwap::default(),
+            marks,
+            links: RwLock::default(),
+        };
         Self {
             shared: Arc::new(shared),
             changes: None,
@@ -212,6 +235,7 @@ impl IndexWriter {
     pub fn take_over(index: &Index) -> Self {
         index.0.tables.iter().for_each(|table| table.pin().clear());
         index.0.marks.iter().for_each(|mark| _ = mark.fetch_add(1, Ordering::AcqRel));
+        *index.0.links.write().expect("no panic under this lock") = Links::default();
         let names = index.0.names.load();
         let slots = names.iter().enumerate().map(|(slot, name)| (name.clone(), slot as u32)).collect();
         let (ordered, unready) = (BTreeSet::new(), BTreeSet::new());
@@ -283,9 +307,14 @@ impl IndexWriter {
     }
 
     fn write(&mut self, key: &Key, slot: u32, holder: Option<Holder>) {
-        if self.replace(key, slot, holder)
-            && let Some(changes) = &self.changes
-        {
+        if !self.replace(key, slot, holder) {
+            return;
+        }
+        if content::parse_link(key).is_some() {
+            let is_held = self.index().lookup(key, |mut holders| holders.any(|(_, state)| state.has_it()));
+            self.shared.links.write().expect("no panic under this lock").set(key, is_held);
+        }
+        if let Some(changes) = &self.changes {
             changes.changed(key);
         }
     }

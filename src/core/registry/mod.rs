@@ -20,6 +20,7 @@ mod freshness;
 mod hash;
 mod index;
 mod ledger;
+mod links;
 mod log;
 mod replica;
 mod replicas;

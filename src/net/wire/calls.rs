@@ -329,6 +329,13 @@ pub(crate) struct Recall {
     pub(crate) key: Key,
 }
 
+/// Stores a small object that the sender has derived from others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Store {
+    pub(crate) key: Key,
+    pub(crate) content: bytes::Bytes,
+}
+
 /// As [`FailingKeys`], for the held keys that their origin lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeletedKeys(pub(crate) FailingKeys);
@@ -398,6 +405,7 @@ pub(crate) enum Call {
     Remember(Remember),
     Recall(Recall),
     DeletedKeys(DeletedKeys),
+    Store(Store),
 }
 
 impl Call {
@@ -424,7 +432,7 @@ impl Call {
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
-            Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) => REVISION_CAUSES,
+            Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
                 REVISION_CAUSES
@@ -468,6 +476,7 @@ pub(crate) enum Reply {
     DrainCounted((Drained, DrainCounts)),
     Service(ServiceReport),
     Recalled(Option<Answer>),
+    Stored(bool),
 }
 
 impl Reply {
@@ -543,6 +552,7 @@ requests! {
     Call::Remember(Remember) => Reply::Noted(()),
     Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
+    Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),
     Call::Service(Service) => Reply::Service(ServiceReport),

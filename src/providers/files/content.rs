@@ -5,8 +5,14 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+
 use super::upstream::Filter;
-use crate::providers::parts::ByteStream;
+use crate::{
+    provider::{content::Supplier, digest::Digest},
+    providers::parts::ByteStream,
+};
 
 /// The metadata by which changes are detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +48,13 @@ pub(crate) enum Compared {
     Unchanged(Representation),
 }
 
+impl From<Bytes> for Content {
+    fn from(bytes: Bytes) -> Self {
+        let metadata = Metadata { size: Some(bytes.len() as u64), modified: 0, validator: String::new() };
+        Self { metadata, representation: Representation::default(), bytes: stream::iter([Ok(bytes)]).boxed() }
+    }
+}
+
 impl Content {
     /// Applies the filter, if there is one.
     pub(super) fn filtered(mut self) -> Self {
@@ -64,6 +77,10 @@ pub(crate) struct Representation {
     pub(crate) headers: BTreeMap<String, String>,
     /// The step that a whole download has yet to pass through.
     pub(crate) filter: Option<Filter>,
+    /// The digest that the filter verifies.
+    pub(crate) digest: Option<Digest>,
+    /// Replaces the `ETag` in the keys of its blocks.
+    pub(crate) supplier: Option<Supplier>,
 }
 
 /// Converts a time to seconds since the Unix epoch.

@@ -47,6 +47,7 @@ pub(super) struct Opening {
 pub(super) struct Download {
     /// What is downloaded, which may be the whole file.
     pub(super) extent: Block,
+    pub(super) has_digest: bool,
     received: AtomicU64,
     late_bytes: AtomicU64,
     /// Set when a range request has failed, so that the origin gets no more.
@@ -84,8 +85,13 @@ impl Downloads {
         if extent.range.end - extent.range.start <= NEAR_BYTES {
             return content;
         }
-        let download =
-            Arc::new(Download { extent, received: 0.into(), late_bytes: 0.into(), has_failed: false.into() });
+        let download = Arc::new(Download {
+            extent,
+            has_digest: content.representation.digest.is_some(),
+            received: 0.into(),
+            late_bytes: 0.into(),
+            has_failed: false.into(),
+        });
         register(&self.running, name, &download);
         let bytes = content.bytes.inspect_ok(move |chunk| {
             download.received.fetch_add(chunk.len() as u64, Ordering::Relaxed);

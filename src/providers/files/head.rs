@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
 
 use super::manifest::Object;
 use crate::{
-    provider::header_names::REVISED,
+    provider::header_names::{REVISED, SHA256},
     providers::parts::{self, CONDITIONS, Head},
 };
 
@@ -19,6 +19,9 @@ pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<Head> {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;
             headers.insert(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
         }
+    }
+    if request.headers.contains_key(SHA256) {
+        headers.insert(SHA256, HeaderValue::from_str(&object.sha256).map_err(io::Error::other)?);
     }
     if status.is_success() {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(&object.content_type).map_err(io::Error::other)?);

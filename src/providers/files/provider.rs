@@ -13,6 +13,7 @@ use crate::{
     provider::{
         Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
         Mount, PassThrough, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        header_names::SHA256,
     },
     providers::{escape::object_key, exists_at_origin, origin::identity},
 };
@@ -175,7 +176,9 @@ impl Provider for Files {
 
     /// Streams downloads to clients as they arrive. Copies from a directory are fast enough to wait for.
     fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
-        let comes_in_parts = request.method == Method::GET && !matches!(self.source, Source::Directory { .. });
+        let comes_in_parts = request.method == Method::GET
+            && !request.headers.contains_key(SHA256)
+            && !matches!(self.source, Source::Directory { .. });
         if comes_in_parts { MissPolicy::Part { on: false } } else { MissPolicy::Wait }
     }
 

@@ -20,8 +20,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
-use super::digest::Digest;
-use crate::provider::{Body, body};
+use crate::provider::{Body, body, digest::Digest};
 
 /// The size limit of metadata that is parsed, after decompression.
 pub(super) const BYTES_MAX: usize = 256 << 20;

@@ -11,24 +11,23 @@ use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     escape::{self, EMPTY},
     exchange::Policy,
-    fetch::{Fetch, Fetched},
+    fetch::{Fetch, Fetched, Target},
+    pointers::record_targets,
     preset::Preset,
     presets,
     resource::{with_header, with_query},
     rules::{self, CacheRule, Lifetime},
-    site::{LONG_QUERY, Site, base_name},
+    site::{LONG_QUERY, Site, TOO_LONG, base_name},
 };
 use crate::{
     durable::Durable,
     key::{Key, KeyError},
-    provider::{Block, Body, UpdateError, expiry, header_names::REVISED, tier::OriginCall},
+    provider::{Block, Body, UpdateError, content, expiry, header_names::REVISED, tier::OriginCall},
     providers::{AllowList, Transport, files::Upstream, origin::client::Redirects},
 };
 
 /// The path of all requests that the preset does not mirror. It is not canonical, so it is never fetched.
 pub(super) const UNMIRRORED: &str = "%21unmirrored";
-/// Stands in a key for a query that does not fit, such as a long cursor. Such a request is passed through.
-pub(super) const TOO_LONG: &str = "!long";
 
 pub(super) struct Engine {
     pub(super) site: Site,
@@ -81,7 +80,11 @@ impl Engine {
     }
 
     pub(super) fn keeps_deleted(&self, key: &Key) -> bool {
-        [key, &self.owner(key)].into_iter().flat_map(|key| self.rules(key)).any(|rule| rule.keeps_deleted)
+        let keeps = |key: &Key| {
+            [key, &self.owner(key)].into_iter().flat_map(|key| self.rules(key)).any(|rule| rule.keeps_deleted)
+        };
+        !self.site.rules.is_empty()
+            && (keeps(key) || self.site.cluster().is_some_and(|cluster| cluster.links_to(key).iter().any(keeps)))
     }
 
     /// Returns the query to send for a key. One that does not fit into the key is known only to its request.
@@ -131,6 +134,10 @@ impl Engine {
 
     /// Checks that `key` may be fetched.
     pub(super) fn check(&self, key: &Key) -> Result<(), UpdateError> {
+        // It is fetched through its links, which are checked.
+        if content::id(key).is_some() {
+            return Ok(());
+        }
         if !self.site.resource(key).is_canonical() {
             return Err(UpdateError::Forbidden("no URL of this mirror has that key".to_owned()));
         }
@@ -167,15 +174,27 @@ impl Policy for Engine {
 
 #[async_trait]
 impl Upstream for Engine {
-    async fn send(
+    async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, Response<Body>), UpdateError> {
+        let Fetched { url, response } = match (content::id(key), content::parse_link(key)) {
+            (Some(id), _) => Box::pin(self.fetch_content(method, key, id, headers)).await?,
+            (_, Some((_, id))) => Box::pin(self.fetch_link(key, id)).await?,
+            (None, None) => self.fetch(method, key, headers).await?,
+        };
+        Ok((url, response))
+    }
+}
+
+impl Engine {
+    /// Sends the request for `key`. The ranges of a split file share a signed URL until it stops working.
+    pub(super) async fn request(
         &self,
         method: Method,
         key: &Key,
         mut headers: HeaderMap,
-    ) -> Result<(Url, Response<Body>), UpdateError> {
+    ) -> Result<Fetched, UpdateError> {
         self.check(key)?;
         let (site, resource) = (&self.site, self.site.resource(key));
-        for (name, value) in resource.headers() {
+        for (name, value) in resource.headers().filter(|(name, _)| name != content::LINK_HEADER) {
             if name != header::ACCEPT && !self.rules(key).any(|rule| rule.forwarded_headers.contains(&name)) {
                 return Err(UpdateError::Forbidden(format!("no cache rule forwards the header {name}")));
             }
@@ -187,15 +206,53 @@ impl Upstream for Engine {
         {
             OriginCall::annotate(&mut headers, Some(max_age));
         }
-        let is_stored = method == Method::GET && !OriginCall::is_bypass();
         let (path, query) = (resource.path, self.query_of(key)?);
-        let fetch = Fetch { site, path, query, method: method.clone(), headers, scope: None, is_bulk: false };
-        let mut fetched = self.classify(&method, key, self.preset.fetch(fetch).await).await?;
+        let fetch = Fetch { site, path, query, method, headers, scope: None, is_bulk: false };
+        // Otherwise the range is the first request for a name, and needs the headers of its redirect.
+        let is_known = fetch.headers.contains_key(header::IF_MATCH) || content::parse_link(key).is_some();
+        if is_known && fetch.headers.contains_key(header::RANGE) && self.preset.lifetime(path) == Lifetime::Forever {
+            return Box::pin(self.request_range(key, Fetch { is_bulk: true, ..fetch })).await;
+        }
+        self.preset.fetch(fetch).await
+    }
+
+    async fn request_range(&self, key: &Key, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
+        let is_range = |fetched: &Fetched| fetched.response.status() == StatusCode::PARTIAL_CONTENT;
+        let urls = &self.site.signed_urls;
+        let first = match urls.get_value_or_guard_async(key).await {
+            Ok(Some(url)) => match fetch.send(&url).await.ok().filter(is_range) {
+                Some(fetched) => return Ok(fetched),
+                None => None,
+            },
+            Ok(None) => None,
+            Err(guard) => Some(guard),
+        };
+        let fetched = self.preset.fetch(fetch).await;
+        let url = fetched.as_ref().ok().filter(|it| is_range(it) && it.url.query().is_some()).map(|it| it.url.clone());
+        match first {
+            Some(guard) => _ = guard.insert(url),
+            None => urls.insert(key.clone(), url),
+        }
+        fetched
+    }
+
+    /// Decodes and checks the download of `path`, which is stored as `key`.
+    pub(super) fn filtered(&self, fetched: Fetched, key: &Key, path: &str) -> Fetched {
         // Servers label `.tar.gz` files and layers as encoded, although their digests cover the compressed bytes.
         let is_archive =
             matches!(self.kind, MirrorKind::Files | MirrorKind::Oci | MirrorKind::Cargo) || path.ends_with("gz");
-        fetched = fetched
-            .decoded(!is_archive && !path.contains("gz/") && !path.contains("/by-hash/"), self.preset.format(path));
+        fetched
+            .checking(&self.site, key)
+            .decoded(!is_archive && !path.contains("gz/") && !path.contains("/by-hash/"), self.preset.format(path))
+    }
+
+    /// Requests `key`, and prepares the response for storage.
+    pub(super) async fn fetch(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<Fetched, UpdateError> {
+        let (site, path) = (&self.site, self.site.resource(key).path);
+        let (is_stored, held) =
+            (method == Method::GET && !OriginCall::is_bypass(), headers.get(header::IF_NONE_MATCH).cloned());
+        let mut fetched = self.classify(&method, key, self.request(method.clone(), key, headers).await).await?;
+        fetched = self.filtered(fetched, key, path);
         if fetched.response.status() == StatusCode::NOT_MODIFIED
             && site.cluster().is_some_and(|it| it.supports_revisions())
         {
@@ -203,9 +260,12 @@ impl Upstream for Engine {
             fetched.store(REVISED.as_str(), "1".to_owned());
         }
         self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
-        let Fetched { url, mut response } = fetched;
+        if let Some(Target(target)) = fetched.response.extensions_mut().remove() {
+            Box::pin(record_targets(self.preset, site, path, held, target, &mut fetched)).await;
+        }
+        let response = &mut fetched.response;
         let Redirects(redirects) = response.extensions_mut().remove().unwrap_or_default();
-        if self.preset.lifetime(resource.path) == Lifetime::Forever {
+        if self.preset.lifetime(path) == Lifetime::Forever {
             response.headers_mut().insert(header::CACHE_CONTROL, expiry::IMMUTABLE);
         } else {
             expiry::record(response.headers_mut(), &redirects, site.now());
@@ -215,6 +275,6 @@ impl Upstream for Engine {
             && expiry::is_no_store(response.headers())
             && self.lifetime(key) == Lifetime::Origin
             && site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
-        if is_refused { Err(UpdateError::NoStore) } else { Ok((url, response)) }
+        if is_refused { Err(UpdateError::NoStore) } else { Ok(fetched) }
     }
 }

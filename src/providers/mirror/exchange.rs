@@ -24,8 +24,9 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, empty, expiry,
+        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, content, empty, expiry,
         header_names::{AGE_MS, DOCUMENT, SEC_PURPOSE},
+        is_resumption,
     },
     providers::{files::Upstream, parts::CONDITIONS},
     route_error::RouteError,
@@ -47,6 +48,7 @@ pub(super) trait Policy: Upstream {
     fn stand_in(&self, path: &str, is_default: bool, accept: &str) -> Option<&'static str>;
 }
 
+#[derive(Clone)]
 pub(super) struct Exchange<'a> {
     pub(super) site: &'a Site,
     pub(super) policy: &'a dyn Policy,
@@ -59,13 +61,22 @@ pub(super) struct Exchange<'a> {
     /// Its path below the mirror.
     pub(super) path: &'a str,
     /// Why the origin could not confirm the answer, if the response itself does not say so.
-    pub(super) stale: OnceLock<HeaderValue>,
+    pub(super) stale: &'a OnceLock<HeaderValue>,
 }
 
 impl Exchange<'_> {
     /// Serves `key` as it is stored, with the client's conditions and range.
     pub(super) async fn serve(&self, key: &Key) -> Reply {
-        self.route(key, self.policy.lifetime(key), self.request.method.clone(), &CONDITIONS).await
+        let route = |conditions| self.route(key, self.policy.lifetime(key), self.request.method.clone(), conditions);
+        let response = route(&CONDITIONS).await?;
+        if is_resumption(&self.request.headers)
+            && response.status() == StatusCode::PARTIAL_CONTENT
+            && self.site.was_corrupt(key).await
+        {
+            drop(response);
+            return Box::pin(route(&[])).await;
+        }
+        Ok(response)
     }
 
     /// Serves the requested key, which `index` links to. Clients with a lock file never request the index, so a cold artifact
@@ -93,14 +104,6 @@ impl Exchange<'_> {
         head.headers.typed_insert(ContentLength(length));
         head.headers.append(header::VARY, HeaderValue::from_static("x-forwarded-host, x-forwarded-proto"));
         Ok(Response::from_parts(head, if self.request.method == Method::HEAD { empty() } else { content }))
-    }
-
-    /// Serves the path that `target` derives from the requested key, which is a pointer. The response is as fresh as the pointer.
-    pub(super) async fn serve_pointer(&self, target: impl FnOnce(&str) -> String) -> Reply {
-        let pointer = self.text(self.key, self.policy.lifetime(self.key)).await?;
-        let mut response = self.serve_immutable(&self.site.key(&target(pointer.body()))?).await?;
-        copy_freshness(pointer.headers(), response.headers_mut());
-        Ok(response)
     }
 
     /// Gets all of `key`, whatever the client asked for.
@@ -176,7 +179,13 @@ impl Exchange<'_> {
         method: &Method,
         conditions: &[HeaderName],
     ) -> Reply {
-        admit(&*self.cluster, self.site.name(), key, self.request.extensions.get())?;
+        // The client has paid for the link to shared content.
+        admit(
+            &*self.cluster,
+            self.site.name(),
+            key,
+            self.request.extensions.get().filter(|_| content::id(key).is_none()),
+        )?;
         let mut request = request_for(key);
         *request.method_mut() = method.clone();
         *request.version_mut() = self.request.version;

@@ -9,7 +9,6 @@ use tokio::sync::Semaphore;
 use url::Url;
 
 use super::{
-    digest::Digest,
     document::Link,
     format::Format,
     gzip,
@@ -17,8 +16,11 @@ use super::{
     site::Site,
 };
 use crate::{
+    key::Key,
     provider::{
-        Body, UpdateError, full,
+        Body, UpdateError,
+        digest::Digest,
+        full,
         header_names::{AGE_MS, DOCUMENT},
     },
     providers::{
@@ -70,6 +72,10 @@ pub(super) struct Fetched {
     pub(super) url: Url,
     pub(super) response: Response<Body>,
 }
+
+/// A response extension: the object is a pointer to this target.
+#[derive(Clone)]
+pub(super) struct Target(pub(super) String);
 
 impl Fetch<'_> {
     /// Returns the URL of a key-encoded path below the origin, with the key's query.
@@ -147,7 +153,7 @@ impl Fetch<'_> {
         self.headers.extend(HeaderValue::from_str(value).ok().map(|value| (name, value)));
     }
 
-    async fn send(&self, url: &Url) -> Result<Fetched, UpdateError> {
+    pub(super) async fn send(&self, url: &Url) -> Result<Fetched, UpdateError> {
         let mut request = request(self.method.clone(), self.headers.clone());
         if self.is_bulk && self.method == Method::GET {
             request.extensions_mut().insert(Bulk);
@@ -214,9 +220,25 @@ impl Fetched {
     /// Makes the download fail unless it has this digest.
     pub(super) fn verified(mut self, digest: Option<Digest>) -> Self {
         if let Some(digest) = digest {
-            self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes))));
+            self.response.extensions_mut().insert(digest);
         }
         self
+    }
+
+    /// Installs the check of the digest, which reports a mismatch for `key`.
+    pub(super) fn checking(mut self, site: &Site, key: &Key) -> Self {
+        if let Some(digest) = self.response.extensions().get::<Digest>().cloned() {
+            let (cluster, key) = (site.cluster(), key.clone());
+            let report = move || _ = cluster.inspect(|cluster| cluster.report_corrupt(&key));
+            self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes, report.clone()))));
+        }
+        self
+    }
+
+    /// Returns the headers that were chosen to be stored.
+    pub(super) fn kept(&self) -> HeaderMap {
+        let kept = self.response.extensions().get().into_iter().flat_map(|KeptHeaders(kept)| kept);
+        kept.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect()
     }
 
     /// Makes the download fail unless it has this format. One that is verified or rewritten needs no further check.
@@ -258,7 +280,7 @@ impl Fetched {
     /// Creates the object for a mutable name, such as a tag, that stands for the immutable `target`.
     pub(super) fn pointer(&self, target: &str) -> Result<Self, UpdateError> {
         let (url, headers) = (self.url.clone(), self.response.headers());
-        let mut response = Response::builder().status(StatusCode::OK).header(header::ETAG, format!("W/\"{target}\""));
+        let mut response = Response::builder().status(StatusCode::OK).extension(Target(target.to_owned()));
         // An upstream tier states the lifetime of the name. That of other origins may describe the target.
         for value in headers.get_all(header::CACHE_CONTROL).iter().filter(|_| headers.contains_key(AGE_MS)) {
             response = response.header(header::CACHE_CONTROL, value);

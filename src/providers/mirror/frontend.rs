@@ -9,10 +9,10 @@ use http_body_util::{BodyExt, Limited};
 
 use super::{
     config::MirrorKind,
-    engine::{Engine, TOO_LONG, UNMIRRORED},
+    engine::{Engine, UNMIRRORED},
     exchange::{Exchange, Policy, Reply},
     gzip::{self, Compressor},
-    site::{LONG_QUERY, base_name},
+    site::{LONG_QUERY, TOO_LONG, base_name},
 };
 use crate::{
     key::Key,
@@ -48,9 +48,9 @@ impl MirrorFrontend {
             body,
             key: &key,
             path,
-            stale: OnceLock::new(),
+            stale: &OnceLock::new(),
         };
-        let mut response = match engine.preset.respond(&exchange).await {
+        let mut response = match exchange.respond_as(engine.preset, &key).await {
             Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
             Ok(response) if is_gzip => {
                 let compressed = Box::pin(self.compressor.apply(&key, has_compressed, response)).await;
@@ -152,6 +152,14 @@ impl Frontend for MirrorFrontend {
 
     fn remember(&self, key: &Key, answer: Option<Answer>) {
         self.engine.site.remember_here(key, answer);
+    }
+
+    fn note_corrupt(&self, key: &Key) {
+        self.engine.site.note_corrupt(key);
+    }
+
+    async fn was_corrupt(&self, key: &Key) -> bool {
+        self.engine.site.was_corrupt(key).await
     }
 
     fn verbatim_lifetime(&self, key: &Key) -> Option<Lifetime> {

@@ -2,9 +2,9 @@
 //!
 //! Clients of registries and hubs send HEAD for what they already have. Its headers are stored as the reason of an [`Answer`].
 
-use http::{HeaderMap, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
 
-use super::exchange::{Exchange, Reply};
+use super::exchange::{Exchange, Reply, select};
 use crate::{
     key::Key,
     provider::{Answer, Body, CacheOutcome, ServedBy, empty},
@@ -38,7 +38,10 @@ impl Exchange<'_> {
         }
         let response = self.serve(key).await?;
         if response.status() == StatusCode::OK {
-            self.site.remember(key, Some((StatusCode::OK, encode(response.headers()))));
+            self.site.remember(
+                key,
+                Some((StatusCode::OK, encode(&select(response.headers(), &KEPT.map(HeaderName::from_static))))),
+            );
         }
         Ok(response)
     }
@@ -51,15 +54,19 @@ pub(super) fn is_kept(answer: &Answer) -> bool {
 
 /// Repeats a successful HEAD.
 pub(super) fn response(answer: &Answer) -> Response<Body> {
+    let mut response = Response::new(empty());
+    *response.headers_mut() = decode(&answer.reason);
+    response
+}
+
+pub(super) fn decode(text: &str) -> HeaderMap {
     let decode = |line: &str| {
         let (name, value) = line.split_once(':')?;
         Some((name.parse().ok()?, value.parse().ok()?))
     };
-    let mut response = Response::new(empty());
-    *response.headers_mut() = answer.reason.lines().filter_map(decode).collect();
-    response
+    text.lines().filter_map(decode).collect()
 }
 
-fn encode(headers: &HeaderMap) -> String {
-    KEPT.into_iter().filter_map(|name| Some(format!("{name}:{}\n", headers.get(name)?.to_str().ok()?))).collect()
+pub(super) fn encode(headers: &HeaderMap) -> String {
+    headers.iter().filter_map(|(name, value)| Some(format!("{name}:{}\n", value.to_str().ok()?))).collect()
 }

@@ -24,7 +24,9 @@
 //! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
-//! | `digest`, `format` | verification of downloads |
+//! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
+//! | `sharing`, `shared_origin` | content that is stored once by its digest: serving it, and fetching it |
+//! | `pointers`, `holdings`, `held` | tags and branches, and their target in an outage |
 //! | `store` | a directory or a bucket as the origin |
 //! | `registries` | the choice among several OCI mirrors |
 
@@ -32,7 +34,7 @@ mod accept;
 mod admission;
 mod answers;
 mod config;
-mod digest;
+mod corruption;
 mod document;
 mod engine;
 mod exchange;
@@ -43,9 +45,12 @@ mod frontend;
 pub(crate) mod fuzz_targets;
 mod gzip;
 mod heads;
+mod held;
+mod holdings;
 mod html;
 mod links;
 mod outage;
+mod pointers;
 mod preset;
 mod presets;
 mod provider;
@@ -57,6 +62,8 @@ mod repodata;
 mod resource;
 mod rewrite;
 mod rules;
+mod shared_origin;
+mod sharing;
 mod site;
 mod store;
 

@@ -2,6 +2,7 @@
 
 use std::{pin::pin, time::Duration};
 
+use futures::future::{BoxFuture, maybe_done};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use tokio::time::{Instant, timeout};
 
@@ -22,7 +23,7 @@ const HANG_TTL: Duration = Duration::from_secs(30);
 const HANG_WAIT: Duration = Duration::from_millis(250);
 
 const TIMEOUT: HeaderValue = HeaderValue::from_static("timeout");
-const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
+pub(super) const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
 
 impl Exchange<'_> {
     /// Fetches `key`, and falls back to what is known. A fetch that takes too long continues in the background.
@@ -60,6 +61,30 @@ impl Exchange<'_> {
             }
             _ => reply.inspect(|_| _ = hangs.then(|| self.site.timed_out.store(None))),
         }
+    }
+
+    /// Returns the result of `first`, or that of `fallback` if it has one and the origin fails or hangs.
+    pub(super) async fn or_in_outage<T>(
+        &self,
+        mut first: BoxFuture<'_, Result<T, MountError>>,
+        fallback: BoxFuture<'_, Option<Result<T, MountError>>>,
+    ) -> Result<T, MountError> {
+        let mut fallback = pin!(maybe_done(fallback));
+        let late = async {
+            tokio::time::sleep(self.cluster.validation_timeout()).await;
+            fallback.as_mut().await;
+            fallback.as_mut().output_mut()?.take()
+        };
+        let result = tokio::select! {
+            biased;
+            result = &mut first => result,
+            Some(result) = late => return result,
+        };
+        if !is_failure(&result) {
+            return result;
+        }
+        fallback.as_mut().await;
+        fallback.take_output().flatten().unwrap_or(result)
     }
 
     async fn last_answer(
@@ -105,6 +130,10 @@ impl Exchange<'_> {
         let variant = self.site.key(&with_header(path, &header::ACCEPT, media_type)).ok()?;
         if *key == default { Some(variant) } else { (*key == variant).then_some(default) }
     }
+}
+
+pub(super) fn is_failure<T>(result: &Result<T, MountError>) -> bool {
+    matches!(result, Err(MountError::Route(error)) if error.status().is_server_error())
 }
 
 fn is_stale(reply: &Reply) -> bool {

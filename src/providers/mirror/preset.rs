@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::{HeaderValue, Response, StatusCode, header};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::{
     exchange::{Exchange, Reply},
     fetch::{Fetch, Fetched},
     format::Format,
+    holdings::Holdings,
     rules::Lifetime,
+    site::Site,
 };
 use crate::{
     provider::{Body, UpdateError},
@@ -113,6 +117,32 @@ pub(super) trait Preset: Send + Sync {
     /// Builds the response for a remembered status and reason.
     fn repeat(&self, status: StatusCode, reason: &str) -> Response<Body> {
         plain(status, format!("{reason}\n"))
+    }
+
+    /// Returns the id of the [content](crate::provider::content) at `path`, by the path or by the origin's headers. Up to a
+    /// dot, it is also the `ETag`.
+    fn content_id(&self, _path: &str, _headers: &HeaderMap) -> Option<String> {
+        None
+    }
+
+    /// Returns the id of the content at `path`, if a held manifest or listing of its repository has it.
+    async fn listed_id(&self, _site: &Site, _path: &str) -> Option<String> {
+        None
+    }
+
+    /// Returns the path and the id of each content that the manifest at `path` uses.
+    async fn links_of(&self, _path: &str, _content: BoxFuture<'_, Option<Bytes>>) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// Returns what is held of one target of the pointer at `path`.
+    async fn holdings(&self, _site: &Site, _path: &str, _target: &str, _older: &Holdings) -> Holdings {
+        Holdings::default()
+    }
+
+    /// Returns the targets that release 0.3.0 has stored elsewhere for the pointer at `path`.
+    async fn former_targets(&self, _site: &Site, _path: &str) -> Vec<String> {
+        Vec::new()
     }
 
     /// Requests a key from the origin. Its path may come from a pin, so it need not be one that `resolve` returns.

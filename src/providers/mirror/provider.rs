@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Request, Response, StatusCode, Uri, request::Parts};
+use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
 use super::{
@@ -25,7 +26,7 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy,
-        UpdateContext, UpdateError, Validation,
+        UpdateContext, UpdateError, Validation, content, empty,
         expiry::HEURISTIC_MIN,
         header_names::{DOCUMENT, MAX_AGE, REMOVED},
     },
@@ -114,6 +115,9 @@ impl Mirror {
             }
             result => result?,
         }
+        let stored =
+            async { Some(files.serve(key, Request::new(empty())).await.ok()?.collect().await.ok()?.to_bytes()) };
+        engine.link_in_background(engine.preset.links_of(site.resource(key).path, Box::pin(stored)).await);
         // The clients that wait for this index request its artifacts next.
         if let Some((after, cluster)) = artifacts().await.zip(site.cluster()) {
             replaced::replace(&*cluster, &after - &before).await;
@@ -155,7 +159,7 @@ impl Provider for Mirror {
         let site = &self.engine.site;
         let literal = Key::new(percent_decode_str(path.strip_prefix('/').unwrap_or(path)).decode_utf8_lossy());
         match (
-            literal.ok().filter(|key| site.resource(&self.file_of(key)).is_canonical()),
+            literal.ok().filter(|key| site.resource(&self.file_of(key)).is_canonical() || content::id(key).is_some()),
             self.engine.key_of(path, None),
         ) {
             (Some(literal), _) if has_escapes(literal.as_str()) => Ok(literal),
@@ -278,7 +282,10 @@ impl Provider for Mirror {
 
     fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
         let (preset, path) = (self.engine.preset, self.engine.site.resource(key).path);
-        let streams = preset.streams(path) && !matches!(preset.format(path), Format::Text(_));
+        // A link is of no use before it is claimed.
+        let streams = content::parse_link(key).is_none()
+            && preset.streams(path)
+            && !matches!(preset.format(path), Format::Text(_));
         if streams { self.files.miss_policy(key, request, body) } else { MissPolicy::WaitOn }
     }
 

@@ -17,7 +17,7 @@ use url::Url;
 use super::{config::MirrorKind, engine::Engine, fetch::Fetched, heads};
 use crate::{
     key::Key,
-    provider::{Body, UpdateError},
+    provider::{Body, UpdateError, content},
     providers::origin::{client::chunks, error::OriginError},
 };
 
@@ -69,7 +69,11 @@ impl Engine {
         let is_absent = match &error {
             OriginError::NotFound => true,
             // A GET follows a refused HEAD, and has a body.
-            _ if method == Method::HEAD && self.kind != MirrorKind::Hf || self.is_held(key) => return Ok(fetched),
+            _ if method == Method::HEAD && self.kind != MirrorKind::Hf && content::parse_link(key).is_none()
+                || self.is_held(key) =>
+            {
+                return Ok(fetched);
+            }
             OriginError::Denied(_) if http.has_credentials(&http.origin) => return Ok(fetched),
             OriginError::Denied(reason) if has_credentials => {
                 return Err(UpdateError::Unavailable(format!(

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Request, StatusCode};
 
-use super::{digest::Digest, document::Stored, engine::Engine, site::request_for};
+use super::{document::Stored, engine::Engine, site::request_for};
 use crate::{
     key::Key,
-    provider::{Cluster, Provider, empty},
+    provider::{Cluster, Provider, digest::Digest, empty},
     providers::{Files, origin::client::chunks},
 };
 

@@ -8,6 +8,8 @@ use std::{
 use arc_swap::ArcSwapOption;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
+use quick_cache::sync::Cache;
+use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
 use url::Url;
 
@@ -30,8 +32,11 @@ tokio::task_local! {
     pub(super) static LONG_QUERY: String;
 }
 
+/// Stands in a key for a query that does not fit, such as a long cursor. Such a request is passed through.
+pub(super) const TOO_LONG: &str = "!long";
 /// Bounds the CPU time and the memory that rewriting takes.
 const REWRITES_MAX: usize = 2;
+const CACHE_ENTRIES: usize = 1_024;
 
 pub(super) struct Site {
     /// `NAME/`, or empty.
@@ -47,6 +52,12 @@ pub(super) struct Site {
     pub(super) has_other_layout: Arc<OnceLock<bool>>,
     /// When a request last gave up waiting for the origin, unless it has responded since.
     pub(super) timed_out: ArcSwapOption<Instant>,
+    /// The signed URL that the origin redirects each split file to, if any.
+    pub(super) signed_urls: Cache<Key, Option<Url>>,
+    /// For each package, the last immutable key that could not be served, and when.
+    pub(super) failures: Cache<String, (Key, Instant)>,
+    /// The target of each pointer for an outage and its expiry, by its list of targets and whether the outage had begun.
+    pub(super) fallbacks: Cache<(Key, String, bool), (String, Instant)>,
     answers: Arc<Answers>,
 }
 
@@ -56,6 +67,9 @@ impl Site {
             fingerprint: identity::fingerprint(&http.origin),
             has_other_layout: Arc::default(),
             timed_out: ArcSwapOption::empty(),
+            signed_urls: Cache::new(CACHE_ENTRIES),
+            failures: Cache::new(CACHE_ENTRIES),
+            fallbacks: Cache::new(CACHE_ENTRIES),
             answers: Answers::open(durable, &config.files.data).into(),
             prefix: config.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default(),
             client: TokenClient::new(http),
@@ -134,6 +148,10 @@ impl Site {
     pub(super) fn resource<'k>(&self, key: &'k Key) -> Resource<'k> {
         Resource::parse(key.as_str().strip_prefix(&self.prefix).unwrap_or_default())
     }
+}
+
+pub(super) fn short_hash(text: &str) -> String {
+    hex::encode(&Sha256::digest(text)[..16])
 }
 
 /// Returns a key without its query and headers.

@@ -8,10 +8,11 @@ use http::{Request, Response, request::Parts};
 use super::{
     admission::{fits_in_cache, has_space},
     reader::Reader,
+    verify::File,
 };
 use crate::{
     key::Key,
-    provider::{self, BLOCK_MAP, BlockMap, Body, CacheOutcome, ServedBy},
+    provider::{self, BLOCK_MAP, BlockMap, Body, CacheOutcome, ServedBy, digest::Digest},
     request::{early_response::send, fetch_on_miss::RETRY, route::Router},
     route_error::RouteError,
     runtime::Shared,
@@ -65,5 +66,9 @@ async fn with_body(
         let is_stored = fits_in_cache(shared, &map) && has_space(shared);
         served_by.outcome = if is_stored { CacheOutcome::Miss } else { CacheOutcome::NotStored };
     }
-    Ok(Response::from_parts(head, Reader::start(shared.clone(), map, range, request).await?))
+    let body = match Digest::of_file(&head.headers, map.version().size) {
+        Some(digest) => Box::pin(File { shared: shared.clone(), map, digest }.read(range, request)).await?,
+        None => Reader::start(shared.clone(), map, range, request, None).await?,
+    };
+    Ok(Response::from_parts(head, body))
 }

@@ -16,14 +16,19 @@
 //! | `assemble` | the response, and starting over if the origin has a new version |
 //! | `reader` | its body: order, read-ahead and retries |
 //! | `segment` | one part of the body, from the cluster or the origin |
+//! | `verify`, `checksums` | checking a file against its digest once, and each of its blocks from then on |
 //! | `admission` | whether a file is cached at all |
 
 mod admission;
 mod assemble;
+mod checksums;
 mod reader;
 mod segment;
+mod verify;
 
 pub(crate) use self::{
     admission::fits_in_cache,
     assemble::{assemble, needs_assembly},
+    checksums::report_corrupt,
+    verify::verify,
 };

@@ -16,6 +16,7 @@ use tracing::{Instrument, info, warn};
 
 use super::{
     admission::{fits_in_cache, has_space},
+    checksums::Checksums,
     segment::{self, Preference},
 };
 use crate::{
@@ -44,6 +45,7 @@ pub(super) struct Reader {
     map: BlockMap,
     /// The headers by which the scheduler knows the client.
     client: HeaderMap,
+    checksums: Option<Checksums>,
     fits_in_cache: bool,
     /// The bytes of the file that are still to be sent.
     rest: Range<u64>,
@@ -64,15 +66,18 @@ impl Reader {
         map: BlockMap,
         range: Range<u64>,
         request: &Parts,
+        checksums: Option<Checksums>,
     ) -> Result<Body, RouteError> {
         let header = |name| request.headers.get(&name).map(|value| (name, value.clone()));
         let client = [CLIENT, SEC_PURPOSE].into_iter().filter_map(header).collect();
         let (fits_in_cache, body, body_end) = (fits_in_cache(&shared, &map), provider::empty(), range.start);
         let is_small = range.end - range.start <= SMALL_RANGE_BYTES;
-        let mut reader = Self { shared, map, client, fits_in_cache, rest: range, body, body_end, next: None };
+        let mut reader =
+            Self { shared, map, client, checksums, fits_in_cache, rest: range, body, body_end, next: None };
         // Only the first range of a block skips its leader, which limits how much the origin sends twice.
         let skips_leader = reader.segment_at(body_end).is_some_and(|first| {
             (is_small || first.range.start > SMALL_RANGE_BYTES)
+                && reader.checksums.is_none()
                 && !reader.shared.routing.blocks.is_prefetching(&first.block)
         });
         reader.open(if skips_leader { Preference::Origin } else { reader.preference() }).await?;
@@ -120,7 +125,13 @@ impl Reader {
             && self.next.is_none()
             && let Some(next) = self.segment_at(self.body_end)
         {
-            let opening = segment::open(self.shared.clone(), next, self.preference(), self.client.clone());
+            let opening = segment::open(
+                self.shared.clone(),
+                next,
+                self.preference(),
+                self.client.clone(),
+                self.checksums.clone(),
+            );
             self.next = Some(AbortOnDropHandle::new(tokio::spawn(opening.in_current_span())));
         }
         let frame = self.body.frame().await.ok_or_else(|| BodyError::new("a block is shorter than expected"))??;
@@ -146,7 +157,7 @@ impl Reader {
         {
             opened
         } else {
-            segment::open(self.shared.clone(), segment, preference, self.client.clone()).await
+            segment::open(self.shared.clone(), segment, preference, self.client.clone(), self.checksums.clone()).await
         };
         if matches!(opened, Err(RouteError::NotFound { .. })) {
             refresh(&self.shared, &self.map).await?;

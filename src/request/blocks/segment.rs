@@ -3,14 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use headers::{ContentRange, HeaderMapExt};
-use http::{HeaderMap, Request, header};
+use http::{HeaderMap, HeaderValue, Request, header};
+use http_body_util::BodyExt;
+use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
+use super::checksums::{Checksums, report_mismatch};
 use crate::{
     core::registry::HolderState,
     key::Key,
-    provider::{self, Body, Segment, UpdateError},
+    provider::{self, Block, Body, Segment, UpdateError, header_names::SHA256},
     request::{
         early_response::send,
         fetch_on_miss::{Wanted, ensure},
@@ -38,17 +41,20 @@ pub(super) async fn open(
     segment: Segment,
     preference: Preference,
     client: HeaderMap,
+    checksums: Option<Checksums>,
 ) -> Result<Body, RouteError> {
+    let expected = checksums.zip(Block::parse(&segment.block));
+    let expected = expected.as_ref();
     if preference == Preference::Origin && is_cold(&shared, &segment.block) {
-        return match from_origin(&shared, &segment).await {
+        return match checked_from_origin(&shared, &segment, expected).await {
             Some(body) => Ok(body),
             // Another node may reach the origin. If not, the leader classifies and caches the failure.
-            None => from_cluster(&shared, &segment, client).await,
+            None => from_cluster(&shared, &segment, client, expected).await,
         };
     }
-    match from_cluster(&shared, &segment, client).await {
+    match from_cluster(&shared, &segment, client, expected).await {
         Err(error @ (RouteError::Failed { .. } | RouteError::Pending { .. })) => {
-            from_origin(&shared, &segment).await.ok_or(error)
+            checked_from_origin(&shared, &segment, expected).await.ok_or(error)
         }
         result => result,
     }
@@ -67,7 +73,7 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
     });
 }
 
-fn is_cold(shared: &Shared, block: &Key) -> bool {
+pub(super) fn is_cold(shared: &Shared, block: &Key) -> bool {
     !shared.lookup.live_holders(block).iter().any(|(_, state)| state.is_there() || *state == HolderState::Fetching)
 }
 
@@ -75,18 +81,53 @@ async fn from_cluster(
     shared: &Arc<Shared>,
     Segment { block, range }: &Segment,
     client: HeaderMap,
+    expected: Option<&(Checksums, Block)>,
 ) -> Result<Body, RouteError> {
     let (first, last) = (range.start, range.end - 1);
     let request = Request::get("/").header(header::RANGE, format!("bytes={first}-{last}"));
     let mut request = request.body(provider::empty()).expect("digits are a header value");
     request.headers_mut().extend(client);
+    request.headers_mut().extend(expected.map(|_| (SHA256, HeaderValue::from_static("?1"))));
     let response = Box::pin(send(shared, block, Router::new(shared.clone(), block.clone(), request).await?)).await?;
-    if response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range()) == Some((first, last)) {
+    let sha256 = response.headers().get(SHA256).and_then(|hex| hex::decode(hex).ok()).unwrap_or_default();
+    let error = if response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range())
+        != Some((first, last))
+    {
+        AttemptError::Refused(format!("got {} instead of the requested range", response.status()))
+    } else if let Some((_, Block { version, .. })) =
+        expected.filter(|(checksums, block)| !checksums.matches(block, &sha256))
+    {
+        report_mismatch(shared, &version.file);
+        shared.routing.blocks.discard(version.file.clone(), vec![block.clone()]).await;
+        AttemptError::FetchFailed("a block does not match its checksum".to_owned())
+    } else {
         return Ok(response.into_body());
-    }
-    let error = AttemptError::Refused(format!("got {} instead of the requested range", response.status()));
+    };
     let attempts = vec![Attempt::new(shared.context.name.clone(), error)];
     Err(RouteError::Failed { key: block.clone(), attempts, retry_after: Duration::from_secs(1) })
+}
+
+/// Reads from the origin. A block with a checksum is read whole, and checked first.
+async fn checked_from_origin(
+    shared: &Shared,
+    segment: &Segment,
+    expected: Option<&(Checksums, Block)>,
+) -> Option<Body> {
+    let Some((checksums, block)) = expected else { return from_origin(shared, segment).await };
+    let _permit = shared.routing.blocks.buffers.acquire().await.ok()?;
+    let mut body =
+        from_origin(shared, &Segment { block: segment.block.clone(), range: 0..block.range.end - block.range.start })
+            .await?;
+    let (mut hasher, mut offset, mut wanted) = (Sha256::new(), 0, Vec::new());
+    while let Some(frame) = body.frame().await {
+        let chunk = frame.ok()?.into_data().unwrap_or_default();
+        let [start, end] = [segment.range.start, segment.range.end]
+            .map(|at| at.saturating_sub(offset).min(chunk.len() as u64) as usize);
+        wanted.extend_from_slice(&chunk[start..end]);
+        hasher.update(&chunk);
+        offset += chunk.len() as u64;
+    }
+    checksums.matches(block, &hasher.finalize()).then(|| provider::full(wanted))
 }
 
 /// Reads from the origin, within its own rate limit and the operator's.

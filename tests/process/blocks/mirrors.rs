@@ -15,9 +15,10 @@ async fn models_and_image_layers_are_kept_in_blocks() {
     let cluster = Cluster::start_with(2, QUICK, &["--mirror", &hf, "--mirror", &oci], use_small_blocks).await;
     let (content, commit) = (origin.put("weights", 5 * MIB), "c".repeat(40));
     let digest = format!("sha256:{}", hex::encode(Sha256::digest(&content)));
-    for (package, path, (header, value)) in [
-        ("hf/org/model", format!("hf/org/model/resolve/{commit}/model.bin"), ("x-repo-commit", &commit)),
-        ("oci/org/image", format!("v2/org/image/blobs/{digest}"), ("docker-content-digest", &digest)),
+    // Each has a link, a map and five blocks. Only the layer has a digest, and thus checksums.
+    for (package, keys, path, (header, value)) in [
+        ("hf/org/model", 7, format!("hf/org/model/resolve/{commit}/model.bin"), ("x-repo-commit", &commit)),
+        ("oci/org/image", 8, format!("v2/org/image/blobs/{digest}"), ("docker-content-digest", &digest)),
     ] {
         let before = origin.ranges("weights").len();
         origin.redirect(path.rsplit('/').next().unwrap(), "weights");
@@ -29,16 +30,17 @@ async fn models_and_image_layers_are_kept_in_blocks() {
         }
         assert!(origin.ranges("weights").len() >= before + 5, "{path}");
         eventually("the file and its blocks belong to the package", || async {
-            cluster.nodes[0].locate(package).await["children"]["keys"] == 6
+            cluster.nodes[0].locate(package).await["children"]["keys"] == keys
         })
         .await;
     }
     let (node, layer) = (&cluster.nodes[0], format!("oci/org/image/@blobs/{digest}"));
-    assert_eq!(node.locate(&layer).await["children"]["keys"], 5);
+    assert_eq!(node.locate(&layer).await["children"]["keys"], 8);
+    let stored = format!("oci/%63ontent/@blobs/{}/%62lock", &digest);
     node.ask(&["pin", &layer]).await.unwrap();
-    let block = blocks_of(node, &layer).await.remove(0);
+    let block = blocks_of(node, &stored).await.remove(0);
     let located = node.ask(&["locate", &block, "--json"]).await.unwrap();
     assert!(serde_json::from_str::<serde_json::Value>(&located).unwrap()["pinned"] == true, "{located}");
     node.ask(&["forget", &layer]).await.unwrap();
-    eventually("the blocks are gone", || async { blocks_of(node, &layer).await.is_empty() }).await;
+    eventually("the blocks are gone", || async { blocks_of(node, &stored).await.is_empty() }).await;
 }

@@ -129,8 +129,8 @@ async fn a_corrupt_start_is_never_completed_from_a_healthy_download() {
     let (gate, is_first) = (CancellationToken::new(), AtomicBool::new(true));
     let open = gate.clone();
     let origin = Mock::start(None, move |request| {
-        let start =
-            if request.path().contains("blobs") && is_first.swap(false, SeqCst) { "WRONG..." } else { "RIGHT..." };
+        let is_download = request.head.method == "GET" && request.path().contains("blobs");
+        let start = if is_download && is_first.swap(false, SeqCst) { "WRONG..." } else { "RIGHT..." };
         Some(response(200, &[("content-length", "12"), ("etag", "\"1\"")], gated(start, &gate, "END!")))
     })
     .await;

@@ -46,8 +46,7 @@ async fn error_codes_are_repeated_in_an_outage_and_a_commit_is_not_asked_again()
             assert_eq!(actual, expected, "{path}, outage: {outage}");
         }
     }
-    // A GET confirms a failed HEAD.
-    assert_eq!(origin.count(|request| request.path().ends_with(&format!("{COMMIT}/optional"))), 2);
+    assert_eq!(origin.count(|request| request.path().ends_with(&format!("{COMMIT}/optional"))), 1);
 }
 
 #[tokio::test]

@@ -206,5 +206,5 @@ async fn paths_info_is_cached_by_path() {
     }
     assert_eq!(post("paths-info", "").await.status, 400);
     assert_eq!(post("commit", "paths=f").await.status, 405);
-    assert_eq!(origin.count(|_| true), 2);
+    assert_eq!(origin.count(|request| request.head.method == "POST"), 2);
 }

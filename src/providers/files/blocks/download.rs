@@ -10,7 +10,9 @@ use async_trait::async_trait;
 use super::{late_range::into_body, stub};
 use crate::{
     key::Key,
-    provider::{BLOCK_MAP, Block, BlockMap, BlockSource, Body, FileVersion, UpdateContext, UpdateError},
+    provider::{
+        BLOCK_MAP, Block, BlockMap, BlockSource, Body, FileVersion, UpdateContext, UpdateError, content::Supplier,
+    },
     providers::files::{
         config::BlockConfig,
         content::{Content, Metadata, Representation},
@@ -28,8 +30,14 @@ impl Files {
         held: Option<&Object>,
         context: &UpdateContext,
     ) -> Result<Option<Content>, UpdateError> {
+        if let Some(derived) = context.derived.clone() {
+            return Ok(Some(derived.into()));
+        }
         match (Block::parse(name), held) {
             (Some(_), Some(_)) => return Ok(None),
+            (Some(block), None) if Block::checksums_of(&block.version.file).as_ref() == Some(name) => {
+                return Err(UpdateError::NotFound);
+            }
             (Some(block), None) => return self.download_block(name, block).await.map(Some),
             (None, _) => {}
         }
@@ -41,8 +49,9 @@ impl Files {
         else {
             return Ok(Some(content));
         };
-        if let Some(map) = self.plan_split(&version).filter(|_| context.may_split())
-            && (held.is_none() || self.serves_ranges(&version).await?)
+        let etag = content.representation.supplier.take().map_or_else(|| version.etag.clone(), |Supplier(tag)| tag);
+        if let Some(map) = self.plan_split(&FileVersion { etag, ..version.clone() }).filter(|_| context.may_split())
+            && (held.is_none() || self.serves_ranges(map.version()).await?)
         {
             opening.finish_range().await;
             return Ok(Some(stub::replace_content(content, &map)));

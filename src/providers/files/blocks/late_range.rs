@@ -8,7 +8,7 @@ use http_body_util::StreamBody;
 
 use crate::{
     key::Key,
-    provider::{Block, Body, body},
+    provider::{Block, Body, body, is_resumption},
     providers::{
         files::setup::Files,
         parts::{ByteStream, Validators, head_of},
@@ -27,6 +27,10 @@ impl Files {
         let Some(download) = self.downloads.find(name) else {
             return Box::pin(self.serve_first_range(name, request)).await;
         };
+        // Only the download can tell whether the start that the client already has is corrupt.
+        if download.has_digest && is_resumption(&request.headers) {
+            return None;
+        }
         let Block { version, range: extent } = &download.extent;
         let (mut headers, size) = (self.incoming_headers(name, request).await?, extent.end - extent.start);
         let modified = headers.typed_get::<LastModified>().map(Into::into);

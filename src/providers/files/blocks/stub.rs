@@ -7,7 +7,7 @@ use http::{HeaderMap, Method, Response, StatusCode, header, request::Parts};
 
 use crate::{
     key::Key,
-    provider::{BLOCK_MAP, BlockMap, Body, ServeError, VERSION},
+    provider::{BLOCK_MAP, BlockMap, Body, ServeError, VERSION, header_names::DIGEST},
     providers::{
         files::{content::Content, manifest::Object},
         parts::{Validators, head_of},
@@ -19,6 +19,10 @@ pub(super) fn replace_content(mut content: Content, map: &BlockMap) -> Content {
     let text = map.to_string();
     content.metadata.size = Some(text.len() as u64);
     content.representation.headers.insert(BLOCK_MAP.to_string(), text.clone());
+    content
+        .representation
+        .headers
+        .extend(content.representation.digest.take().map(|digest| (DIGEST.to_string(), digest.to_string())));
     Content { bytes: stream::iter([Ok(Bytes::from(text))]).boxed(), ..content }
 }
 

@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{FutureExt, StreamExt, stream};
+use futures::FutureExt;
 use url::Url;
 
 pub use self::directory::Symlinks;
@@ -151,12 +151,7 @@ impl Source {
             Self::Directory(directory) => directory.read(path).await,
             Self::Web(web) => Ok(self.resumable(path, web.read(path).await?).filtered()),
             Self::Store(store) => Ok(self.resumable(path, store.read(path).await?)),
-            Self::Code(origin) => {
-                let bytes = origin.fetch(path.clone()).await?;
-                let metadata = Metadata { size: Some(bytes.len() as u64), modified: 0, validator: String::new() };
-                let bytes = stream::once(std::future::ready(Ok(bytes))).boxed();
-                Ok(Content { metadata, representation: Representation::default(), bytes })
-            }
+            Self::Code(origin) => Ok(origin.fetch(path.clone()).await?.into()),
         }
     }
 

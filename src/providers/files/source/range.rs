@@ -80,7 +80,18 @@ impl Web {
     async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
         let (etag, bytes) = (header_value(&version.etag)?, format!("bytes={}-{}", range.start, range.end - 1));
         let conditions = vec![(header::IF_MATCH, etag.clone()), (header::RANGE, header_value(&bytes)?)];
-        let (url, response) = self.send(Method::GET, &version.file, conditions).await?;
+        let (mut url, mut response) = self.send(Method::GET, &version.file, conditions.clone()).await?;
+        // A CDN may ignore a range while it fills its cache, or reject a link that it has just signed.
+        let is_ignored = response.status() == StatusCode::OK && response.headers().get(header::ETAG) == Some(&etag);
+        let is_denied = response.status() == StatusCode::FORBIDDEN
+            && matches!(
+                OriginError::from_response(&url, response.status(), response.headers()),
+                OriginError::Denied(_)
+            );
+        if is_ignored || is_denied {
+            drop(response);
+            (url, response) = self.send(Method::GET, &version.file, conditions).await?;
+        }
         let headers = response.headers();
         let is_requested = headers.get(header::ETAG) == Some(&etag)
             && headers.typed_get::<ContentRange>() == ContentRange::bytes(range, version.size).ok();

@@ -321,6 +321,8 @@ fn representation_of(object: &GetResult) -> Representation {
     Representation {
         content_type: value(Attribute::ContentType),
         is_exact: false,
+        digest: None,
+        supplier: None,
         filter: None,
         accepts_ranges: true,
         headers,

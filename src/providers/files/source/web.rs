@@ -133,7 +133,12 @@ fn complete(url: Url, response: Response<Body>) -> Result<Content, UpdateError> 
 
 pub(super) fn content_of(response: Response<Body>) -> Content {
     let (mut head, body) = response.into_parts();
-    let mut representation = Representation { filter: head.extensions.remove(), ..representation_of(&head.headers) };
+    let mut representation = Representation {
+        filter: head.extensions.remove(),
+        digest: head.extensions.remove(),
+        supplier: head.extensions.remove(),
+        ..representation_of(&head.headers)
+    };
     representation.headers.extend(head.extensions.remove::<KeptHeaders>().unwrap_or_default().0);
     Content { metadata: metadata_of(&head.headers), representation, bytes: chunks(body) }
 }
@@ -153,9 +158,9 @@ fn representation_of(headers: &HeaderMap) -> Representation {
     Representation {
         content_type,
         is_exact: true,
-        filter: None,
         accepts_ranges,
         headers: kept.into_iter().filter_map(entry).collect(),
+        ..Representation::default()
     }
 }
 

@@ -9,9 +9,8 @@ use async_trait::async_trait;
 use http::{HeaderValue, header};
 
 use crate::{
-    provider::{MountError, UpdateError},
+    provider::{MountError, UpdateError, digest::Digest},
     providers::mirror::{
-        digest::Digest,
         exchange::{ALWAYS_VALIDATE, Exchange, Reply},
         fetch::{Fetch, Fetched},
         format::Format,

@@ -13,9 +13,8 @@ use serde_json::json;
 use url::Url;
 
 use crate::{
-    provider::{Body, RequiresLogin, UpdateError, tier::LowerTier},
+    provider::{Body, RequiresLogin, UpdateError, digest::Digest, tier::LowerTier},
     providers::mirror::{
-        digest::Digest,
         document::{Editor, Link},
         escape::to_url,
         exchange::{Exchange, Reply, copy_freshness},

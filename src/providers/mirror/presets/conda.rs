@@ -6,9 +6,8 @@ use async_trait::async_trait;
 use http::{Method, header};
 
 use crate::{
-    provider::{MountError, UpdateError, header_names::DOCUMENT},
+    provider::{MountError, UpdateError, digest::is_hex, header_names::DOCUMENT},
     providers::mirror::{
-        digest::is_hex,
         document::Link,
         escape::to_url,
         exchange::{Exchange, Reply},

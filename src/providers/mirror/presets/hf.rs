@@ -3,35 +3,49 @@
 //! | request | key |
 //! | --- | --- |
 //! | `REPO/resolve/COMMIT/FILE` | `REPO/@resolve/COMMIT/FILE` |
-//! | `REPO/resolve/BRANCH/FILE` | `REPO/@resolve/BRANCH/FILE`, a pointer to a commit |
+//! | `REPO/resolve/BRANCH/FILE` | the same, with the commit in the pointer `REPO/@branch/BRANCH` |
 //! | `api/models/REPO` | `REPO` |
 //! | `api/models/REPO/tree/...` | `REPO/@tree/...`; likewise `revision`, `refs`, `commits` and `auth-check` |
-//! | POST `api/models/REPO/paths-info/REVISION` | `REPO/@paths-info/REVISION`, with a query for each path |
+//! | POST `api/models/REPO/paths-info/REVISION` | `REPO/@paths-info/REVISION`, with the path or a hash of all paths as its query |
+//!
+//! Metadata of a branch also goes through its pointer. Without one, a key names the branch, as in release 0.3.0, and each file
+//! is a pointer itself. That also serves a gated model, whose metadata is public.
 //!
 //! Clients that learn a file's Xet hash download it from the hub's storage directly, so no header or listing passes it on.
+
+mod commits;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use headers::{CacheControl, ContentLength, HeaderMapExt};
-use http::{HeaderMap, Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode, header};
 use serde_json::{Value, json};
 use url::{Url, form_urlencoded};
 
 use crate::{
     key::Key,
-    provider::{Answer, Body, ClientName, MountError, UpdateError},
-    providers::mirror::{
+    provider::{
+        Answer, Body, ClientName, MountError, UpdateError, content,
         digest::{Digest, is_hex},
-        document::Editor,
-        exchange::{Exchange, Reply},
-        fetch::{Fetch, Fetched, Index},
-        format::Format,
-        preset::{INDEX, Preset, is_name, json_response, segments},
-        resource::with_query,
-        rewrite::{Parser, invalid, json},
-        rules::Lifetime,
+        header_names::EARLIER,
+    },
+    providers::{
+        escape::to_url,
+        mirror::{
+            document::Editor,
+            exchange::{Exchange, Reply},
+            fetch::{Fetch, Fetched, Index},
+            format::{Format, TEXT_BYTES_MAX},
+            holdings::Holdings,
+            preset::{INDEX, Preset, is_name, json_response, segments},
+            resource::with_query,
+            rewrite::{Parser, invalid, json},
+            rules::Lifetime,
+            site::{LONG_QUERY, Site, TOO_LONG, base_name, short_hash},
+        },
+        origin::client::read_body,
     },
     route_error::RouteError,
 };
@@ -42,6 +56,9 @@ const LINKED_SIZE: &str = "x-linked-size";
 const ERROR_CODE: &str = "x-error-code";
 const PATHS_INFO: &str = "paths-info";
 const AUTH_CHECK: &str = "auth-check";
+const BRANCH: &str = "branch";
+/// The section of shared content.
+const BLOBS: &str = "blobs";
 const WHOAMI: &str = "@whoami";
 const API_SECTIONS: [&str; 6] = ["revision", "tree", "refs", "commits", PATHS_INFO, AUTH_CHECK];
 /// How many paths one `paths-info` request may name, and how many of them are looked up at once.
@@ -56,7 +73,7 @@ pub(super) struct Hf;
 impl Preset for Hf {
     fn lifetime(&self, path: &str) -> Lifetime {
         let Location { section, revision, .. } = Location::of(path);
-        if matches!(section, "resolve" | "tree" | PATHS_INFO) && is_hex(revision, 40) {
+        if matches!(section, "resolve" | "tree" | PATHS_INFO) && is_hex(revision, 40) || section == BLOBS {
             Lifetime::Forever
         } else {
             INDEX
@@ -142,6 +159,24 @@ impl Preset for Hf {
         Location::of(path).section != "resolve"
     }
 
+    fn content_id(&self, path: &str, headers: &HeaderMap) -> Option<String> {
+        commits::content_id(Location::of(path).repository, headers.get(LINKED_ETAG)?.to_str().ok()?)
+    }
+
+    async fn listed_id(&self, site: &Site, path: &str) -> Option<String> {
+        let Location { repository, revision, file, .. } = Location::of(path);
+        commits::listed_id(site, repository, revision, file).await
+    }
+
+    async fn holdings(&self, site: &Site, path: &str, target: &str, older: &Holdings) -> Holdings {
+        commits::holdings(site, Location::of(path).repository, target, older).await
+    }
+
+    async fn former_targets(&self, site: &Site, path: &str) -> Vec<String> {
+        let Location { repository, section: BRANCH, revision, .. } = Location::of(path) else { return Vec::new() };
+        commits::former_targets(site, repository, revision).await
+    }
+
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (location, path) = (Location::of(fetch.path), fetch.path.replacen("/@", "/", 1));
         let has_type = matches!(segments(location.repository)[..], ["datasets" | "spaces", ..] | [_, _, _]);
@@ -152,6 +187,11 @@ impl Preset for Hf {
                 Ok(describe_file(request_file(&Fetch { is_bulk: true, ..fetch }, &path).await?, location.revision))
             }
             "resolve" => resolve_branch(request_file(&fetch.unconditional(Method::HEAD), &path).await?),
+            BRANCH => Box::pin(fetch_branch(&fetch, api, &location)).await,
+            // The paths cannot be recovered from their hash.
+            PATHS_INFO if fetch.query.as_ref().is_some_and(|query| query.starts_with('!')) => {
+                Err(UpdateError::NotFound)
+            }
             AUTH_CHECK if location.revision.is_empty() => fetch.file(&format!("{api}/{path}")).await,
             // This would describe the rights of the node's account.
             AUTH_CHECK => Err(UpdateError::Forbidden("this mirror is read-only".to_owned())),
@@ -173,13 +213,12 @@ impl Preset for Hf {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
-        let Location { repository, section, revision, file } = Location::of(exchange.path);
+        let Location { repository, section, revision, .. } = Location::of(exchange.path);
+        let names_branch = section.is_empty() || !revision.is_empty() && !is_hex(revision, 40);
         let reply = match section {
             "" if repository == WHOAMI => Ok(whoami(exchange)),
-            "resolve" if is_hex(revision, 40) => serve_at_commit(exchange).await,
-            "resolve" => exchange.serve_pointer(|commit| format!("{repository}/@resolve/{commit}/{file}")).await,
-            PATHS_INFO => Box::pin(serve_paths_info(exchange)).await,
-            _ => exchange.serve_document().await,
+            "" | "resolve" | "revision" | "tree" | PATHS_INFO if names_branch => Box::pin(serve_branch(exchange)).await,
+            _ => serve_named(exchange).await,
         };
         if let Err(MountError::Route(RouteError::NotFound { key })) = &reply {
             let _ = tokio::time::timeout(EXPLAIN_TIMEOUT, Box::pin(learn_error_code(exchange, key))).await;
@@ -244,6 +283,88 @@ fn describe_file(mut fetched: Fetched, commit: &str) -> Fetched {
     fetched.verified(digest)
 }
 
+/// Finds the commit of a branch. The hub names it even for a missing file, and allows far more such requests than API calls.
+async fn fetch_branch(
+    fetch: &Fetch<'_>,
+    api: &str,
+    Location { repository, revision, .. }: &Location<'_>,
+) -> Result<Fetched, UpdateError> {
+    let head =
+        fetch.unconditional(Method::HEAD).file(&format!("{repository}/resolve/{revision}/.gitattributes")).await?;
+    let (status, code) = (head.response.status(), head.header(ERROR_CODE));
+    if !(status.is_success() || status == StatusCode::NOT_FOUND && code.is_none_or(|code| code == "EntryNotFound")) {
+        return Ok(head);
+    }
+    if let Some(commit) = head.header(COMMIT).filter(|commit| is_hex(commit, 40)) {
+        return head.pointer(commit);
+    }
+    let mut info = fetch.unconditional(Method::GET).file(&format!("{api}/{repository}/revision/{revision}")).await?;
+    if !info.response.status().is_success() {
+        return Ok(info);
+    }
+    let bytes = read_body(&info.url, std::mem::take(info.response.body_mut()), TEXT_BYTES_MAX).await?;
+    info.pointer(&commits::of_metadata(&bytes).ok_or_else(|| invalid(&info.url, "it names no commit"))?)
+}
+
+/// Serves a file or metadata of a branch from the commit in its pointer.
+async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
+    let (Exchange { site, cluster, .. }, Location { repository, section, revision, file }) =
+        (exchange, Location::of(exchange.path));
+    let (section, branch) = if section.is_empty() { ("revision", "main") } else { (section, revision) };
+    let key = site.key(&format!("{repository}/@{BRANCH}/{branch}"))?;
+    if !cluster.supports_content() && !cluster.is_held(&key) {
+        return serve_named(exchange).await;
+    }
+    let file = if file.is_empty() { String::new() } else { format!("/{file}") };
+    let query = &exchange.key.as_str()[base_name(exchange.key).len()..];
+    let through_pointer = async {
+        let pointer = match exchange.text(&key, exchange.policy.lifetime(exchange.key)).await {
+            Err(error @ (MountError::Quota(_) | MountError::Route(RouteError::Pending { .. }))) => return Err(error),
+            Err(_) => return Box::pin(serve_named(exchange)).await,
+            Ok(pointer) => pointer,
+        };
+        let path_of = |commit: &str| format!("{repository}/@{section}/{commit}{file}{query}");
+        let mut response = match Box::pin(exchange.serve_target(&Hf, &key, &pointer, &path_of)).await {
+            // With the commit, the key is too long.
+            Err(MountError::Key(_)) => return Box::pin(serve_named(exchange)).await,
+            reply => reply?,
+        };
+        // huggingface_hub downloads from there. Otherwise it could store another commit's file under this one's digest.
+        let may_fall_back = exchange.request.method == Method::HEAD && pointer.headers().contains_key(EARLIER);
+        if let Some(commit) =
+            response.headers().get(COMMIT).and_then(|commit| commit.to_str().ok()).filter(|_| may_fall_back)
+        {
+            let url = format!("{}/{}", exchange.mirror_url()?, to_url(&format!("{repository}/resolve/{commit}{file}")));
+            response.headers_mut().insert(header::LOCATION, url.parse().map_err(|error| exchange.failure(error))?);
+        }
+        Ok(response)
+    };
+    let by_name = async {
+        (cluster.is_held(exchange.key) && !(section == "resolve" && cluster.is_held(&key))).then_some(())?;
+        Some(serve_named(exchange).await)
+    };
+    exchange.or_in_outage(Box::pin(through_pointer), Box::pin(by_name)).await
+}
+
+/// Serves the requested key itself.
+async fn serve_named(exchange: &Exchange<'_>) -> Reply {
+    let Location { repository, section, revision, file } = Location::of(exchange.path);
+    match section {
+        "resolve" if is_hex(revision, 40) => serve_at_commit(exchange).await,
+        "resolve" => {
+            let pointer = exchange.text(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
+            Box::pin(
+                exchange.serve_target(&Hf, exchange.key, &pointer, &|commit| {
+                    format!("{repository}/@resolve/{commit}/{file}")
+                }),
+            )
+            .await
+        }
+        PATHS_INFO => Box::pin(serve_paths_info(exchange)).await,
+        _ => exchange.serve_document().await,
+    }
+}
+
 fn resolve_branch(head: Fetched) -> Result<Fetched, UpdateError> {
     if !head.response.status().is_success() {
         return Ok(head);
@@ -252,11 +373,28 @@ fn resolve_branch(head: Fetched) -> Result<Fetched, UpdateError> {
     head.pointer(commit.ok_or_else(|| invalid(&head.url, "X-Repo-Commit is missing"))?)
 }
 
-/// Caches each path by itself, because a key cannot hold a long list.
+/// Sends several paths of a commit in one request. Otherwise each path is cached by itself, so that it can be validated.
 async fn serve_paths_info(exchange: &Exchange<'_>) -> Reply {
     let queries = path_queries(exchange.body).map_err(RouteError::Request)?;
+    let key_of = |query: &str| exchange.site.key(&with_query(exchange.path.to_owned(), query));
+    let missing = queries.iter().filter(|query| !key_of(query).is_ok_and(|key| exchange.cluster.is_held(&key)));
+    if missing.count() > 1 && Hf.lifetime(exchange.path) == Lifetime::Forever && exchange.cluster.supports_content() {
+        let others = queries[1..].iter().filter_map(|query| Some(query.split_once('&')?.1));
+        let form = Vec::from_iter([&*queries[0]].into_iter().chain(others)).join("&");
+        let key = key_of(&format!("!{}", short_hash(&form)))?;
+        let (is_held, passed) = (exchange.cluster.is_held(&key), key_of(TOO_LONG)?);
+        let found = LONG_QUERY
+            .scope(form, exchange.text(if is_held { &key } else { &passed }, Lifetime::Forever))
+            .await?
+            .into_body();
+        let response = json_response(StatusCode::OK, &json(&found).map_err(|reason| exchange.failure(reason))?);
+        if !is_held {
+            exchange.cluster.store(&key, found.into()).await;
+        }
+        return Ok(response);
+    }
     let lookups = stream::iter(queries).map(|query| async move {
-        let key = exchange.site.key(&with_query(exchange.path.to_owned(), &query))?;
+        let key = key_of(&query)?;
         let found = exchange.text(&key, exchange.policy.lifetime(&key)).await?;
         json::<Vec<Value>>(found.body()).map_err(|reason| exchange.failure(reason))
     });
@@ -284,10 +422,15 @@ pub(in crate::providers::mirror) fn path_queries(body: &[u8]) -> Result<Vec<Stri
 /// Serves a file of a commit. One that the commit lacks never appears, so the origin is not asked again.
 async fn serve_at_commit(exchange: &Exchange<'_>) -> Reply {
     let Exchange { site, cluster, key, .. } = exchange;
-    if !cluster.is_held(key) && site.recall_here(key).is_some_and(|answer| is_missing_entry(&answer)) {
-        return Err(exchange.not_found());
+    for asked in content::link(key, "").into_iter().chain([(*key).clone()]) {
+        if !cluster.is_held(key) && site.recall_here(&asked).is_some_and(|answer| is_missing_entry(&answer)) {
+            return Err(RouteError::NotFound { key: asked }.into());
+        }
     }
-    exchange.serve_immutable(key).await
+    let mut response = Box::pin(exchange.serve_shared(&Hf)).await?;
+    // In an outage, the headers may be those of another commit with the same file.
+    response.headers_mut().insert(COMMIT, Location::of(exchange.path).revision.parse().expect("it is hexadecimal"));
+    Ok(response)
 }
 
 fn is_missing_entry(answer: &Answer) -> bool {

@@ -8,15 +8,17 @@ use http::StatusCode;
 use http_body_util::BodyExt;
 use quick_xml::{Reader, events::Event};
 
-use crate::providers::{
-    mirror::{
-        digest::Hasher,
-        exchange::{Exchange, Reply, copy_freshness},
-        format::Format,
-        preset::{INDEX, Preset, file_name, segments},
-        rules::Lifetime,
+use crate::{
+    provider::digest::Hasher,
+    providers::{
+        mirror::{
+            exchange::{Exchange, Reply, copy_freshness},
+            format::Format,
+            preset::{INDEX, Preset, file_name, segments},
+            rules::Lifetime,
+        },
+        parts::plain,
     },
-    parts::plain,
 };
 
 pub(super) struct Maven;

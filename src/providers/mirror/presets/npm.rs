@@ -19,11 +19,10 @@ use serde_json::{json, value::RawValue};
 use url::Url;
 
 use crate::{
-    provider::{Body, UpdateError},
+    provider::{Body, UpdateError, digest::Digest},
     providers::{
         mirror::{
             accept,
-            digest::Digest,
             document::Editor,
             escape::{EMPTY, escape, from_url, to_url},
             exchange::{Exchange, Reply, select},

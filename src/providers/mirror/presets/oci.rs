@@ -6,26 +6,31 @@
 //! | `v2/REPOSITORY/manifests/TAG` | `REPOSITORY/@tags/TAG`, a pointer to a digest |
 //! | `v2/REPOSITORY/SECTION/DIGEST` | `REPOSITORY/@SECTION/DIGEST`, for manifests, blobs and referrers |
 //!
-//! Tags are resolved by HEAD, which registries do not count as a pull. Repositories share no blobs, so rights apply to them too.
+//! Tags are resolved by HEAD, which registries do not count as a pull. Blobs are stored once for all repositories.
+
+mod manifests;
 
 use async_trait::async_trait;
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    provider::{Body, UpdateError},
+    provider::{Body, UpdateError, digest::Digest},
     providers::{
         mirror::{
             accept,
-            digest::Digest,
             escape::EMPTY,
             exchange::{Exchange, Reply},
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
+            holdings::Holdings,
             preset::{INDEX, Preset, is_name, json_response, segments},
             registries::namespace,
             rules::Lifetime,
+            site::Site,
         },
         origin::tokens::SentToken,
     },
@@ -118,6 +123,26 @@ impl Preset for Oci {
             .then(|| (StatusCode::FORBIDDEN, String::new()))
     }
 
+    fn content_id(&self, path: &str, _headers: &HeaderMap) -> Option<String> {
+        let (_, "blobs", digest) = split(path) else { return None };
+        manifests::is_strong(digest).then(|| digest.to_owned())
+    }
+
+    async fn listed_id(&self, site: &Site, path: &str) -> Option<String> {
+        let (repository, _, digest) = split(path);
+        manifests::lists(site, repository, digest).await.then(|| digest.to_owned())
+    }
+
+    async fn links_of(&self, path: &str, content: BoxFuture<'_, Option<Bytes>>) -> Vec<(String, String)> {
+        let (repository, "manifests", _) = split(path) else { return Vec::new() };
+        let manifest = content.await.and_then(|bytes| manifests::Manifest::parse(&bytes)).unwrap_or_default();
+        manifest.blobs().map(|digest| (format!("{repository}/@blobs/{digest}"), digest.to_owned())).collect()
+    }
+
+    async fn holdings(&self, site: &Site, path: &str, target: &str, older: &Holdings) -> Holdings {
+        manifests::holdings(site, split(path).0, target, older).await.unwrap_or_default()
+    }
+
     async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (repository, section, reference) = split(fetch.path);
         fetch.is_bulk = section == "blobs";
@@ -148,14 +173,20 @@ impl Preset for Oci {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
-        let mut response = match split(exchange.path) {
-            (PING, ..) => json_response(StatusCode::OK, &json!({})),
-            (repository, "tags", _) => {
-                exchange.serve_pointer(|digest| format!("{repository}/@manifests/{digest}")).await?
-            }
-            (_, "manifests" | "blobs", _) => exchange.serve_immutable(exchange.key).await?,
-            _ => exchange.serve(exchange.key).await?,
-        };
+        let mut response =
+            match split(exchange.path) {
+                (PING, ..) => json_response(StatusCode::OK, &json!({})),
+                (repository, "tags", _) => {
+                    let pointer = exchange.text(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
+                    Box::pin(exchange.serve_target(self, exchange.key, &pointer, &|digest| {
+                        format!("{repository}/@manifests/{digest}")
+                    }))
+                    .await?
+                }
+                (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
+                (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
+                _ => exchange.serve(exchange.key).await?,
+            };
         let headers = response.headers_mut();
         headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
         if let Some(namespace) = namespace(&exchange.request.uri).and_then(|name| name.parse().ok()) {

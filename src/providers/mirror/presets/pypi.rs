@@ -19,11 +19,13 @@ use serde_json::{Value, value::RawValue};
 use url::Url;
 
 use crate::{
-    provider::UpdateError,
+    provider::{
+        UpdateError,
+        digest::{ALGORITHMS, Digest},
+    },
     providers::{
         mirror::{
             accept,
-            digest::{ALGORITHMS, Digest},
             document::{Editor, Stored},
             escape::{EMPTY, from_url, to_url},
             exchange::{ALWAYS_VALIDATE, Exchange, Reply},

@@ -1,6 +1,6 @@
-"""A mock of the Hugging Face hub, with a folder in $ROOT for each revision of team/demo.
+"""A mock of the Hugging Face hub, with a folder in $ROOT for each revision of team/demo, a model and a dataset.
 
-It lists one file a page, redirects large files to URLs that are signed for GET, and advertises Xet.
+It lists four files a page, redirects large files to URLs that are signed for GET, and advertises Xet.
 """
 
 import hashlib
@@ -36,21 +36,26 @@ def resolve(folder, name):
 
 def entry(file):
     content = file.read_bytes()
-    return {"type": "file", "path": file.name, "size": len(content), "oid": blob_id(content), "xetHash": "0" * 64}
+    fields = {"type": "file", "path": file.name, "size": len(content), "oid": blob_id(content), "xetHash": "0" * 64}
+    if file.suffix == ".bin":
+        fields["lfs"] = {"oid": hashlib.sha256(content).hexdigest(), "size": len(content), "pointerSize": 132}
+    return fields
 
 
 def tree(folder, url):
     files, page = sorted(folder.iterdir()), int(parse_qs(url.query).get("cursor", [0])[0])
-    link = {"Link": f'<{ORIGIN}{url.path}?cursor={page + 1}>; rel="next"'} if files[page + 1 :] else {}
-    return 200, link, json.dumps([entry(files[page])]).encode()
+    link = {"Link": f'<{ORIGIN}{url.path}?cursor={page + 1}>; rel="next"'} if files[4 * page + 4 :] else {}
+    return 200, link, json.dumps([entry(file) for file in files[4 * page :][:4]]).encode()
 
 
 def route(method, url, form):
-    match url.path.split("/")[1:]:
+    match url.path.removeprefix("/datasets").replace("/api/datasets/", "/api/models/").split("/")[1:]:
         case ["team", "demo", "resolve", revision, name]:
             return resolve((ROOT / revision).resolve(), name)
         case ["api", "models", "team", "demo", "tree", revision]:
             return tree(ROOT / revision, url)
+        case ["api", "models", "team", "demo", "tree", *_]:
+            return 404, {"X-Error-Code": "EntryNotFound"}, b""
         case ["api", "models", "team", "demo", "paths-info", revision] if method == "POST":
             files = [ROOT / revision / name for name in form["paths"]]
             return 200, {}, json.dumps([entry(file) for file in files if file.exists()]).encode()
