@@ -60,12 +60,13 @@ import os, pathlib
 import huggingface_hub as hub
 
 xet_hash = "0" * 64 if "HF_HUB_DISABLE_XET" in os.environ else None
+# This comes first, because an outage falls back to the newest commit that was downloaded completely.
+snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
 names = ["model.bin", "tokenizer.json", "tokenizer_config.json", "train.csv", "version"]
 files = list(hub.list_repo_tree("team/demo"))
 assert [(file.path, file.xet_hash) for file in files] == [(name, xet_hash) for name in names], files
 assert hub.get_paths_info("team/demo", ["model.bin", "absent", "version"])[0].xet_hash == xet_hash
 assert hub.HfFileSystem().info("team/demo/version", refresh=True)["size"] == 6
-snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
 version = pathlib.Path(hub.hf_hub_download("team/demo", "version", cache_dir="single")).read_text().strip()
 assert (snapshot / "model.bin").read_bytes() == pathlib.Path(os.environ["ROOT"], snapshot.name, "model.bin").read_bytes()
 hub.hf_hub_download("team/demo", "model.bin", cache_dir="single")
