@@ -13,22 +13,24 @@ async fn models_and_image_layers_are_kept_in_blocks() {
     let origin = Origin::start().await;
     let [hf, oci] = ["hf", "oci"].map(|kind| format!("{kind}={}", origin.url));
     let cluster = Cluster::start_with(2, QUICK, &["--mirror", &hf, "--mirror", &oci], use_small_blocks).await;
-    let (content, commit) = (origin.put("weights", 5 * MIB), "c".repeat(40));
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&content)));
+    // The ranges of a layer have no `If-Match`, because its digest identifies it.
+    let [weights, layer] = ["weights", "ignores-if-match"].map(|file| (file, origin.put(file, 5 * MIB)));
+    let commit = "c".repeat(40);
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&layer.1)));
     // Each has a link, a map and five blocks. Only the layer has a digest, and thus checksums.
-    for (package, keys, path, (header, value)) in [
-        ("hf/org/model", 7, format!("hf/org/model/resolve/{commit}/model.bin"), ("x-repo-commit", &commit)),
-        ("oci/org/image", 8, format!("v2/org/image/blobs/{digest}"), ("docker-content-digest", &digest)),
+    for (package, (file, content), keys, path, (header, value)) in [
+        ("hf/org/model", weights, 7, format!("hf/org/model/resolve/{commit}/model.bin"), ("x-repo-commit", &commit)),
+        ("oci/org/image", layer, 8, format!("v2/org/image/blobs/{digest}"), ("docker-content-digest", &digest)),
     ] {
-        let before = origin.ranges("weights").len();
-        origin.redirect(path.rsplit('/').next().unwrap(), "weights");
+        let before = origin.ranges(file).len();
+        origin.redirect(path.rsplit('/').next().unwrap(), file);
         for node in &cluster.nodes {
             assert_serves(node, &path, &content).await;
             let head = request(node, "HEAD", &path, &[]).await;
             assert_eq!([head.header("content-length"), head.header(header)], [&content.len().to_string(), value]);
             assert_eq!(request(node, "GET", &path, &[("range", "bytes=-9")]).await.body, content[5 * MIB - 9..]);
         }
-        assert!(origin.ranges("weights").len() >= before + 5, "{path}");
+        assert!(origin.ranges(file).len() >= before + 5, "{path}");
         eventually("the file and its blocks belong to the package", || async {
             cluster.nodes[0].locate(package).await["children"]["keys"] == keys
         })
