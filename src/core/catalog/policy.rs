@@ -20,7 +20,7 @@ use crate::{
     config::{NodeConfig, of_prefix},
     core::registry::{Changes, Index, KeyHasher},
     key::Key,
-    provider::Block,
+    provider::{Block, content},
 };
 
 #[derive(Debug)]
@@ -113,6 +113,7 @@ impl PolicyIndex {
         }
         let of = |key: &Key| {
             self.pinned_directly(key)
+                .or_else(|| self.pinned_directly(&Key::new(content::parse_link(key)?.0).ok()?))
                 .or_else(|| self.ancestors(key).find_map(|ancestor| self.pinned_directly(&ancestor)))
         };
         of(key).max(self.index.iter().flat_map(|index| index.links_to(key)).filter_map(|link| of(&link)).max())
