@@ -16,12 +16,16 @@ mod model;
 
 #[path = "../../src/core/router/budget.rs"]
 mod budget;
+#[path = "../../src/provider/content.rs"]
+mod content;
 #[path = "../../src/core/registry/index.rs"]
 mod index;
 #[path = "../../src/core/registry/hash.rs"]
 mod key_hasher;
 #[path = "../../src/core/balancer/last_access.rs"]
 mod last_access;
+#[path = "../../src/core/registry/links.rs"]
+mod links;
 #[path = "../../src/util/published.rs"]
 mod published;
 
@@ -39,6 +43,9 @@ mod core {
         pub use crate::key_hasher::KeyHasher;
     }
 }
+mod provider {
+    pub(crate) use crate::content;
+}
 mod claim {
     /// An index does not care what the states mean.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +59,10 @@ mod claim {
 
     impl HolderState {
         pub const ALL: [Self; 5] = [Self::Fetching, Self::Ready, Self::Presumed, Self::Failed, Self::Stale];
+
+        pub fn has_it(self) -> bool {
+            !matches!(self, Self::Fetching | Self::Failed)
+        }
     }
 }
 
