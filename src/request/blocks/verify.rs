@@ -132,7 +132,7 @@ impl File {
     /// Stores the checksums of an intact file, or discards a corrupt one.
     async fn conclude(&self, hasher: FileHasher) -> Result<(), String> {
         let (Self { shared, map, digest }, file) = (self, &self.map.version().file);
-        // Another download may have verified or healed the file meanwhile.
+        // Another download may have verified or replaced the file concurrently.
         let is_first = fits_in_cache(shared, map) && Checksums::load(shared, map, digest).await.is_none();
         let Some(checksums) = hasher.finish(digest) else {
             report_corrupt(shared, file);
