@@ -283,6 +283,6 @@ impl Net {
 
 /// Whether the peer closed the connection because it stops.
 fn said_goodbye(connection: &quinn::Connection) -> bool {
-    let closed = connection.close_reason();
-    matches!(closed, Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::SHUTDOWN)
+    let Some(quinn::ConnectionError::ApplicationClosed(close)) = connection.close_reason() else { return false };
+    [code::SHUTDOWN, code::ANSWERED].contains(&close.error_code)
 }
