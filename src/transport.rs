@@ -196,14 +196,22 @@ impl PathTransport {
 
     /// See [`Provider::redirect_write`](provider::Provider::redirect_write).
     #[cfg(feature = "gateway")]
-    pub(crate) fn redirect_write(
+    pub(crate) async fn redirect_write(
         &self,
         key: &Key,
         request: &http::request::Parts,
         body: &[u8],
         has_cluster_token: bool,
     ) -> Option<Response<Body>> {
-        self.shared.context.provider.as_ref()?.redirect_write(key, request, body, has_cluster_token)
+        let mut response =
+            self.shared.context.provider.as_ref()?.redirect_write(key, request, body, has_cluster_token)?;
+        if let Some(tier) = response.extensions_mut().remove::<Arc<dyn crate::provider::tier::Relocate>>()
+            && let Some(location) = response.headers_mut().get_mut(http::header::LOCATION)
+            && let Some(ready) = tier.relocate(location).await
+        {
+            *location = ready;
+        }
+        Some(response)
     }
 }
 

@@ -31,6 +31,11 @@ pub(crate) struct MirrorOptions {
     /// URLs OWNER/REPO/raw/... and OWNER/REPO/archive/... Use the same value on all nodes
     #[arg(long, env = "DATAD_GIT_REPO_DEPTH", value_name = "N")]
     git_repo_depth: Option<NonZeroUsize>,
+    /// With --git: expand `export-subst` placeholders in archives, as setuptools-scm needs. Such an archive can change when
+    /// a tag is added. Use the same value on all nodes [default: false]
+    #[arg(long, env = "DATAD_GIT_EXPORT_SUBST", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    git_export_subst: Option<bool>,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +62,9 @@ impl MirrorOptions {
         if let Some(depth) = self.git_repo_depth {
             git = git.with_repository_depth(depth);
         }
-        Ok(git.with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
+        Ok(git
+            .with_export_subst(self.git_export_subst.unwrap_or(false))
+            .with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
     }
 }
 

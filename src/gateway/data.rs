@@ -122,7 +122,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
     let (json, body) = peek_json(&parts, body).await?;
     // Before authorization: after a 401, git would send this cluster's token, and the push could not be redirected.
     if let Some(mut response) =
-        state.transport.redirect_write(&key, &parts, &json, has_cluster_token(state, principal, &parts.headers))
+        state.transport.redirect_write(&key, &parts, &json, has_cluster_token(state, principal, &parts.headers)).await
     {
         headers::add_sandbox_headers(response.headers_mut());
         return Ok(response.map(Body::new));

@@ -28,6 +28,7 @@ mod outcome;
 mod ownership;
 pub(crate) mod problem;
 pub(crate) mod repository;
+pub(crate) mod scope;
 mod scrub_throttle;
 pub(crate) mod tier;
 mod update;
@@ -46,6 +47,8 @@ pub use http;
 pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::{ClientName, MayRead, RequiresLogin};
+#[doc(hidden)]
+pub use self::scope::{Scope, Scoped};
 pub use self::{
     at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},
@@ -420,6 +423,12 @@ pub trait Provider: Send + Sync + 'static {
     /// As [`Provider::serve`].
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if let Some(inner) = self.inner() { inner.export(key, request).await } else { self.serve(key, request).await }
+    }
+
+    /// Returns the built-in provider that can validate and update parts of `key`. That bypasses [`Provider::validate`] and
+    /// [`Provider::update`], so the default is `None` even for a wrapper, which opts in by forwarding this call.
+    fn scoped(&self, _key: &Key) -> Option<&dyn Scoped> {
+        None
     }
 
     /// Returns the provider that may split `key` into blocks, or that `key` is a block of. With `None`, the default,

@@ -61,6 +61,10 @@ pub struct UpdateContext {
     copied: Arc<Mutex<Option<(NodeName, AskedAt)>>>,
     is_damaged: bool,
     may_split: bool,
+    /// Whether the first copy may be [partial](super::Scoped::is_partial).
+    pub(crate) may_be_partial: bool,
+    /// Whether serving from the local copy has failed.
+    pub(crate) is_suspect: bool,
     /// The content to store, if the cluster has computed it.
     pub(crate) derived: Option<bytes::Bytes>,
     wanted_parts: Vec<String>,
@@ -135,6 +139,8 @@ impl UpdateContext {
             copied,
             is_damaged: false,
             may_split: false,
+            may_be_partial: false,
+            is_suspect: false,
             derived: None,
             wanted_parts: Vec::new(),
         }
@@ -181,6 +187,12 @@ impl UpdateContext {
     pub fn version(&self, content: impl AsRef<[u8]>) -> DataVersion {
         let copied = self.copied().as_ref().map(|(_, asked_at)| *asked_at);
         DataVersion::of(content.as_ref(), copied.unwrap_or_else(|| self.confirmed_at()))
+    }
+
+    /// Returns a version that is just later than all known ones.
+    #[cfg(feature = "git")]
+    pub(crate) fn earliest_version(&self) -> DataVersion {
+        DataVersion::of(&[], self.not_before)
     }
 
     /// Returns when the origin had the fetched data. Backdating a copy from an upstream tier keeps ages from adding up.

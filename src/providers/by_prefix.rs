@@ -12,7 +12,7 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, Metric,
-        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError,
+        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, Scoped, ScrubThrottle, ServeError,
         UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
@@ -116,6 +116,10 @@ impl Provider for ByPrefix {
 
     fn parent_of(&self, key: &Key) -> Option<Key> {
         self.of(key).parent_of(key)
+    }
+
+    fn scoped(&self, key: &Key) -> Option<&dyn Scoped> {
+        self.of(key).scoped(key)
     }
 
     fn block_source(&self, key: &Key) -> Option<&dyn BlockSource> {

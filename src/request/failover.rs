@@ -29,7 +29,7 @@ use crate::{
         Ensured, NodeRequest, Rejection,
         calls::{self, FetchKind},
     },
-    provider::UpdateReason,
+    provider::{Scope, UpdateReason},
     runtime::{Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest},
 };
 
@@ -107,14 +107,20 @@ impl<'a> Failover<'a> {
     }
 
     /// Asks the next nodes to validate the key until one gets a response from the origin. No call starts after `until`.
-    async fn validate(&self, fault: NodeFault, max_age: Duration, until: Instant) -> Option<Validated> {
+    async fn validate(&self, fault: NodeFault, scope: &Scope, max_age: Duration, until: Instant) -> Option<Validated> {
         let (key, max_age_ms) = (self.key, max_age.as_millis().try_into().unwrap_or(u64::MAX));
         let mut last = None;
         for node in self.next_nodes(fault).into_iter().take_while(|_| Instant::now() < until) {
             if !self.holders().contains(&node) {
                 self.call(&node, calls::KeepCopy { key: key.clone() }).await;
             }
-            match self.call(&node, calls::ValidateInstead(calls::Validate { key: key.clone(), max_age_ms })).await {
+            let call = calls::Validate { key: key.clone(), max_age_ms };
+            let reply = if scope.is_all() {
+                self.call(&node, calls::ValidateInstead(call)).await
+            } else {
+                self.call(&node, calls::ValidateScope { call, scope: scope.clone(), may_fail_over: false }).await
+            };
+            match reply {
                 Some(Validated::Fresh { version, age_ms }) => {
                     if age_ms == 0 {
                         self.record(fault, Elsewhere::Responded);
@@ -172,9 +178,14 @@ impl<'a> Failover<'a> {
 ///
 /// # Errors
 /// This node has no usable copy.
-pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, max_age: Duration) -> Result<Validated, Rejection> {
+pub(crate) async fn validate(
+    shared: &Arc<Shared>,
+    key: &Key,
+    scope: &Scope,
+    max_age: Duration,
+) -> Result<Validated, Rejection> {
     let (started, limit, origins) = (Instant::now(), shared.context.config.request_patience, &shared.routing.origins);
-    let own = validate_here(shared, key, max_age).await?;
+    let own = validate_here(shared, key, scope, max_age).await?;
     let (fault, until) = match &own {
         own if !may_be_own_failure(own) => (None, started),
         // Leave time to serve the stale copy.
@@ -183,7 +194,7 @@ pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, max_age: Duration)
     };
     let Some(fault) = fault else { return Ok(own) };
     let failover = Failover::new(shared, key, FetchKind::Refresh, started + limit);
-    Ok(match Box::pin(failover.validate(fault, max_age, until)).await {
+    Ok(match Box::pin(failover.validate(fault, scope, max_age, until)).await {
         // The old copy must not be served once the origin is known to have changed.
         Some(Validated::Stale(_)) if matches!(own, Validated::UpdateFailed(_)) => own,
         other => other.unwrap_or(own),

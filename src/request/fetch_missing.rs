@@ -18,7 +18,7 @@ use std::{
 use http::Response;
 use tokio::time::Instant;
 
-use super::{failover::Failover, fetch_on_miss::RETRY};
+use super::{failover::Failover, fetch_on_miss::RETRY, scoped_update};
 use crate::{
     core::{placement::FAILOVERS_MAX, registry::HolderState, updater::FETCH_MAX},
     key::{Key, NodeName},
@@ -28,7 +28,7 @@ use crate::{
     },
     provider::{self, AtLeast, Body, Provider, ProviderError, SECOND_OPINION},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
-    runtime::Shared,
+    runtime::{Shared, validations::KeyPart},
 };
 
 /// The minimum time between two searches for one key, so that invented commit ids cost the origin little.
@@ -131,9 +131,15 @@ pub(crate) async fn renew_here(
     tokio::time::timeout(timeout, search(shared, &**provider, key, wanted)).await.unwrap_or(Ok(Ensured::Pending))
 }
 
-async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &AtLeast) -> Result<Ensured, Rejection> {
+async fn search(
+    shared: &Arc<Shared>,
+    provider: &dyn Provider,
+    key: &Key,
+    wanted: &AtLeast,
+) -> Result<Ensured, Rejection> {
     let (routing, ready) = (&shared.routing, || Ensured::Ready(vec![shared.context.name.clone()]));
     let (mut registered, mut own_search, mut updates_awaited) = (None, None, 0);
+    let mut tries_by_name = scoped_update::provider(shared, key).is_some_and(|scoped| scoped.fetches_parts(key));
     loop {
         // Only an update that starts after the registration asks the origin for a part by name.
         registered = registered.or_else(|| match wanted {
@@ -153,6 +159,13 @@ async fn search(shared: &Shared, provider: &dyn Provider, key: &Key, wanted: &At
             routing.origins.record_lacking(key, wanted);
             // The origin's version is the newest, even if the client names a later one.
             return Ok(if matches!(wanted, AtLeast::Version(_)) { ready() } else { Ensured::NotFound });
+        }
+        // The registration limits how many of these run, because it is kept during the full search after a miss.
+        if let (AtLeast::Part(part), Some(_), None) = (wanted, &registered, routing.origins.rate_limit(key))
+            && std::mem::take(&mut tries_by_name)
+        {
+            let _ = scoped_update::run(shared, key, KeyPart::Named(part.clone())).await;
+            continue;
         }
         let now = shared.context.uptime();
         let allowed_at = routing.origins.last_search(key).map_or(now, |began| began + SEARCH_INTERVAL);

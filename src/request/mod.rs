@@ -57,6 +57,7 @@ mod restart;
 mod resume;
 mod revalidate;
 mod route;
+mod scoped_update;
 mod served_body;
 mod stall_probe;
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::{
     core::{router::Validated, updater::Ensured},
     key::{Key, NodeName},
     net::{CallError, wire::calls},
+    provider::Scope,
     runtime::Shared,
 };
 
@@ -26,6 +27,7 @@ use crate::{
 pub(super) async fn revalidate(
     shared: &Arc<Shared>,
     key: &Key,
+    scope: &Scope,
     max_age: Duration,
     candidates: &[NodeName],
 ) -> Option<(NodeName, Validated)> {
@@ -34,10 +36,10 @@ pub(super) async fn revalidate(
     let mut unfinished = None;
     for node in holders.into_iter().chain(unclaimed) {
         let reply = if node == shared.context.name {
-            failover::validate(shared, key, max_age).await.map_err(CallError::Refused)
+            failover::validate(shared, key, scope, max_age).await.map_err(CallError::Refused)
         } else {
-            let call = Box::pin(call(shared, key, &node, max_age));
-            shared.routing.validations.calls.join_next(&(key.clone(), node.clone(), max_age), call).await
+            let call = Box::pin(call(shared, key, scope, &node, max_age));
+            shared.routing.validations.calls.join_next(&(key.clone(), scope.clone(), node.clone(), max_age), call).await
         };
         match reply {
             // The holder has found a change, but stopped before it had fetched it.
@@ -51,11 +53,25 @@ pub(super) async fn revalidate(
     unfinished
 }
 
-async fn call(shared: &Arc<Shared>, key: &Key, node: &NodeName, max_age: Duration) -> Result<Validated, CallError> {
+async fn call(
+    shared: &Arc<Shared>,
+    key: &Key,
+    scope: &Scope,
+    node: &NodeName,
+    max_age: Duration,
+) -> Result<Validated, CallError> {
     let request = calls::Validate { key: key.clone(), max_age_ms: max_age.as_millis().try_into().unwrap_or(u64::MAX) };
+    let reply = async {
+        let (peer, limit) = (shared.peers.peer(node).await?, shared.context.config.request_patience);
+        if scope.is_all() {
+            peer.call(request, limit).await
+        } else {
+            peer.call(calls::ValidateScope { call: request, scope: scope.clone(), may_fail_over: true }, limit).await
+        }
+    };
     tokio::select! {
         biased;
-        reply = async { shared.peers.peer(node).await?.call(request, shared.context.config.request_patience).await } => reply,
+        reply = reply => reply,
         () = until_lost(shared, key, node) => Err(CallError::Broken(format!("{node} is unreachable"))),
     }
 }

@@ -1,6 +1,6 @@
 //! Validates this node's copy of a key against its origin, and updates it if the origin has changed.
 //!
-//! Invariants: for each key, one check runs and at most one is queued. A request joins only a check that starts after it
+//! Invariants: for each key and scope, one check runs and at most one is queued. A request joins only a check that starts after it
 //! arrived. An unchanged key causes no write, no claim and no copy. The timeout ends a client's wait for the check. The
 //! check itself continues, and updates the key.
 
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use super::age;
+use super::{age, scoped_update};
 use crate::{
     core::{
         registry::HolderState,
@@ -26,12 +26,13 @@ use crate::{
     key::Key,
     net::wire::{Ensured, Rejection},
     provider::{
-        DataVersion, Provider, UpdateError, UpdateReason, Validation,
+        DataVersion, Provider, Scope, UpdateError, UpdateReason, Validation,
         expiry::{CacheMeta, Lifetime},
+        scope::RESPONDED,
     },
     runtime::{
         Shared,
-        validations::{Checked, Comparison, Ticket},
+        validations::{Checked, Comparison, KeyPart, Ticket},
     },
 };
 
@@ -45,12 +46,15 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn validate_here(
     shared: &Arc<Shared>,
     key: &Key,
+    scope: &Scope,
     max_age: Duration,
 ) -> BoxFuture<'static, Result<Validated, Rejection>> {
-    let (shared, key) = (shared.clone(), key.clone());
+    let (shared, key, scope) = (shared.clone(), key.clone(), scope.clone());
     Box::pin(async move {
         let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
-        Validator { origin: provider.origin_of(&key), shared, provider, key }.validate(max_age).await
+        let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
+        let origin = provider.origin_of(&key) + if scope.is_all() { "" } else { " (scoped)" };
+        Validator { origin, shared, provider, key, scope }.validate(max_age).await
     })
 }
 
@@ -59,6 +63,8 @@ struct Validator {
     shared: Arc<Shared>,
     provider: Arc<dyn Provider>,
     key: Key,
+    scope: Scope,
+    /// The name of the circuit. Scoped checks have their own, because they can succeed while full ones time out.
     origin: String,
 }
 
@@ -79,18 +85,21 @@ impl Validator {
             if needs_validation(Lifetime::Fixed(max_age), None, &copy).is_none() {
                 return Ok(fresh(version, copy.own()));
             }
+            if let Some(age) = state.age_of_scope(&self.subject(), version, self.now()).filter(|age| *age < max_age) {
+                return Ok(fresh(version, age));
+            }
         }
         let outcome = match self.join_check(max_age).await {
             Ok(Comparison { validation: Validation::Unchanged(version), age, .. }) => {
                 return Ok(age.map_or_else(Validated::Stale, |age| fresh(version, age)));
             }
             Ok(Comparison { validation: Validation::Changed(target), age, .. }) => {
-                match (self.catch_up(arrival, target).await, age) {
+                match (self.apply_change(arrival, target).await, age) {
                     // A stale upstream tier may still have newer data than this node.
                     (_, Err(reason)) => Validated::Stale(reason),
-                    (Ok(()), Ok(age)) => {
-                        let version = self.version().await?;
-                        state.confirm(key, version, arrival.at, age);
+                    (Ok(version), Ok(age)) => {
+                        let version = if let Some(version) = version { version } else { self.version().await? };
+                        state.confirm_scope(self.subject(), (version, arrival.at, age));
                         return Ok(fresh(version, age));
                     }
                     (Err(failure), Ok(_)) => Validated::UpdateFailed(failure),
@@ -103,7 +112,9 @@ impl Validator {
             }
             Err(reason) => {
                 // An earlier check has found a change, so the present copy is known to be old.
-                if state.updates.is_running(key) {
+                if !self.scope.is_all() {
+                    scoped_update::finished(&self.shared, key, KeyPart::Scope(self.scope.clone())).await;
+                } else if state.updates.is_running(key) {
                     self.join_update().await;
                 }
                 Validated::Stale(reason)
@@ -164,7 +175,7 @@ impl Validator {
     /// Joins the next check, and another one if that let an upstream tier respond with a copy that is too old for this request.
     async fn join_check(&self, max_age: Duration) -> Checked {
         loop {
-            let found = self.shared.routing.validations.checks.join_next(&self.key, self.check(max_age)).await?;
+            let found = self.shared.routing.validations.checks.join_next(&self.subject(), self.check(max_age)).await?;
             if found.max_age <= max_age || !found.age.is_ok_and(|age| age > max_age) {
                 return Ok(found);
             }
@@ -212,8 +223,13 @@ impl Validator {
         let on_response = responded.clone();
         let result = Box::pin(async move {
             let Self { shared, key, .. } = &this;
-            let asked = timeout(shared.context.config.request_patience, Box::pin(this.ask_origin(max_age)));
-            let (checked, download) = shared.routing.validations.handovers.validate(key, asked).await;
+            let asked = RESPONDED.scope(on_response.clone(), Box::pin(this.ask_origin(max_age)));
+            let asked = timeout(shared.context.config.request_patience, asked);
+            let (checked, download) = if this.scope.is_all() {
+                shared.routing.validations.handovers.validate(key, asked).await
+            } else {
+                (asked.await, None)
+            };
             let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
             on_response.cancel();
             // The download is as old as this check, so later requests must not join its update. They wait for the next check.
@@ -233,7 +249,7 @@ impl Validator {
         let (this, arrival) = (self.clone(), self.shared.routing.validations.ticket(self.now()));
         self.shared.context.spawn(async move {
             if let Ok(Comparison { validation: Validation::Changed(target), .. }) = check.result.await {
-                let _ = this.catch_up(arrival, target).await;
+                let _ = this.apply_change(arrival, target).await;
             }
         });
         check.responded
@@ -279,10 +295,14 @@ impl Validator {
     }
 
     async fn ask_origin(&self, max_age: Duration) -> Checked {
-        let Self { shared, provider, key, origin } = self;
+        let Self { shared, provider, key, origin, scope } = self;
         let (state, origins, started) = (&shared.routing.validations, &shared.routing.origins, self.now());
         let call = shared.routing.tiers.origin_call(key, Some(max_age));
-        let (result, upstream) = call.run(AssertUnwindSafe(provider.validate(key)).catch_unwind()).await;
+        let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
+            Some(scoped) => scoped.validate_scope(key, scope),
+            None => provider.validate(key),
+        };
+        let (result, upstream) = call.run(AssertUnwindSafe(check).catch_unwind()).await;
         let result = result.unwrap_or_else(|_| {
             error!(%key, "the provider panicked during a validation");
             Err(UpdateError::Failed("the provider panicked".into()))
@@ -300,11 +320,23 @@ impl Validator {
         })?;
         let age = upstream.stale.map_or(Ok(upstream.age), |label| Err(StaleReason::from_label(label.as_bytes())));
         if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
-            state.confirm(key, version, started, age);
+            state.confirm_scope(self.subject(), (version, started, age));
         }
         let checked = Ok(Comparison { validation, max_age, age });
         state.count(checked);
         checked
+    }
+
+    /// Fetches the change that a check has found. Returns the resulting version, if the update reports it.
+    async fn apply_change(&self, arrival: Ticket, target: Option<DataVersion>) -> Result<Option<DataVersion>, Ensured> {
+        if !self.scope.is_all() {
+            match scoped_update::run(&self.shared, &self.key, KeyPart::Scope(self.scope.clone())).await {
+                // Only a full update makes space or repairs the copy.
+                Err(UpdateError::NoRoom(_) | UpdateError::Failed(_)) => {}
+                result => return result.map(Some).map_err(|error| scoped_update::reply(&self.shared, error)),
+            }
+        }
+        self.catch_up(arrival, target).await.map(|()| None)
     }
 
     /// Waits until the copy has the data `target`, or an update that started after `arrival` has succeeded. That takes the rest
@@ -339,6 +371,10 @@ impl Validator {
             (started, shared.ports.updater.refresh_changed(key.clone()).await.unwrap_or(Ensured::Pending))
         };
         state.updates.join_running(key, update).await
+    }
+
+    fn subject(&self) -> (Key, Scope) {
+        (self.key.clone(), self.scope.clone())
     }
 
     fn now(&self) -> Duration {

@@ -95,7 +95,11 @@ impl Origins {
         } else {
             self.deleted().remove(key);
         }
+        let skipped = self.context.provider.as_ref().and_then(|provider| provider.scoped(key)?.skipped(key));
         let mut failing = self.failing();
+        if let (Some(skipped), None | Some(UpdateError::Unavailable(_))) = (skipped, error) {
+            return failing.insert(now, &origin, key, OriginProblemKind::Incomplete, &skipped);
+        }
         let was_denied = matches!(failing.get(key), Some((OriginProblemKind::Denied, _)));
         match error {
             None => failing.remove(key),

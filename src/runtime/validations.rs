@@ -13,7 +13,7 @@ use crate::{
     core::router::{CircuitBreaker, StaleReason, Validated},
     key::{Key, NodeName},
     net::{CallError, wire::Ensured},
-    provider::{DataVersion, Validation, handover::Handovers},
+    provider::{DataVersion, Scope, UpdateError, Validation, handover::Handovers},
     util::{
         sharded::{SHARDS, Sharded},
         single_flight::SingleFlight,
@@ -40,6 +40,16 @@ pub(crate) struct Comparison {
     pub(crate) age: Result<Duration, StaleReason>,
 }
 
+/// The version that the origin last confirmed, the uptime at which it was asked, and the age at that time.
+type Confirmation = (DataVersion, Duration, Duration);
+
+/// What a scoped update fetches.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KeyPart {
+    Scope(Scope),
+    Named(String),
+}
+
 /// Orders events on this node, also within one tick of its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
@@ -51,15 +61,17 @@ pub(crate) struct Ticket {
 #[derive(Debug)]
 pub(crate) struct Validations {
     /// Calls to other holders, by key, holder and maximum age.
-    pub(crate) calls: SingleFlight<(Key, NodeName, Duration), Result<Validated, CallError>>,
+    pub(crate) calls: SingleFlight<(Key, Scope, NodeName, Duration), Result<Validated, CallError>>,
     /// Requests to origins.
-    pub(crate) checks: SingleFlight<Key, Checked>,
+    pub(crate) checks: SingleFlight<(Key, Scope), Checked>,
     /// The updates that checks have caused, and when each was requested.
     pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
+    pub(crate) scoped_updates: SingleFlight<(Key, KeyPart), Result<DataVersion, UpdateError>>,
+    /// As `recent`, for parts of keys.
+    recent_scopes: Mutex<TtlMap<(Key, Scope), Confirmation>>,
     pub(crate) handovers: Handovers,
     breaker: Mutex<CircuitBreaker>,
-    /// The version that the origin last confirmed, the uptime at which it was asked, and the age at that time.
-    recent: Sharded<TtlMap<Key, (DataVersion, Duration, Duration)>>,
+    recent: Sharded<TtlMap<Key, Confirmation>>,
     tickets: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -74,6 +86,8 @@ impl Default for Validations {
             calls: SingleFlight::with_concurrency(CALLS_MAX),
             checks: SingleFlight::default(),
             updates: SingleFlight::default(),
+            scoped_updates: SingleFlight::default(),
+            recent_scopes: Mutex::new(TtlMap::new(RECENT_MAX)),
             handovers: Handovers::default(),
             breaker: Mutex::default(),
             recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
@@ -95,6 +109,21 @@ impl Validations {
     /// Records that `version` was the origin's at most `age` before the uptime `at`.
     pub(crate) fn confirm(&self, key: &Key, version: DataVersion, at: Duration, age: Duration) {
         self.recent.of(key).insert(key.clone(), (version, at, age), at, RECENT_TTL);
+    }
+
+    /// As [`Self::confirm`], for `scope` only.
+    pub(crate) fn confirm_scope(&self, (key, scope): (Key, Scope), confirmation @ (version, at, age): Confirmation) {
+        if scope.is_all() {
+            return self.confirm(&key, version, at, age);
+        }
+        let weight = scope.prefixes().map(|prefix| prefix.len().div_ceil(64)).sum();
+        locked(&self.recent_scopes).insert_weighted((key, scope), confirmation, weight, at, RECENT_TTL);
+    }
+
+    /// Returns the time since the origin confirmed a scope in `version` or an earlier one.
+    pub(crate) fn age_of_scope(&self, scope: &(Key, Scope), version: DataVersion, now: Duration) -> Option<Duration> {
+        let (confirmed, at, age) = *locked(&self.recent_scopes).get(scope, now)?;
+        (!version.is_older_than(confirmed)).then(|| now.saturating_sub(at) + age)
     }
 
     /// Returns the time since the origin confirmed `version`.

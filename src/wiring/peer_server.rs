@@ -31,7 +31,7 @@ use crate::{
         usage,
         watch::watch,
     },
-    provider::{self, Body, UpdateReason},
+    provider::{self, Body, Scope, UpdateReason},
     request::{
         correct_claim::correct_claim,
         derived, failover,
@@ -93,12 +93,13 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
                 calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
-            Call::Validate(calls::Validate { key, max_age_ms }) => {
-                calls::Validate::respond(failover::validate(shared, &key, Duration::from_millis(max_age_ms)).await)
+            Call::Validate(call) => {
+                validate(shared, calls::ValidateScope { call, scope: Scope::all(), may_fail_over: true }).await
             }
-            Call::ValidateInstead(calls::ValidateInstead(calls::Validate { key, max_age_ms })) => {
-                calls::ValidateInstead::respond(validate_here(shared, &key, Duration::from_millis(max_age_ms)).await)
+            Call::ValidateInstead(calls::ValidateInstead(call)) => {
+                validate(shared, calls::ValidateScope { call, scope: Scope::all(), may_fail_over: false }).await
             }
+            Call::ValidateScope(call) => validate(shared, call).await,
             Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
             Call::LoopCheck(call) => Reply::IsLoop(!shared.routing.tiers.admit(&call.key, &call.chain)),
             Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),
@@ -178,6 +179,18 @@ impl PeerService for PeerServer {
         let answer = adapt_to_peer(&self.0, from, &head.key, &head.purpose, request, serve).await;
         Ok(answer?.map(|body| provider::body(GuardedBody::new(body, place))))
     }
+}
+
+async fn validate(
+    shared: &Arc<Shared>,
+    calls::ValidateScope { call, scope, may_fail_over }: calls::ValidateScope,
+) -> Reply {
+    let max_age = Duration::from_millis(call.max_age_ms);
+    calls::Validate::respond(if may_fail_over {
+        failover::validate(shared, &call.key, &scope, max_age).await
+    } else {
+        validate_here(shared, &call.key, &scope, max_age).await
+    })
 }
 
 async fn ensure_for(shared: &Arc<Shared>, peer: &Peer, call: calls::EnsureFor) -> Result<calls::FetchState, Rejection> {

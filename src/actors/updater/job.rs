@@ -27,6 +27,7 @@ use crate::{
     core::{
         balancer::giver,
         events::Why,
+        membership::Capability,
         registry::{ClaimState, HolderState, Versions},
         updater::{
             FETCH_MAX, OriginAccess, Work,
@@ -176,6 +177,9 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
                 // A first fetch does not show how often the key changes at its origin.
                 let why = if matches!(did, Did::Copied(..)) { Why::Copied(reason) } else { Why::Fetched(reason) };
                 let published = publish(parts, provider, key, Some(Updated { changed: None }), why).await;
+                if matches!(did, Did::AskedOrigin(_)) {
+                    complete_later(parts, &**provider, key).await;
+                }
                 // Another node got the key meanwhile, and may have had it for long.
                 let is_old =
                     matches!((origin, &did, &published), (OriginAccess::Bypass, Did::Copied(..), Outcome::Held(_)));
@@ -183,6 +187,15 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
             }
             Step::Stop(stop) => return stopped(parts, key, unreadable, stop, failure).await,
         };
+    }
+}
+
+/// Queues the full update of a partial copy.
+async fn complete_later(parts: &Parts, provider: &dyn Provider, key: &Key) {
+    if let Some(scoped) = provider.scoped(key)
+        && scoped.is_partial(key).await
+    {
+        parts.updater.note_refresh(key.clone(), Vec::new());
     }
 }
 
@@ -355,7 +368,13 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
         Err(_) if parts.lookup.own_claim(key).is_none() && parts.disk.leftovers().get(key).is_some() => {
             Outcome::GivenUp
         }
-        Err(error) => Outcome::Failed(error),
+        Err(error) => {
+            // All but the skipped parts have been updated.
+            if claimed == Some(HolderState::Ready) && provider.scoped(key).is_some_and(|it| it.skipped(key).is_some()) {
+                publish(parts, provider, key, None, Why::Refreshed).await;
+            }
+            Outcome::Failed(error)
+        }
     }
 }
 
@@ -441,6 +460,12 @@ async fn update_once(
     let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
     let mut context = context.with_parent_holders(parent_holders.unwrap_or_default());
     context.derived = parts.routing.derived().get(key, parts.context.uptime()).cloned();
+    context.is_suspect = !parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
+    context.may_be_partial = (*reason, &task.work)
+        == (UpdateReason::Request, &Work::Ensure { origin: OriginAccess::Cached })
+        && provider.scoped(key).is_some()
+        && parts.lookup.policy.pinned(key).is_none()
+        && parts.lookup.view.load().all_support(Capability::SCOPES);
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     // Boxed, because each wrapper would double the size of the future.
     let running = Box::pin(blocks::update(parts, provider.clone(), key.clone(), context.clone()));
@@ -449,11 +474,18 @@ async fn update_once(
     let running = AbortOnDropHandle::new(tokio::spawn(task.enclosing.clone().scope(running).instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
+    record_update(parts, task, &context, &outcome).await;
     let bytes = progress.bytes().saturating_sub(received);
     if context.peers().is_empty() {
         parts.traffic.usage.meter(key).count_fetched(bytes);
     }
     parts.routing.counts.fetched(source, bytes, has_failed);
+    outcome.map(|()| Updated { changed: context.changed() })
+}
+
+/// Records what the outcome of an update says about the origin and the local copy.
+async fn record_update(parts: &Parts, task: &Task, context: &UpdateContext, outcome: &Result<(), UpdateError>) {
+    let Task { key, reason, cancel, .. } = task;
     // After a successful copy, the key is up to date no matter what the origin told this node.
     match context.peers() {
         [] if context.derived.is_some() => {}
@@ -463,7 +495,7 @@ async fn update_once(
         _ if outcome.is_ok() => parts.routing.origins.clear_problems(key),
         _ => {}
     }
-    match &outcome {
+    match outcome {
         Ok(()) => {
             parts.disk.integrity.note_end(&parts.context, key).await;
             debug!(%key, ?reason, changed = ?context.changed(), "updated");
@@ -471,7 +503,6 @@ async fn update_once(
         Err(error @ (UpdateError::NotFound | UpdateError::NoRoom(_))) => debug!(%key, ?reason, %error, "update failed"),
         Err(error) => info!(%key, ?reason, %error, "update failed"),
     }
-    outcome.map(|()| Updated { changed: context.changed() })
 }
 
 /// Waits for the provider's update, and aborts it if it is cancelled or makes no progress for `limit`.

@@ -81,9 +81,10 @@ fn share(count: u64, served: &Served, source: &str) -> String {
 }
 
 fn advice(kind: OriginProblemKind) -> &'static str {
-    use OriginProblemKind::{Conflict, Denied, Unavailable, Unreachable, Vanished};
+    use OriginProblemKind::{Conflict, Denied, Incomplete, Unavailable, Unreachable, Vanished};
     match kind {
         Conflict => "find out why it was replaced; to accept the new content, `unpin` and `forget` the key",
+        Incomplete => "repair or delete the reference at the origin, or add it to --git-exclude-refs",
         Vanished => "check that the node's credentials still have access; if the keys were deleted, `forget` them",
         Unreachable => "check this node's DNS, routes, firewall and proxy; other nodes fetch in its place until then",
         Unavailable => "check the origin and the network to it; cached keys are still served",

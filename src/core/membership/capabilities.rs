@@ -18,14 +18,24 @@ impl Capability<'static> {
     pub(crate) const SERVICES: Self = Self("services");
     /// Understands shared content, derived objects and the pointers of branches.
     pub(crate) const CONTENT: Self = Self("content");
+    /// Validates single git references, and understands partial mirrors.
+    pub(crate) const SCOPES: Self = Self("scopes");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] =
-        &[Self::SERVICES, Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS, Self::OFFERS, Self::REVISIONS, Self::CONTENT];
+    pub(super) const OWN: &[Self] = &[
+        Self::SERVICES,
+        Self::BLOCKS,
+        Self::RECORDS,
+        Self::LOOP_CHECKS,
+        Self::OFFERS,
+        Self::REVISIONS,
+        Self::CONTENT,
+        Self::SCOPES,
+    ];
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.

@@ -42,6 +42,8 @@ pub enum OriginProblemKind {
     Unavailable,
     /// The origin has replaced a pinned artifact, which is kept.
     Conflict,
+    /// A part of a key, such as a git reference, cannot be fetched or stored. The rest is updated.
+    Incomplete,
 }
 
 /// Describes a problem of any release, whose `kind` may be unknown here.
@@ -57,6 +59,7 @@ pub(crate) fn describe(
     match kind {
         "unreachable" => format!("{node} cannot reach {}, although other nodes can: {reason}", origin.trim_end()),
         "unavailable" => format!("{} is unavailable; {node} cannot fetch {example}{more}: {reason}", origin.trim_end()),
+        "incomplete" => format!("cannot mirror all of {example}{more}: {reason}"),
         "conflict" => format!("conflict in {example}{more}: {reason}"),
         _ => format!("{node} cannot fetch {example}{more}: {reason}"),
     }
@@ -72,7 +75,7 @@ impl OriginProblem {
         match self.kind {
             OriginProblemKind::Unavailable | OriginProblemKind::Vanished => true,
             OriginProblemKind::Denied => self.held >= 3,
-            OriginProblemKind::Unreachable | OriginProblemKind::Conflict => false,
+            OriginProblemKind::Unreachable | OriginProblemKind::Conflict | OriginProblemKind::Incomplete => false,
         }
     }
 
@@ -92,6 +95,7 @@ impl fmt::Display for OriginProblemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Conflict => "conflict",
+            Self::Incomplete => "incomplete",
             Self::Denied => "denied",
             Self::Vanished => "vanished",
             Self::Unreachable => "unreachable",

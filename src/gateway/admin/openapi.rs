@@ -217,7 +217,7 @@ fn contents(s: &mut Schemas) -> Vec<Operation> {
             .string("q", "The text to search for")
             .required()
             .flag("regex", false, "Treat `q` as a POSIX extended regular expression")
-            .flag("ignore_case", false, "Ignore the case of ASCII letters")
+            .flag("ignore_case", false, "Ignore case")
             .paths("Search only these directories or patterns, such as `*.rs`")
             .number("context", 0, "Lines before and after each match, at most 20")
             .number("skip", 0, "Matches to skip")
@@ -241,6 +241,7 @@ fn history(s: &mut Schemas) -> Vec<Operation> {
             .json::<repository::Diff>(s, 200)
     };
     vec![
+        diff("/{repository}/-/diff/{rev}", "Compare a commit with its first parent"),
         diff("/{repository}/-/diff/{base}..{rev}", "Compare two commits"),
         diff("/{repository}/-/diff/{base}...{rev}", "Compare a commit with the merge base"),
         get("/{repository}/-/merge-base/{base}..{rev}", "Get the best common ancestor")
@@ -253,6 +254,7 @@ fn history(s: &mut Schemas) -> Vec<Operation> {
         get("/{repository}/-/commits/{rev}", "List commits, newest first")
             .string("base", "Exclude the commits that this revision reaches")
             .paths("List only commits that change these files or directories")
+            .flag("follow", false, "Follow one file across renames")
             .number("skip", 0, "Commits to skip")
             .limit(100)
             .json::<repository::Commits>(s, 200),

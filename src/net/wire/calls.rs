@@ -29,7 +29,7 @@ use crate::{
         usage,
     },
     key::{Key, NodeName},
-    provider::{Answer, AtLeast, tier::Chain},
+    provider::{Answer, AtLeast, Scope, tier::Chain},
 };
 
 /// A call to one node.
@@ -228,6 +228,14 @@ pub(crate) enum FetchKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ValidateInstead(pub(crate) Validate);
 
+/// As [`Validate`] or [`ValidateInstead`], for a part of the key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ValidateScope {
+    pub(crate) call: Validate,
+    pub(crate) scope: Scope,
+    pub(crate) may_fail_over: bool,
+}
+
 /// Asks whether a node has a connection to `node`, and so can relay to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reaches {
@@ -406,6 +414,7 @@ pub(crate) enum Call {
     Recall(Recall),
     DeletedKeys(DeletedKeys),
     Store(Store),
+    ValidateScope(ValidateScope),
 }
 
 impl Call {
@@ -433,7 +442,7 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
-            Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) => REVISION_CAUSES,
+            Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
                 REVISION_CAUSES
             }
@@ -552,6 +561,7 @@ requests! {
     Call::Remember(Remember) => Reply::Noted(()),
     Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
+    Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
     Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),

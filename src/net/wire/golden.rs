@@ -264,6 +264,8 @@ fn the_wire_form_of_answers_is_pinned() {
     let answer = Some(crate::provider::Answer { status: 200, reason: "r".into(), origin: "o".into() });
     pinned(&Call::from(Remember { key: key.clone(), answer }), "22016b01c80172016f");
     pinned(&Call::from(super::calls::Store { key: key.clone(), content: "c".into() }), "25016b0163");
+    let (call, scope) = (super::calls::Validate { key: key.clone(), max_age_ms: 0 }, ["p"].into_iter().collect());
+    pinned(&Call::from(super::calls::ValidateScope { call, scope, may_fail_over: true }), "26016b0001017001");
     pinned(&Reply::Stored(true), "1d01");
     pinned(&Call::from(Recall { key }), "23016b");
     pinned(&Call::from(DeletedKeys(FailingKeys { prefix: "k".into(), after: None })), "24016b00");

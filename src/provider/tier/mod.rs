@@ -17,3 +17,10 @@ pub(crate) use self::{
     lower::{LowerTier, report_age},
     origin_call::{OriginCall, UpstreamAge},
 };
+
+/// An extension of a redirect whose target may be a node of an upstream tier.
+#[async_trait::async_trait]
+pub(crate) trait Relocate: Send + Sync {
+    /// Returns the same location at a node that is ready.
+    async fn relocate(&self, location: &http::HeaderValue) -> Option<http::HeaderValue>;
+}

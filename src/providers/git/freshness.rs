@@ -37,7 +37,7 @@ impl FreshnessPolicy {
     }
 }
 
-fn is_listing(request: &Parts, body: &[u8]) -> bool {
+pub(super) fn is_listing(request: &Parts, body: &[u8]) -> bool {
     match path::classify(&request.method, request.uri.path(), request.uri.query()) {
         // In version 2, this only lists capabilities.
         GitRequest::Advertisement => !speaks_version_2(request),

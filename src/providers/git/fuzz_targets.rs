@@ -8,26 +8,27 @@ use super::{
     protocol::{
         advertisement::AdvertisementParser,
         cgi,
-        listing::{ListingBuilder, Source},
+        listing::ListingBuilder,
         packets::{Command, first},
+        plan::Plan,
         ref_filter::RefFilter,
         references::References,
     },
 };
+use crate::provider::Scope;
 
 /// Parses a CGI response head, a listing or an advertisement.
 pub(crate) fn read_answer(bytes: &[u8]) {
     if let Ok(Some((_, length))) = cgi::parse_head(bytes) {
         assert!(length <= bytes.len());
     }
-    let filter = RefFilter::default();
-    let mut listing = ListingBuilder::new(&filter, Source::Origin);
+    let (all, filter) = (Scope::all(), RefFilter::default());
+    let mut listing = ListingBuilder::new(&all, Some(&filter));
     listing.push(bytes);
     let advertisement = [b"001e# service=git-upload-pack\n0000", bytes].concat();
     let _ = AdvertisementParser::default().push(&advertisement, |line| _ = listing.push(line));
-    if let Ok(text) = std::str::from_utf8(bytes) {
-        let _ = References::parse(text);
-    }
+    let stored = References::new(None, bytes.to_vec().into());
+    stored.edited(&Plan::copy(&stored, &listing.finish()).edits).digest();
 }
 
 /// Parses the body of a client's request.

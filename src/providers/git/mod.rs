@@ -6,7 +6,7 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `config`, `setup` | settings and construction |
-//! | `provider` | the `Provider` implementation |
+//! | `provider`, `scoped` | the `Provider` implementation, and its part for single references |
 //! | `path` | maps a request to its key and its kind (pure) |
 //! | `freshness` | the maximum age of a request (pure) |
 //! | `protocol` | git's wire formats (pure) |
@@ -36,6 +36,7 @@ mod provider;
 mod push;
 mod repository;
 mod resource;
+mod scoped;
 mod serve;
 mod setup;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The `Provider` interface of git repositories.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use url::Url;
 
 use super::{
     lfs::{self, Pointer},
+    origin::template::Scheme,
     path::{self, GitRequest},
     push::{PushPolicy, Write},
     repository::{Repository, refusal},
@@ -21,12 +22,13 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PendingResponse,
-        Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        Provider, ProviderError, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        tier::Relocate,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
 
-const NO_LFS: &str = "this mirror serves no Git LFS, because it does not reach the origin by HTTP: set lfs.url to the URL of an \
+const NO_LFS: &str = "this mirror serves no Git LFS, because its origin is a local directory: set lfs.url to the URL of an \
     LFS server";
 
 #[async_trait]
@@ -73,7 +75,12 @@ impl Provider for Git {
         if self.browser.split(request.uri.path()).is_some() {
             return None;
         }
-        Some(Write::parse(key, request, body)?.respond(self.origin.allowed(key), self.push, has_cluster_token))
+        let mut response =
+            Write::parse(key, request, body)?.respond(self.origin.allowed(key), self.push, has_cluster_token);
+        if let Some(upstreams) = self.origin.upstreams.load_full() {
+            response.extensions_mut().insert::<Arc<dyn Relocate>>(upstreams);
+        }
+        Some(response)
     }
 
     /// Refuses everything except fetches, LFS downloads and valid browsing, so that crawlers and pushes create no mirrors.
@@ -83,7 +90,7 @@ impl Provider for Git {
         }
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle => None,
-            GitRequest::Batch | GitRequest::Object if self.has_http_origin(&self.read_as(key)) => None,
+            GitRequest::Batch | GitRequest::Object if self.has_lfs(&self.read_as(key)) => None,
             GitRequest::Batch | GitRequest::Object => Some(lfs::refusal(StatusCode::NOT_IMPLEMENTED, NO_LFS)),
             // Only the gateway can tell whether a redirect is safe.
             GitRequest::Push | GitRequest::Locks => {
@@ -114,11 +121,17 @@ impl Provider for Git {
         Pointer::of(key).is_some()
     }
 
+    fn scoped(&self, key: &Key) -> Option<&dyn Scoped> {
+        Pointer::of(key).is_none().then_some(self)
+    }
+
     fn lane(&self, key: &Key) -> Lane {
         if Pointer::of(key).is_some() { Lane::Small } else { Lane::Process }
     }
 
-    async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+    async fn update(&self, key: &Key, mut context: UpdateContext) -> Result<(), UpdateError> {
+        // With a maximum age, no check would notice what is missing.
+        context.may_be_partial &= self.freshness.max_age(key).is_zero();
         self.origin.allowed(&self.read_as(key))?;
         context.note_validates();
         let resource = self.resource(key);
@@ -176,6 +189,7 @@ impl Provider for Git {
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
         let key_dir = self.mirrors.store.key_dir(key);
+        let _replacing = self.mirrors.activities.replace(key).await;
         self.mirrors.indexing.stop(&key_dir);
         let removed = self.mirrors.store.remove(key).await;
         self.mirrors.invalidate(key);
@@ -197,7 +211,14 @@ impl Provider for Git {
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let (head, body) = request.into_parts();
         match self.browser.route(&head) {
-            Some(Ok(route)) => Box::pin(self.browser.serve(&self.mirrors, key, route, head)).await,
+            Some(Ok(route)) => {
+                if !route.is_immutable()
+                    && let Some(refusal) = self.refuse_uncovered(key, &head, &[]).await
+                {
+                    return Ok(refusal);
+                }
+                Box::pin(self.browser.serve(&self.mirrors, key, route, head)).await
+            }
             Some(Err(error)) => error.into_response(),
             None => self.resource(key).serve(Caller::Client, Request::from_parts(head, body)).await,
         }
@@ -260,8 +281,8 @@ impl Provider for Git {
 }
 
 impl Git {
-    fn has_http_origin(&self, repository: &Key) -> bool {
-        self.origin.origins.remote(repository).is_ok_and(|remote| remote.scheme.is_http())
+    fn has_lfs(&self, repository: &Key) -> bool {
+        self.origin.origins.remote(repository).is_ok_and(|remote| remote.scheme != Scheme::File)
     }
 
     fn resource<'a>(&'a self, key: &'a Key) -> Box<dyn Resource + 'a> {

@@ -5,20 +5,27 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 
 use super::{
+    freshness::is_listing,
     lfs,
+    mirror::replicate::STORED_REFERENCES,
     origin::template::{Remote, Scheme, url_encoded},
     path::{self, GitRequest},
+    protocol::{object::ObjectId, packets::wants_in},
     resource::{Caller, Resource},
-    serve::bundle::{self, Bundle},
+    serve::{
+        backend::PREBUFFER_BYTES_MAX,
+        bundle::{self, Bundle},
+    },
     setup::Git,
 };
 use crate::{
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, DataVersion, Description, ProviderError, ScrubThrottle, ServeError, Unchecked, UpdateContext,
-        UpdateError, VERSION, Validation,
+        AtLeast, Body, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle, ServeError,
+        Unchecked, UpdateContext, UpdateError, VERSION, Validation, full,
     },
     providers::{key_store::KEY_FILE, parts::plain, programs::Bridge},
+    util::body::buffer_prefix,
 };
 
 /// One repository, mirrored or not.
@@ -35,23 +42,16 @@ impl Resource for Repository<'_> {
         // Without a maximum age, a validation follows the first clone anyway.
         let has_max_age = !git.freshness.max_age(key).is_zero();
         let update = |remote: Remote| async move {
-            if (holds_copy || has_max_age) && git.origin.tiers.is_tier(&remote).unwrap_or(has_max_age) {
+            if !holds_copy && has_max_age && remote.scheme.is_http() && !remote.host_from_key {
                 git.origin.observe_staleness(&remote).await;
             }
-            git.mirrors.update_from(key, &remote, context).await
+            git.mirrors.update_from(key, None, &remote, context).await
         };
         git.origin.run(key, holds_copy, update).await
     }
 
     async fn validate(&self) -> Result<Validation, UpdateError> {
-        let Self { git, key } = *self;
-        let theirs = git.origin.run(key, true, |remote| async move {
-            match git.origin.list(&remote, &git.mirrors.ref_filter).await? {
-                Some(listing) => Ok(listing),
-                None => git.mirrors.list_origin(&remote).await,
-            }
-        });
-        git.mirrors.compare(key, &theirs.await?).await
+        self.git.mirrors.validate(self.key, &Scope::all()).await
     }
 
     async fn copy_from(&self, peer: &NodeName, context: &UpdateContext) -> Result<bool, UpdateError> {
@@ -67,7 +67,7 @@ impl Resource for Repository<'_> {
             host_from_key: false,
         };
         tokio::select! {
-            outcome = git.mirrors.update_from(key, &remote, context) => outcome,
+            outcome = git.mirrors.update_from(key, Some(peer), &remote, context) => outcome,
             never = bridge.run() => match never {},
         }
     }
@@ -86,10 +86,56 @@ impl Resource for Repository<'_> {
 
     async fn serve(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let Self { git, key } = *self;
-        let key_dir = git.mirrors.store.key_dir(key);
         if !git.mirrors.store.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
+        if caller == Caller::Peer && request.headers().get(header::ACCEPT) == Some(&STORED_REFERENCES) {
+            return git.mirrors.export_references(key).await;
+        }
+        let (head, body) = request.into_parts();
+        let sent =
+            buffer_prefix(body, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?.into_bytes();
+        let bytes = sent.as_ref().cloned().unwrap_or_default();
+        if caller == Caller::Client
+            && is_listing(&head, &bytes)
+            && let Some(refusal) = git.refuse_uncovered(key, &head, &bytes).await
+        {
+            return Ok(refusal);
+        }
+        let response =
+            self.respond(caller, Request::from_parts(head.clone(), sent.map_or_else(|long| long, full))).await?;
+        if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
+            git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
+        }
+        Ok(response)
+    }
+
+    async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
+        self.git.respond_early(self.key, request).await
+    }
+
+    /// Returns whether the mirror has the object, and references that are at least as new.
+    async fn has_part(&self, object: &str) -> Result<bool, ProviderError> {
+        self.git.mirrors.has_object(self.key, object).await
+    }
+
+    async fn version(&self) -> Result<Option<DataVersion>, ProviderError> {
+        self.git.mirrors.data_version(self.key).await
+    }
+
+    async fn verify(&self, throttle: &ScrubThrottle) -> Result<(), ServeError> {
+        self.git.mirrors.verify(self.key, throttle).await
+    }
+
+    async fn describe(&self) -> Result<Description, ProviderError> {
+        self.git.mirrors.describe(self.key).await
+    }
+}
+
+impl Repository<'_> {
+    async fn respond(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        let Self { git, key } = *self;
+        let key_dir = git.mirrors.store.key_dir(key);
         // Read before the references: they may change in between, but not become older.
         let version = git.mirrors.store.settled_version(key).await;
         let kind = path::classify(request.method(), request.uri().path(), request.uri().query());
@@ -123,27 +169,6 @@ impl Resource for Repository<'_> {
         };
         response.headers_mut().extend(named.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         Ok(response)
-    }
-
-    async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        self.git.respond_early(self.key, request).await
-    }
-
-    /// Returns whether the mirror has the object, and references that are at least as new.
-    async fn has_part(&self, object: &str) -> Result<bool, ProviderError> {
-        self.git.mirrors.has_object(self.key, object).await
-    }
-
-    async fn version(&self) -> Result<Option<DataVersion>, ProviderError> {
-        self.git.mirrors.data_version(self.key).await
-    }
-
-    async fn verify(&self, throttle: &ScrubThrottle) -> Result<(), ServeError> {
-        self.git.mirrors.verify(self.key, throttle).await
-    }
-
-    async fn describe(&self) -> Result<Description, ProviderError> {
-        self.git.mirrors.describe(self.key).await
     }
 }
 

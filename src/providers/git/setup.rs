@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use url::Url;
 
 use super::{
@@ -12,10 +12,10 @@ use super::{
     freshness::FreshnessPolicy,
     lfs::LfsObjects,
     mirror::{
-        indexing::Indexing, objects::Objects, pending::PendingClones, queries::RepoQueries, readers::Readers,
-        store::Mirrors,
+        activity::Activities, findings::Findings, indexing::Indexing, objects::Objects, pending::PendingClones,
+        queries::RepoQueries, readers::Readers, store::Mirrors,
     },
-    origin::{client::OriginClient, templates::Origins, tiers::KnownTiers},
+    origin::{client::OriginClient, templates::Origins},
     process::{cat_file::CatFilePool, program::Program, system::System, tools::Tools},
     protocol::ref_filter::RefFilter,
     push::PushPolicy,
@@ -27,12 +27,17 @@ use crate::{
     key::Key,
     provider::StalePolicy,
     providers::{UpstreamUrls, key_store::KeyStore, origin::identity},
+    util::ttl_map::TtlMap,
 };
 
 /// 1/N of the serving processes are reserved for peers.
 const EXPORT_SHARE: usize = 4;
 /// There is one long-lived `git cat-file` for every N serving processes.
 const CAT_FILE_SHARE: usize = 2;
+/// Concurrent `git fetch` processes. Most of them wait for the network.
+const FETCHES_MAX: usize = 64;
+/// Origins whose protocol version is remembered.
+const ORIGINS_MAX: usize = 1_024;
 
 /// A provider that mirrors git repositories; see the [module documentation](super).
 ///
@@ -117,7 +122,7 @@ impl Git {
             private_origins: config.private_origins,
             program: program.clone(),
             upstreams: Arc::default(),
-            tiers: KnownTiers::default(),
+            legacy: TtlMap::new(ORIGINS_MAX).into(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
         let indexing = Indexing::new(&program, &store, &readers);
@@ -133,6 +138,9 @@ impl Git {
             ref_filter: RefFilter::default(),
             fetch_by_id: true,
             pending: PendingClones::default(),
+            activities: Activities::default(),
+            findings: Findings::default(),
+            fetch_permits: Semaphore::new(FETCHES_MAX),
             queries: RepoQueries::default(),
             indexing,
         };
@@ -158,6 +166,14 @@ impl Git {
     #[must_use]
     pub fn with_repository_depth(mut self, depth: NonZeroUsize) -> Self {
         self.browser.depth = Some(depth);
+        self
+    }
+
+    /// Sets whether archives expand `export-subst` placeholders, from which tools such as setuptools-scm take a version. An
+    /// archive then also depends on the repository's tags and on the version of git. Off by default.
+    #[must_use]
+    pub fn with_export_subst(mut self, enabled: bool) -> Self {
+        self.browser.export_subst = enabled;
         self
     }
 

@@ -12,11 +12,14 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use url::{Position, Url};
 
 use super::{error::host, pool::Pool, transport::Transport};
-use crate::providers::credentials::{OriginCredentials, scrub};
+use crate::{
+    provider::tier::Relocate,
+    providers::credentials::{OriginCredentials, scrub},
+};
 
 /// The first interval and timeout of the probes during a request. Failover then fits into the default validation timeout.
 const PROBE_MIN: Duration = Duration::from_millis(750);
@@ -125,6 +128,18 @@ impl UpstreamUrls {
         url.set_path(path);
         let Ok(request) = Request::get(url.as_str()).body(Default::default()) else { return false };
         tokio::time::timeout(timeout, self.probes.send(request)).await.is_ok_and(|result| !is_server_failure(&result))
+    }
+}
+
+#[async_trait::async_trait]
+impl Relocate for UpstreamUrls {
+    async fn relocate(&self, location: &HeaderValue) -> Option<HeaderValue> {
+        let url = Url::parse(location.to_str().ok().filter(|url| self.contains(url))?).ok()?;
+        let node = self.current.load(Relaxed);
+        if !self.is_ready(node).await {
+            self.replace(node).await;
+        }
+        rebase(&url, &self.urls[self.current.load(Relaxed)]).as_str().parse().ok()
     }
 }
 

@@ -10,8 +10,8 @@ use crate::{
     core::router::{Requirement, StaleReason, Validated},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{Body, DataVersion, FRESH, VALIDATION, tier::report_age},
-    request::{loop_check, policy::ServeStale, revalidate::revalidate},
+    provider::{Body, DataVersion, FRESH, Scope, VALIDATION, tier::report_age},
+    request::{loop_check, policy::ServeStale, revalidate::revalidate, scoped_update},
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
     runtime::{
         Shared,
@@ -33,7 +33,9 @@ impl Router {
         loop_check::check(&self.shared, &self.key, &self.parts, || candidates.clone()).await?;
         self.check_cycle(&mut Dependents::of_task(&self.shared.lookup))?;
         let asked_at = self.shared.context.uptime();
-        let validated = Box::pin(revalidate(&self.shared, &self.key, max_age, candidates));
+        let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
+        let scope = scoped.map_or_else(Scope::all, |(scoped, body)| scoped.scope_of(&self.parts, body));
+        let validated = Box::pin(revalidate(&self.shared, &self.key, &scope, max_age, candidates));
         let validated = timeout_at(self.deadline, without_slot(validated)).await;
         // The header tells the holder not to validate again.
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));

@@ -85,11 +85,10 @@ impl Mirrors {
         let id = id_of(&value);
         let placed = || {
             repository.create()?;
-            repository.receive(&packed(&[(id.clone(), value)]))?;
-            repository.received("pack-placed")?;
+            repository.receive(0, &packed(&[(id.clone(), value)]))?;
+            repository.received(0, "pack-placed")?;
             repository.index("pack-placed", None)?;
-            repository.lock(&id)?;
-            repository.unlock(&id)?;
+            repository.write(branch_of(&id), format!("{id}\n").as_bytes())?;
             repository.point_head(branch_of(&id))?;
             repository.write(path.join(KEY_FILE), key.as_str().as_bytes())?;
             repository.sync()

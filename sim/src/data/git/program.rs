@@ -9,7 +9,10 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     process::ExitStatus,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -55,6 +58,8 @@ pub(super) struct StandIn {
     disk: SimDisk,
     files: Arc<dyn FileSystem>,
     ports: Ports,
+    /// Numbers the temporary files of packs.
+    packs: Arc<AtomicU64>,
 }
 
 /// Open ports of a machine.
@@ -67,68 +72,41 @@ impl Ports {
     }
 }
 
-/// The stdout and stderr of a successful command.
-type Output = (Vec<u8>, String);
-
 impl StandIn {
     /// Creates the git of a machine with this disk.
     #[must_use]
     pub(super) fn new(upstream: Upstream, disk: &SimDisk) -> Self {
-        Self { upstream, disk: disk.clone(), files: disk.files(), ports: Ports::default() }
+        Self { upstream, disk: disk.clone(), files: disk.files(), ports: Ports::default(), packs: Arc::default() }
     }
 
     /// # Errors
     /// The stderr of a failed command.
-    async fn execute(&self, job: &Job, input: DuplexStream) -> Result<Output, String> {
+    async fn execute(&self, job: &Job, input: DuplexStream) -> Result<Vec<u8>, String> {
         let (folder, command) = match &job.arguments[..] {
-            [flag, folder, command @ ..] if flag == "--git-dir" => (folder.as_str(), command),
+            [flag, folder, command @ ..] if flag == "--git-dir" || flag == "-C" => (folder.as_str(), command),
             command => ("", command),
         };
         let is_option = |argument: &&str| argument.starts_with(['-', '+']);
         let plain: Vec<&str> = command.iter().map(String::as_str).filter(|argument| !is_option(argument)).collect();
-        let mut stderr = String::new();
         let stdout = match plain[..] {
             ["http-backend"] => self.serve(job, input).await?,
             ["init", path] => self.on(path, |repository| repository.create()).await.map(|()| Vec::new())?,
             ["clone", url, path] => {
                 self.on(path, |repository| repository.create()).await?;
-                let newest = self.fetch(url, path, job).await?.id;
-                self.on(path, move |repository| repository.point_head(branch_of(&newest))).await.map(|()| Vec::new())?
+                let newest = self.fetch(url, path, job).await?;
+                let finish = move |repository: &Repository| {
+                    repository.pack_references(&References::of(&newest))?;
+                    repository.point_head(branch_of(&newest))
+                };
+                self.on(path, finish).await.map(|()| Vec::new())?
             }
-            ["fetch", url, ..] => {
-                let named = command.iter().find_map(|argument| argument.strip_prefix('+')?.split(':').next());
-                let head = command.iter().find_map(|argument| argument.strip_prefix("+HEAD:")).map(str::to_owned);
-                if let Some(branch) = named.filter(|branch| branch.starts_with("refs/heads/"))
-                    && !self.theirs(url, job).await?.branches.contains_key(branch)
-                {
-                    return Err(format!("fatal: couldn't find remote ref {branch}\n"));
-                }
-                let fetched = self.fetch(url, folder, job).await?;
-                if command.iter().any(|argument| argument == "--prune") {
-                    let newest = fetched.id.clone();
-                    self.on(folder, move |repository| repository.prune(&newest, head.as_deref())).await?;
-                }
-                // Half of all versions are force pushes.
-                if fetched.is_new && fetched.id.as_str() < "8" {
-                    let branch = branch_of(&fetched.id);
-                    stderr = format!(" + 0000000...1111111 {branch} -> {branch}  (forced update)\n");
-                }
-                Vec::new()
-            }
+            ["fetch", url] => self.fetch_by_id(url, folder, job, input).await.map(|()| Vec::new())?,
             ["ls-remote", url, ..] => self.theirs(url, job).await.map(|references| listed(&references))?,
-            ["symbolic-ref", "HEAD", branch] => {
-                let branch = branch.to_owned();
-                self.on(folder, move |repository| repository.point_head(&branch)).await.map(|()| Vec::new())?
-            }
             ["config", ..] => Vec::new(),
-            ["pack-refs"] => {
-                let pack = |repository: &Repository| repository.pack_references(&repository.references()?);
-                self.on(folder, pack).await.map(|()| Vec::new())?
-            }
             ["repack"] => self.repack(folder, command).await.map(|()| Vec::new())?,
             _ => return Err(format!("fatal: {command:?} has no stand-in\n")),
         };
-        Ok((stdout, stderr))
+        Ok(stdout)
     }
 
     /// Works on a repository, in one operation of the disk.
@@ -159,7 +137,7 @@ impl StandIn {
     }
 
     /// Fetches the newest commit at `url` into `folder`.
-    async fn fetch(&self, url: &str, folder: &str, job: &Job) -> Result<Fetched, String> {
+    async fn fetch(&self, url: &str, folder: &str, job: &Job) -> Result<String, String> {
         let source = self.source(url, job).await?;
         let value = match source {
             Source::Upstream(value) => value,
@@ -172,26 +150,25 @@ impl StandIn {
         };
         let id = id_of(&value);
         let known = id.clone();
-        let old = move |repository: &Repository| {
-            let present = repository.references()?.branches.get(branch_of(&known)).cloned();
-            Ok((present, repository.value(&known)?.is_some()))
-        };
-        let (present, is_there) = self.on(folder, old).await?;
-        if !is_there {
+        if self.on(folder, move |repository| repository.value(&known)).await?.is_none() {
             self.write_pack(folder, &[(id.clone(), value)], None).await?;
         }
-        if present.as_ref() == Some(&id) {
-            return Ok(Fetched { id, is_new: false });
+        Ok(id)
+    }
+
+    /// Fetches the commits on stdin. A source serves only its newest one.
+    async fn fetch_by_id(&self, url: &str, folder: &str, job: &Job, mut input: DuplexStream) -> Result<(), String> {
+        let mut wants = String::new();
+        input.read_to_string(&mut wants).await.map_err(|error| error.to_string())?;
+        for id in wants.lines() {
+            let known = id.to_owned();
+            if self.on(folder, move |repository| repository.value(&known)).await?.is_none()
+                && self.fetch(url, folder, job).await? != id
+            {
+                return Err(format!("fatal: remote error: upload-pack: not our ref {id}\n"));
+            }
         }
-        let new = id.clone();
-        let lock = move |repository: &Repository| {
-            repository.order()?;
-            repository.lock(&new)
-        };
-        self.on(folder, lock).await?;
-        let new = id.clone();
-        self.on(folder, move |repository| repository.unlock(&new)).await?;
-        Ok(Fetched { id, is_new: true })
+        Ok(())
     }
 
     /// Writes a pack in steps, so that a crash can interrupt it.
@@ -199,12 +176,14 @@ impl StandIn {
         let bytes = Bytes::from(packed(commits));
         let ids: String = commits.iter().map(|(id, _)| id.as_str()).collect();
         let name = format!("pack-{}", id_of(ids.as_bytes()));
+        let number = self.packs.fetch_add(1, Ordering::Relaxed);
+        self.on(folder, move |repository| repository.start_pack(number)).await?;
         for at in (0..bytes.len()).step_by(PIECE_BYTES) {
             let piece = bytes.slice(at..bytes.len().min(at + PIECE_BYTES));
-            self.on(folder, move |repository| repository.receive(&piece)).await?;
+            self.on(folder, move |repository| repository.receive(number, &piece)).await?;
         }
         let complete = name.clone();
-        self.on(folder, move |repository| repository.received(&complete)).await?;
+        self.on(folder, move |repository| repository.received(number, &complete)).await?;
         self.on(folder, move |repository| repository.index(&name, since.as_deref())).await
     }
 
@@ -311,13 +290,6 @@ impl StandIn {
     }
 }
 
-/// The newest commit at a source.
-struct Fetched {
-    id: String,
-    /// Whether the branch did not have it before.
-    is_new: bool,
-}
-
 /// Where a repository is fetched from.
 enum Source {
     /// The origin, with its newest value.
@@ -337,7 +309,7 @@ struct Job {
 /// The key of a repository at the upstream.
 fn key_in(url: &str) -> Option<Key> {
     let path = url.strip_prefix("https://")?;
-    Key::new(path.split("/info/refs").next()?.strip_suffix(".git")?).ok()
+    Key::new(path.split("/info/refs").next()?.trim_end_matches("/git-upload-pack").strip_suffix(".git")?).ok()
 }
 
 /// The path in a URL of this machine.
@@ -370,11 +342,11 @@ impl Tools for StandIn {
         let (git, mut process) = (self.clone(), JoinSet::new());
         process.spawn(async move {
             let (stdout, stderr, status) = match git.execute(&job, input).await {
-                Ok((mut stdout, _)) if stdout.len() > READ_AT_ONCE && git.disk.is_failing() => {
+                Ok(mut stdout) if stdout.len() > READ_AT_ONCE && git.disk.is_failing() => {
                     stdout.truncate(stdout.len() / 2);
                     (stdout, "fatal: read error: Input/output error\n".to_owned(), FAILED)
                 }
-                Ok((stdout, stderr)) => (stdout, stderr, 0),
+                Ok(stdout) => (stdout, String::new(), 0),
                 Err(stderr) => (Vec::new(), stderr, FAILED),
             };
             // A reader that has gone away does not change the result.
@@ -402,6 +374,12 @@ impl Tools for StandIn {
         let key = key_in(&request.uri().to_string()).ok_or("no such host")?;
         let head = Response::builder();
         let response = match self.upstream.fetch(&key).await {
+            Ok(value) if request.method() == "POST" => {
+                let id = id_of(&value);
+                let branch = branch_of(&id);
+                let lines = [format!("{id} HEAD symref-target:{branch}\n"), format!("{id} {branch}\n")];
+                head.body(full(Vec::from_iter(lines.iter().flat_map(|line| packet(line.as_bytes())).chain(*b"0000"))))
+            }
             Ok(value) => head
                 .header(header::CONTENT_TYPE, "application/x-git-upload-pack-advertisement")
                 .body(full(wire::advertisement(&id_of(&value)))),

@@ -113,7 +113,7 @@ impl Repository {
         let text = |path: &Path| Ok::<_, io::Error>(String::from_utf8_lossy(&self.read(path)?).trim().to_owned());
         let head = text(&self.path.join("HEAD"))?.trim_start_matches("ref: ").to_owned();
         let packed = text(&self.path.join("packed-refs")).unwrap_or_default();
-        let packed = packed.lines().filter_map(|line| line.split_once(' '));
+        let packed = packed.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
         let mut branches: BTreeMap<String, String> =
             packed.map(|(id, branch)| (branch.to_owned(), id.to_owned())).collect();
         for entry in self.files.list(&self.path.join(BRANCHES)).unwrap_or_default() {
@@ -166,20 +166,29 @@ impl Repository {
         Ok(Pack { path, commits, modified, since })
     }
 
+    /// Starts a pack. A killed process may have left a file with the same number.
+    ///
+    /// # Errors
+    /// The disk is full or fails.
+    pub(super) fn start_pack(&self, number: u64) -> io::Result<()> {
+        self.files.open(&self.path.join(PACKS).join(format!("tmp_pack_{number}")), OpenAs::Empty).map(drop)
+    }
+
     /// Adds bytes to a pack that is being received.
     ///
     /// # Errors
     /// The disk is full or fails.
-    pub(super) fn receive(&self, bytes: &[u8]) -> io::Result<()> {
-        self.append(&self.path.join(PACKS).join("tmp_pack_new"), bytes)
+    pub(super) fn receive(&self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        self.append(&self.path.join(PACKS).join(format!("tmp_pack_{number}")), bytes)
     }
 
     /// Completes the received pack. Readers find it once it has an index.
     ///
     /// # Errors
     /// The disk is full or fails.
-    pub(super) fn received(&self, name: &str) -> io::Result<()> {
-        let (temporary, path) = (self.path.join(PACKS).join("tmp_pack_new"), self.path.join(PACKS).join(name));
+    pub(super) fn received(&self, number: u64, name: &str) -> io::Result<()> {
+        let (temporary, path) =
+            (self.path.join(PACKS).join(format!("tmp_pack_{number}")), self.path.join(PACKS).join(name));
         self.files.open(&temporary, OpenAs::Present)?.sync()?;
         self.files.rename(&temporary, &path.with_extension("pack"))
     }
@@ -205,54 +214,6 @@ impl Repository {
     pub(super) fn drop_pack(&self, pack: &Pack) -> io::Result<()> {
         self.files.remove_file(&pack.path.with_extension("idx"))?;
         self.files.remove_file(&pack.path.with_extension("pack"))
-    }
-
-    /// Syncs the pack directory. git does not, but Linux file systems order renames, so a durable reference implies a
-    /// durable pack.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub(super) fn order(&self) -> io::Result<()> {
-        self.files.open(&self.path.join(PACKS), OpenAs::Present)?.sync()
-    }
-
-    /// Locks the branch of this commit.
-    ///
-    /// # Errors
-    /// The lock file exists, or the disk is full or fails.
-    pub(super) fn lock(&self, id: &str) -> io::Result<()> {
-        let lock = format!("{}{LOCK}", branch_of(id));
-        if self.files.about(&self.path.join(&lock)).is_ok() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
-        self.write(lock, format!("{id}\n").as_bytes())
-    }
-
-    /// Commits the locked change.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub(super) fn unlock(&self, id: &str) -> io::Result<()> {
-        let branch = branch_of(id);
-        self.files.rename(&self.path.join(format!("{branch}{LOCK}")), &self.path.join(branch))
-    }
-
-    /// Deletes all other branches except `head`, which moves to `id`.
-    ///
-    /// # Errors
-    /// The disk is full or fails.
-    pub(super) fn prune(&self, id: &str, head: Option<&str>) -> io::Result<()> {
-        let mut references = self.references()?;
-        let others: Vec<String> = references.branches.keys().filter(|name| *name != branch_of(id)).cloned().collect();
-        let has_head = head.is_none_or(|head| references.branches.contains_key(head));
-        if has_head && others.iter().all(|name| Some(&**name) == head && references.branches[name] == id) {
-            return Ok(());
-        }
-        references.branches.retain(|name, _| !others.contains(name));
-        references.branches.extend(head.map(|head| (head.to_owned(), id.to_owned())));
-        self.pack_references(&references)?;
-        let loose = others.iter().map(|name| self.path.join(name)).filter(|path| self.files.about(path).is_ok());
-        loose.into_iter().try_for_each(|path| self.files.remove_file(&path))
     }
 
     /// Makes everything in it durable.

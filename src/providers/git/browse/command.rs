@@ -36,9 +36,9 @@ use crate::{
                 stderr::is_shortage,
                 tools::{Output, Process, Running},
             },
-            protocol::{object::ObjectId, references::Format},
+            protocol::object::{Format, ObjectId},
         },
-        key_store::KeyStore,
+        key_store::{KeyStore, StagingDir},
         programs::{FairQueue, Permit, Priority, Requester},
     },
 };
@@ -55,19 +55,29 @@ const ATTRIBUTES: &str = "* -filter -export-subst !working-tree-encoding !diff\n
 /// git streams files above the threshold, and treats them as binary. By default, the length of abbreviated ids would
 /// depend on how a mirror is packed.
 const SETTINGS: &str = "[core]\n\trepositoryFormatVersion = 1\n\tbare = true\n\tbigFileThreshold = 16m\n\
-    \tpackedGitWindowSize = 32m\n\tpackedGitLimit = 256m\n\tprotectNTFS = false\n\tabbrev = 7\n[tar]\n\tumask = 002\n";
+    \tpackedGitWindowSize = 32m\n\tpackedGitLimit = 256m\n\tprotectNTFS = false\n\tabbrev = 7\n[tar]\n\tumask = 002\n\
+    [color \"grep\"]\n\tcontext = bold\n\tfilename =\n\tlineNumber =\n\tcolumn =\n\tmatch =\n\tseparator =\n";
 
 /// The arguments of git.
 pub(super) struct Command {
     format: Format,
     arguments: Vec<Vec<u8>>,
+    /// Whether patterns match characters instead of bytes.
+    pub(super) is_utf8: bool,
+    /// Turns on `export-subst`, with these tags as `packed-refs`.
+    pub(super) tags: Option<Bytes>,
 }
 
 impl Command {
     /// Creates the command `git OPTIONS ID`.
     pub(super) fn new<A: AsRef<[u8]>>(options: impl IntoIterator<Item = A>, id: ObjectId) -> Self {
         let options = options.into_iter().map(|option| option.as_ref().to_vec());
-        Self { format: id.format(), arguments: options.chain([id.to_string().into_bytes()]).collect() }
+        Self {
+            format: id.format(),
+            is_utf8: false,
+            tags: None,
+            arguments: options.chain([id.to_string().into_bytes()]).collect(),
+        }
     }
 
     /// Appends paths in which no character is special.
@@ -110,11 +120,22 @@ impl Runner {
             .set("GIT_SHALLOW_FILE", requester.key_dir.join("shallow"))
             .set("GIT_ATTR_NOSYSTEM", "1");
         let (permit, priority) = self.queue.take(requester.clone()).await?;
+        if command.is_utf8 {
+            run.set("LC_ALL", "C.UTF-8");
+        }
+        let scratch = match command.tags {
+            Some(tags) => Some(self.git_dir_with(tags, command.format).await?),
+            None => None,
+        };
+        scratch.as_ref().map(|scratch| run.set("GIT_DIR", scratch.path()));
         run.gives_way = priority == Priority::Low;
         let reading = self.readers.enter(&requester.key_dir);
         let Running { process, stdout, stderr, .. } = self.program.start(&run)?;
         let stderr = AbortOnDropHandle::new(tokio::spawn(tail(stderr)));
-        Ok((Job { process, stderr, _permit: permit, _reading: reading }, BufReader::with_capacity(CHUNK_BYTES, stdout)))
+        Ok((
+            Job { process, stderr, _permit: permit, _reading: reading, _scratch: scratch },
+            BufReader::with_capacity(CHUNK_BYTES, stdout),
+        ))
     }
 
     /// Runs git to completion, and returns its output. Cancel safe.
@@ -130,19 +151,28 @@ impl Runner {
         timeout(TIMEOUT, read).await.map_err(|_| timed_out())?
     }
 
+    async fn git_dir_with(&self, tags: Bytes, format: Format) -> io::Result<StagingDir> {
+        let scratch = self.store.staging()?;
+        let create = move |durable: &Durable| {
+            create_git_dir(durable, scratch.path(), format, &ATTRIBUTES.replace(" -export-subst", ""))?;
+            durable.replace_soon(&scratch.path().join("packed-refs"), &tags).map(|()| scratch)
+        };
+        self.store.durable.run(create).await
+    }
+
     async fn git_dir(&self, format: Format) -> io::Result<&PathBuf> {
         let create = || {
             let path = self.store.staging_area().join(format!("browse-{}", format.name()));
-            self.store.durable.run(move |durable| create_git_dir(durable, &path, format).map(|()| path))
+            self.store.durable.run(move |durable| create_git_dir(durable, &path, format, ATTRIBUTES).map(|()| path))
         };
         self.git_dirs[format as usize].get_or_try_init(create).await
     }
 }
 
-fn create_git_dir(durable: &Durable, path: &Path, format: Format) -> io::Result<()> {
+fn create_git_dir(durable: &Durable, path: &Path, format: Format, attributes: &str) -> io::Result<()> {
     ["refs", "info"].iter().try_for_each(|name| durable.create_folder(&path.join(name)))?;
     let config = format!("{SETTINGS}[extensions]\n\tobjectFormat = {}\n", format.name());
-    let files = [("HEAD", "ref: refs/heads/main\n"), ("config", &config), ("info/attributes", ATTRIBUTES)];
+    let files = [("HEAD", "ref: refs/heads/main\n"), ("config", &config), ("info/attributes", attributes)];
     files.iter().try_for_each(|(name, content)| durable.replace_soon(&path.join(name), content.as_bytes()))
 }
 
@@ -152,6 +182,7 @@ pub(super) struct Job {
     stderr: AbortOnDropHandle<String>,
     _permit: Permit,
     _reading: ReadGuard,
+    _scratch: Option<StagingDir>,
 }
 
 impl Job {

@@ -1,4 +1,4 @@
-//! `diff/A..B`, `diff/A...B` and `merge-base/A..B`.
+//! `diff/REV`, `diff/A..B`, `diff/A...B` and `merge-base/A..B`.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
         Body,
         repository::{Diff, FileDiff, MergeBase},
     },
-    providers::git::protocol::object::{ObjectId, number, split_once},
+    providers::git::protocol::object::{ObjectId, headers, number, split_once},
 };
 
 /// The rename limit is explicit, because its default depends on the version of git.
@@ -66,12 +66,20 @@ pub(super) async fn merge_base(repo: &Repo, (base, commit): Pair) -> Result<Resp
     Ok(json(&MergeBase { base: base.to_string(), commit: commit.to_string(), merge_base }, None))
 }
 
-pub(super) async fn respond(repo: &Arc<Repo>, (base, commit): Pair, options: Options) -> Result<Response<Body>> {
-    let base = match options.start {
-        Start::Base => base,
-        Start::MergeBase => find_merge_base(repo, (base, commit)).await?,
+/// Without a `base`, compares with the first parent or, for a root commit, with the empty tree.
+pub(super) async fn respond(
+    repo: &Arc<Repo>,
+    base: Option<ObjectId>,
+    commit: ObjectId,
+    options: Options,
+) -> Result<Response<Body>> {
+    let base = match (base, &options.start) {
+        (Some(base), Start::Base) => Some(base),
+        (Some(base), Start::MergeBase) => Some(find_merge_base(repo, (base, commit)).await?),
+        (None, _) => headers(&repo.content(commit).await?, "parent").next().and_then(ObjectId::parse),
     };
-    let route = format!("diff/{base}..{commit}");
+    let route = base.map_or_else(|| format!("diff/{commit}"), |base| format!("diff/{base}..{commit}"));
+    let base = base.unwrap_or_else(|| commit.format().empty_tree());
     repo.share_page(&route, compare(repo.clone(), route.clone(), (base, commit), options)).await
 }
 

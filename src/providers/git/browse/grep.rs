@@ -69,9 +69,23 @@ impl Options {
         let syntax = if self.is_regex { "--extended-regexp" } else { "--fixed-strings" };
         let case = if self.ignore_case { "--ignore-case" } else { "--no-ignore-case" };
         let context = format!("--context={}", self.context);
-        let options =
-            ["grep", "-z", "-n", "--column", "-I", "--no-textconv", "--threads=1", syntax, case, &context, "-e"];
-        Command::new(options.map(str::as_bytes).into_iter().chain([&self.pattern[..]]), commit).patterns(&self.paths)
+        let options = [
+            "grep",
+            "-z",
+            "-n",
+            "--column",
+            "-I",
+            "--no-textconv",
+            "--color=always",
+            "--threads=1",
+            syntax,
+            case,
+            &context,
+            "-e",
+        ];
+        let mut command = Command::new(options.map(str::as_bytes).into_iter().chain([&self.pattern[..]]), commit);
+        command.is_utf8 = (self.is_regex || self.ignore_case) && str::from_utf8(&self.pattern).is_ok();
+        command.patterns(&self.paths)
     }
 }
 
@@ -162,7 +176,8 @@ impl Search {
     }
 }
 
-/// Reads `COMMIT:PATH\0LINE\0COLUMN\0TEXT\n`. Context has no column, and a separator line may precede the commit.
+/// Reads `COMMIT:PATH\0LINE\0COLUMN\0TEXT\n`. A separator line may precede the commit. Context has no column, and
+/// is bold, so that its text cannot be taken for one.
 async fn read_line(stdout: &mut BufReader<Output>) -> Result<Option<GrepLine>> {
     let Some(name) = read_field(stdout, 0).await? else { return Ok(None) };
     let Some(rest) = read_field(stdout, b'\n').await? else { return Ok(None) };
@@ -172,7 +187,8 @@ async fn read_line(stdout: &mut BufReader<Output>) -> Result<Option<GrepLine>> {
 fn parse_line(name: &[u8], rest: &[u8]) -> Option<GrepLine> {
     let ((_, path), (line, rest)) = (split_once(name, b':')?, split_once(rest, 0)?);
     let matched = split_once(rest, 0).and_then(|(column, content)| Some((number(column)?, content)));
-    let content = matched.map_or(rest, |(_, content)| content);
+    let context = rest.strip_prefix(b"\x1b[1m").unwrap_or(rest);
+    let content = matched.map_or(context.strip_suffix(b"\x1b[m").unwrap_or(context), |(_, content)| content);
     Some(GrepLine {
         path: file_path(path),
         line: number(line)?,

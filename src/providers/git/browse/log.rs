@@ -5,7 +5,7 @@ use http::Response;
 
 use super::{
     command::Command,
-    error::Result,
+    error::{BrowseError, Result},
     query::{Query, encode},
     repo::{Location, Repo},
     response::{PAGE_BYTES_MAX, date, json, text},
@@ -17,13 +17,19 @@ use crate::{
 
 pub(super) struct Options {
     paths: Vec<Vec<u8>>,
+    follow: bool,
     skip: usize,
     limit: usize,
 }
 
 impl Options {
     pub(super) fn parse(query: &mut Query<'_>) -> Result<Self> {
-        Ok(Self { paths: query.paths()?, skip: query.skip()?, limit: query.limit(100)? })
+        Ok(Self {
+            paths: query.paths()?,
+            follow: query.flag("follow")?.unwrap_or(false),
+            skip: query.skip()?,
+            limit: query.limit(100)?,
+        })
     }
 }
 
@@ -38,13 +44,20 @@ pub(super) async fn page(
     base: Option<ObjectId>,
     options: Options,
 ) -> Result<Response<Bytes>> {
-    let Options { mut paths, skip, limit } = options;
+    let Options { mut paths, follow, skip, limit } = options;
     let route = format!("commits/{}/{}", at.commit, encode(&at.path));
     paths.extend(Some(at.path).filter(|path| !path.is_empty()));
-    let mut arguments = vec!["rev-list".to_owned(), format!("--skip={skip}"), format!("--max-count={}", limit + 1)];
+    if follow && paths.len() != 1 {
+        return Err(BrowseError::Invalid("`follow` needs exactly one path".to_owned()));
+    }
+    // git would miss a rename in a commit that it skips.
+    let (command, dropped): (&[&str], _) =
+        if follow { (&["log", "--follow", "--format=%H"], skip) } else { (&["rev-list"], 0) };
+    let mut arguments = Vec::from_iter(command.iter().map(ToString::to_string));
+    arguments.extend([format!("--skip={}", skip - dropped), format!("--max-count={}", dropped + limit + 1)]);
     arguments.extend(base.map(|base| format!("^{base}")));
     let output = repo.output(Command::new(arguments, at.commit).paths(&paths)).await?;
-    let ids: Vec<_> = output.split(|byte| *byte == b'\n').filter_map(ObjectId::parse).collect();
+    let ids: Vec<_> = output.split(|byte| *byte == b'\n').filter_map(ObjectId::parse).skip(dropped).collect();
     let (mut commits, mut bytes) = (Vec::new(), 0);
     for info in repo.infos(&ids).await? {
         if commits.len() == limit || bytes >= PAGE_BYTES_MAX as u64 {

@@ -27,7 +27,6 @@ mod grep;
 mod log;
 mod query;
 mod raw;
-mod ref_cache;
 mod refs;
 mod repo;
 mod response;

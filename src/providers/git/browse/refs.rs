@@ -1,7 +1,5 @@
 //! The references of a mirror: resolving names, and the `refs` route. Pure.
 
-use std::{collections::BTreeMap, ops::Bound};
-
 use bytes::Bytes;
 use http::{Response, request::Parts};
 
@@ -14,8 +12,9 @@ use crate::{
     key::Key,
     provider::repository::{Ref, Refs},
     providers::git::protocol::{
-        object::{ObjectId, split_once},
+        object::ObjectId,
         ref_filter::HIDDEN_REFS,
+        references::{Reference, References},
     },
 };
 
@@ -37,15 +36,7 @@ impl Options {
 
 /// The references that clients see, including `HEAD`.
 #[derive(Default)]
-pub(super) struct RefTable {
-    default_branch: Option<String>,
-    targets: BTreeMap<Vec<u8>, Target>,
-}
-
-struct Target {
-    id: ObjectId,
-    peeled: ObjectId,
-}
+pub(super) struct RefTable(pub(super) References);
 
 /// The reference that `REV/PATH` starts with.
 pub(super) struct Match<'a> {
@@ -56,34 +47,14 @@ pub(super) struct Match<'a> {
 }
 
 impl RefTable {
-    /// Creates an empty table from the content of the file `HEAD`.
-    pub(super) fn new(head: &[u8]) -> Self {
-        Self { default_branch: head.trim_ascii_end().strip_prefix(b"ref: refs/heads/").map(text), ..Self::default() }
-    }
-
-    /// Adds a line of `git ls-remote`.
-    pub(super) fn push(&mut self, line: &[u8]) {
-        let Some((id, name)) = split_once(line.trim_ascii_end(), b'\t') else { return };
-        let Some(id) = ObjectId::parse(id).filter(|_| !name.starts_with(HIDDEN_REFS.as_bytes())) else { return };
-        let name = name.strip_suffix(b"^{}").unwrap_or(name);
-        self.targets.entry(name.to_vec()).or_insert(Target { id, peeled: id }).peeled = id;
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.targets.len()
-    }
-
     /// Finds the longest reference that `target` starts with.
     pub(super) fn longest_match<'a>(&self, target: &'a [u8]) -> Option<Match<'a>> {
         let mut ends = (1..=target.len()).rev().filter(|end| target.get(*end).is_none_or(|byte| *byte == b'/'));
         ends.find_map(|end| {
             PREFIXES.iter().find_map(|prefix| {
                 let name = [prefix, &target[..end]].concat();
-                Some(Match {
-                    id: self.targets.get(&name)?.peeled,
-                    name,
-                    path: target.get(end + 1..).unwrap_or_default(),
-                })
+                let tip = self.0.get(&name).filter(|_| !name.starts_with(HIDDEN_REFS.as_bytes()))?;
+                Some(Match { id: tip.peeled.unwrap_or(tip.id), name, path: target.get(end + 1..).unwrap_or_default() })
             })
         })
     }
@@ -91,28 +62,45 @@ impl RefTable {
     /// Returns a page of branches and tags.
     pub(super) fn page(&self, key: &Key, request: &Parts, options: &Options) -> Response<Bytes> {
         let mut remaining = [BRANCHES, TAGS].into_iter().flat_map(|prefix| {
-            let after = (Bound::Excluded(options.after.as_slice().max(prefix)), Bound::Unbounded);
-            self.targets.range::<[u8], _>(after).take_while(move |(name, _)| name.starts_with(prefix))
+            let rest = self.0.starting_at(options.after.as_slice().max(prefix));
+            rest.take_while(move |one| one.name.starts_with(prefix)).filter(|one| one.name != options.after)
         });
         let page: Vec<_> = remaining.by_ref().take(options.limit).collect();
         let next =
-            remaining.next().and(page.last()).map(|(last, _)| link(key, request, "refs", &[("after", encode(last))]));
-        let below = |prefix: &[u8]| {
-            page.iter().filter_map(|(name, target)| Some(target.describe(name.strip_prefix(prefix)?))).collect()
+            remaining.next().and(page.last()).map(|last| link(key, request, "refs", &[("after", encode(last.name))]));
+        let below =
+            |prefix: &[u8]| page.iter().filter_map(|one| Some(describe(one.name.strip_prefix(prefix)?, one))).collect();
+        let refs = Refs {
+            default_branch: self.0.default_branch().and_then(|name| name.strip_prefix(BRANCHES)).map(text),
+            branches: below(BRANCHES),
+            tags: below(TAGS),
+            next,
         };
-        let refs =
-            Refs { default_branch: self.default_branch.clone(), branches: below(BRANCHES), tags: below(TAGS), next };
         json(&refs, refs.next.as_deref())
     }
 }
 
-impl Target {
-    fn describe(&self, name: &[u8]) -> Ref {
-        Ref {
-            name: text(name),
-            name_encoded: encoded_if_lossy(name),
-            id: self.id.to_string(),
-            commit: self.peeled.to_string(),
-        }
-    }
+fn describe(name: &[u8], Reference { id, peeled, .. }: &Reference<'_>) -> Ref {
+    Ref { name: text(name), name_encoded: encoded_if_lossy(name), id: text(id), commit: text(peeled.unwrap_or(id)) }
+}
+
+/// Returns prefixes of all references that `REV/PATH` can start with. They omit the path, so that requests share checks.
+pub(super) fn candidates(target: &[u8]) -> Vec<String> {
+    let candidate = |prefix: &[u8]| {
+        let name = [prefix, target].concat();
+        let parts = Vec::from_iter(name.split(|byte| *byte == b'/'));
+        // The namespaces of reviews are too large to list.
+        let length = match parts[..] {
+            [b"refs", b"changes", ..] => 5,
+            [b"refs", b"pull" | b"merge-requests" | b"pull-requests", _, b"head" | b"merge" | b"from", ..] => 4,
+            [b"refs", b"heads" | b"tags" | b"pull" | b"merge-requests" | b"pull-requests", ..] => 3,
+            [b"refs", ..] => 2,
+            _ => 1,
+        };
+        text(&parts[..length.min(parts.len())].join(&b'/'))
+            .chars()
+            .take_while(|letter| *letter != '\u{fffd}' && !letter.is_control())
+            .collect()
+    };
+    PREFIXES.map(candidate).into_iter().filter(|name: &String| name == "HEAD" || name.starts_with("refs/")).collect()
 }

@@ -11,7 +11,14 @@ use super::{
     query::{Query, checked_path, decode},
     raw, refs, tree,
 };
-use crate::providers::git::protocol::object::{ObjectId, split_once};
+use crate::{
+    provider::Scope,
+    providers::git::protocol::{
+        coverage,
+        object::{ObjectId, split_once},
+        references::{BRANCHES, TAGS},
+    },
+};
 
 /// A request path, split after the repository. Both parts are still percent-encoded.
 #[derive(Debug, Clone, Copy)]
@@ -49,13 +56,13 @@ pub(super) enum Read {
 }
 
 impl<'a> BrowsePath<'a> {
-    /// Splits at the first `-` component, or at `raw` or `archive` after `depth` components. Returns `None` for other paths.
+    /// Splits at the first `-` component, or at one of GitHub's routes after `depth` components. Returns `None` for other paths.
     pub(crate) fn split(path: &'a str, depth: Option<NonZeroUsize>) -> Option<Self> {
         path.match_indices('/').enumerate().find_map(|(components, (at, _))| {
             let (repository, rest) = (&path[..at], &path[at + 1..]);
             match rest.split_once('/')? {
                 ("-", rest) => Some(Self { repository, rest, is_github_style: false }),
-                ("raw" | "archive", _) if depth?.get() == components => {
+                ("raw" | "archive" | "tarball" | "zipball", _) if depth?.get() == components => {
                     Some(Self { repository, rest, is_github_style: true })
                 }
                 _ => None,
@@ -69,7 +76,7 @@ impl<'a> BrowsePath<'a> {
     }
 
     pub(crate) fn is_archive(self) -> bool {
-        self.rest.starts_with("archive/")
+        ["archive/", "tarball/", "zipball/"].iter().any(|route| self.rest.starts_with(route))
     }
 
     pub(crate) fn route(self, request: &Parts) -> Result<Route> {
@@ -85,13 +92,16 @@ impl<'a> BrowsePath<'a> {
                 return query.finish().map(|()| Route { target, base, operation });
             }
             "raw" => Read::Raw(raw::Options::parse(&mut query)?),
-            "archive" => Read::Archive(archive::Options::parse(&mut target, &mut query, self.is_github_style)?),
+            "archive" | "tarball" | "zipball" => {
+                Read::Archive(archive::Options::parse(name, &mut target, &mut query, self.is_github_style)?)
+            }
             "tree" => Read::Tree(tree::Options::parse(&mut query)?),
             "commit" => Read::Commit,
             "commits" => {
                 base = query.bytes("base")?;
                 Read::Log(log::Options::parse(&mut query)?)
             }
+            "diff" if split_range(&target).is_err() => Read::Diff(diff::Options::parse(diff::Start::Base, &mut query)?),
             "diff" | "merge-base" => {
                 let (left, from, right) = split_range(&target)?;
                 (base, target) = (Some(left.to_vec()), right.to_vec());
@@ -115,13 +125,52 @@ impl<'a> BrowsePath<'a> {
 impl Route {
     /// Returns whether all revisions are full ids, so that the response never changes.
     pub(crate) fn is_immutable(&self) -> bool {
-        split_id(&self.target).is_some() && self.base.as_ref().is_none_or(|base| split_id(base).is_some())
+        !self.reads_tags() && self.revisions().all(|revision| split_id(revision).is_some())
+    }
+
+    /// Returns the references that the response depends on.
+    pub(crate) fn scope(&self) -> Scope {
+        let mut prefixes = Vec::from_iter(self.reads_tags().then(|| TAGS.to_owned()));
+        for revision in self.revisions().filter(|revision| split_id(revision).is_none()) {
+            let (first, _) = split_first(revision);
+            match first.iter().all(u8::is_ascii_hexdigit).then_some(first.len()) {
+                Some(0) => return coverage::initial(),
+                // Any reference may lead to an abbreviated id. Shorter numbers are more often names.
+                Some(7..) => return Scope::all(),
+                Some(4..) => prefixes.extend([BRANCHES, TAGS].map(str::to_owned)),
+                _ => {}
+            }
+            prefixes.extend(self.gitea_target().iter().flat_map(|target| refs::candidates(target)));
+            prefixes.extend(refs::candidates(revision));
+        }
+        prefixes.into_iter().collect()
+    }
+
+    /// Translates Gitea's `raw/branch/B/PATH`, `raw/tag/T/PATH` and `raw/commit/ID/PATH`.
+    pub(super) fn gitea_target(&self) -> Option<Vec<u8>> {
+        let (kind, rest) =
+            split_once(&self.target, b'/').filter(|_| matches!(self.operation, Operation::Read(Read::Raw(_))))?;
+        let prefix = match kind {
+            b"branch" => BRANCHES,
+            b"tag" => TAGS,
+            b"commit" => "",
+            _ => return None,
+        };
+        Some([prefix.as_bytes(), rest].concat())
+    }
+
+    fn revisions(&self) -> impl Iterator<Item = &[u8]> {
+        [&self.target[..]].into_iter().chain(self.base.as_deref())
+    }
+
+    fn reads_tags(&self) -> bool {
+        matches!(&self.operation, Operation::Read(Read::Archive(options)) if options.export_subst)
     }
 }
 
 impl Read {
     pub(super) fn takes_path(&self) -> bool {
-        matches!(self, Self::Raw(_) | Self::Tree(_) | Self::Blame(_) | Self::Log(_))
+        matches!(self, Self::Raw(_) | Self::Tree(_) | Self::Blame(_) | Self::Log(_) | Self::Archive(_))
     }
 }
 

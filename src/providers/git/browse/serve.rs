@@ -11,7 +11,6 @@ use super::{
     diff,
     error::{BrowseError, Result},
     grep, log, raw,
-    ref_cache::RefCache,
     refs::{Match, RefTable},
     repo::{Location, Repo},
     response::{conditional, etag_of, text},
@@ -39,12 +38,12 @@ pub(crate) struct Browser {
     /// The number of components in every repository's key, if it is fixed.
     pub(crate) depth: Option<NonZeroUsize>,
     runner: Arc<Runner>,
-    refs: RefCache,
+    pub(crate) export_subst: bool,
 }
 
 impl Browser {
     pub(crate) fn new(mirrors: &Mirrors, queue: FairQueue) -> Self {
-        Self { depth: None, runner: Arc::new(Runner::new(mirrors, queue)), refs: RefCache::new() }
+        Self { depth: None, runner: Arc::new(Runner::new(mirrors, queue)), export_subst: false }
     }
 
     /// Returns `None` if `path` is not one of these routes.
@@ -54,7 +53,11 @@ impl Browser {
 
     /// Parses a request. Returns `None` if it is not for one of these routes.
     pub(crate) fn route(&self, request: &Parts) -> Option<Result<Route>> {
-        Some(self.split(request.uri.path())?.route(request))
+        let mut route = self.split(request.uri.path())?.route(request);
+        if let Ok(Route { operation: Operation::Read(Read::Archive(options)), .. }) = &mut route {
+            options.export_subst = self.export_subst;
+        }
+        Some(route)
     }
 
     /// Responds from the mirror of `key`. Cancel safe.
@@ -78,7 +81,11 @@ impl Browser {
         let repo = Arc::new(Repo::new(mirrors, self.runner.clone(), key.clone(), request));
         let mut headers = HeaderMap::from_iter(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         let result = async {
-            let refs = if is_immutable { Arc::default() } else { self.refs.get(mirrors, key, version).await? };
+            let refs = if is_immutable {
+                RefTable::default()
+            } else {
+                RefTable(mirrors.references(key).await.map_err(|error| BrowseError::suspect(error.to_string()))?)
+            };
             respond(&repo, &refs, route, &mut headers).await
         };
         let mut response = match result.await.or_else(BrowseError::into_response) {
@@ -98,6 +105,7 @@ async fn respond(repo: &Arc<Repo>, refs: &RefTable, route: Route, headers: &mut 
         let etag = etag_of(response.body());
         conditional(&repo.request, response, etag)
     };
+    let gitea_target = route.gitea_target().filter(|_| refs.longest_match(&route.target).is_none());
     let read = match route.operation {
         Operation::Read(read) => read,
         Operation::Refs(options) => {
@@ -106,7 +114,7 @@ async fn respond(repo: &Arc<Repo>, refs: &RefTable, route: Route, headers: &mut 
         }
     };
     let at = if read.takes_path() {
-        locate(repo, refs, &route.target).await?
+        locate(repo, refs, gitea_target.as_ref().unwrap_or(&route.target)).await?
     } else {
         resolve(repo, refs, &route.target).await?
     };
@@ -119,11 +127,11 @@ async fn respond(repo: &Arc<Repo>, refs: &RefTable, route: Route, headers: &mut 
     let range = || (base.expect("a comparison is parsed with its base"), at.commit);
     match read {
         Read::Raw(options) => raw::respond(repo, &at, options).await,
-        Read::Archive(options) => archive::respond(repo, &at, options).await,
+        Read::Archive(options) => archive::respond(repo, &refs.0, &at, options).await,
         Read::Tree(options) => tree::page(repo, &at, options).await.map(tagged),
         Read::Commit => log::commit(repo, at.commit).await.map(tagged),
         Read::Log(options) => log::page(repo, at, base, options).await.map(tagged),
-        Read::Diff(options) => diff::respond(repo, range(), options).await,
+        Read::Diff(options) => diff::respond(repo, base, at.commit, options).await,
         Read::MergeBase => diff::merge_base(repo, range()).await.map(tagged),
         Read::Blame(options) => blame::respond(repo, at, options).await,
         Read::Grep(options) => grep::respond(repo, at.commit, options).await,

@@ -24,7 +24,10 @@ use crate::{
     providers::{
         credentials::take_user,
         git::{
-            origin::{client::OriginClient, template::Remote},
+            origin::{
+                client::OriginClient,
+                template::{Remote, Scheme},
+            },
             path::lfs_url,
         },
         origin::{
@@ -45,21 +48,51 @@ pub(super) struct Server<'a> {
     pub(super) remote: Remote,
     /// The URL of the repository.
     url: Url,
+    batch_url: String,
+    /// Further headers for batch requests.
+    headers: HeaderMap,
 }
 
 impl<'a> Server<'a> {
     /// Resolves the address and the credentials.
     ///
     /// # Errors
-    /// The repository is not allowed, has no HTTP origin, or the node cannot get its credentials.
+    /// The repository is not allowed, is local, or the node cannot get its credentials.
     pub(super) async fn new(origin: &'a OriginClient, repository: &Key) -> Result<Self, UpdateError> {
         let mut remote = origin.allowed(repository)?;
-        if !remote.scheme.is_http() {
-            return Err(UpdateError::Forbidden("Git LFS needs an HTTP or HTTPS origin".to_owned()));
-        }
         let url = origin.pin_host(&mut remote).await?;
-        origin.authenticate(&mut remote, &url).await?;
-        Ok(Self { origin, remote, url })
+        match remote.scheme {
+            Scheme::File => Err(UpdateError::Forbidden("Git LFS needs an HTTP, HTTPS or ssh origin".to_owned())),
+            Scheme::Ssh => Self::over_ssh(origin, remote).await,
+            Scheme::Http | Scheme::Https => {
+                origin.authenticate(&mut remote, &url).await?;
+                Ok(Self {
+                    origin,
+                    remote,
+                    batch_url: lfs_url(url.as_str(), "objects/batch"),
+                    url,
+                    headers: HeaderMap::new(),
+                })
+            }
+        }
+    }
+
+    /// Asks the ssh server for the URL of its LFS server and a token, as git-lfs does.
+    async fn over_ssh(origin: &'a OriginClient, mut remote: Remote) -> Result<Self, UpdateError> {
+        let run = origin.program.at_remote(&remote, "git-lfs-authenticate", "download")?;
+        let reply = origin
+            .program
+            .run(run)
+            .await?
+            .checked()
+            .map_err(|error| UpdateError::Unavailable(format!("git-lfs-authenticate failed: {error}")))?;
+        let invalid = || UpdateError::Unavailable("git-lfs-authenticate returned an invalid response".to_owned());
+        let access: Download = serde_json::from_str(&reply.stdout).map_err(|_| invalid())?;
+        let mut headers = headers_of(&access).ok_or_else(invalid)?;
+        headers.values_mut().for_each(|value| value.set_sensitive(true));
+        let batch_url = format!("{}/objects/batch", access.href.trim_end_matches('/'));
+        (remote.url, remote.authorization) = (access.href, headers.remove(header::AUTHORIZATION));
+        Ok(Self { origin, url: origin.pin_host(&mut remote).await?, remote, batch_url, headers })
     }
 
     /// Returns a link or an error for each of `objects`, in their order.
@@ -67,11 +100,11 @@ impl<'a> Server<'a> {
     /// # Errors
     /// The request fails as a whole.
     pub(super) async fn batch(&self, objects: &[Pointer]) -> Result<Vec<Result<Download, ObjectError>>, UpdateError> {
-        let headers = [header::ACCEPT, header::CONTENT_TYPE].map(|name| (name, MEDIA_TYPE));
-        let request =
-            request(Method::POST, HeaderMap::from_iter(headers)).map(|_| Bytes::from(messages::request(objects)));
+        let mut headers = self.headers.clone();
+        headers.extend([header::ACCEPT, header::CONTENT_TYPE].map(|name| (name, MEDIA_TYPE)));
+        let request = request(Method::POST, headers).map(|_| Bytes::from(messages::request(objects)));
         let http = self.origin.http(self.url.clone(), &self.remote, Target::Repository);
-        let (url, response) = http.send(&parse_url(&lfs_url(self.url.as_str(), "objects/batch"))?, request).await?;
+        let (url, response) = http.send(&parse_url(&self.batch_url)?, request).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
             self.origin.tokens.invalidate(&self.url);
         }

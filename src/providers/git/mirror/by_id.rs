@@ -9,15 +9,22 @@ use futures::future::try_join_all;
 
 use super::{
     queries::Presence,
-    store::{Mirrors, path_text},
+    store::Mirrors,
+    sync::Dating,
+    transfer::{Transfer, bases},
 };
 use crate::{
     key::Key,
-    provider::{UpdateContext, UpdateError},
+    provider::{Scope, UpdateContext, UpdateError},
     providers::git::{
         origin::template::Remote,
         process::stderr::is_object_refused,
-        protocol::{listing::Listing, ref_filter::HIDDEN_REFS, references::Format},
+        protocol::{
+            object::{Format, ObjectId},
+            plan::Plan,
+            ref_filter::HIDDEN_REFS,
+            references::{Edits, References},
+        },
     },
 };
 
@@ -25,81 +32,87 @@ use crate::{
 const CONCURRENCY: usize = 4;
 
 impl Mirrors {
-    /// Fetches the objects that requests are waiting for, and deletes expired and excluded references. `listing` is the
-    /// mirror's current state. Returns whether the mirror changed.
-    pub(super) async fn update_unmirrored_refs(
+    /// Fetches the `wanted` objects that the mirror lacks, and deletes expired references. Returns whether the mirror changed.
+    pub(crate) async fn update_hidden_refs(
         &self,
         key: &Key,
         remote: &Remote,
-        listing: &Listing,
+        wanted: &[String],
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
-        let fetched = self.fetch_wanted(key, remote, listing, context).await?;
-        let now = self.store.durable.system().now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let expired = listing.hidden.iter().filter(|name| is_expired(name, now, self.unreachable_kept));
-        let mut commands = Vec::new();
-        for name in expired.map(String::as_bytes).chain(listing.excluded.iter().map(Vec::as_slice)) {
-            commands.extend([b"delete ", name, b"\n"].concat());
-        }
-        if !commands.is_empty() {
-            self.schedule_prune(key).await?;
-        }
-        for id in &fetched {
-            commands.extend(format!("update {HIDDEN_REFS}{}-{id} {id}\n", now.as_secs()).bytes());
-        }
-        if commands.is_empty() {
-            return Ok(false);
-        }
-        let key_dir = self.store.key_dir(key);
-        let path = path_text(&key_dir)?;
-        let version = self.announce_partial_change(key).await?;
-        let run = self.program.command(["--git-dir", &path, "update-ref", "--stdin"], None);
-        self.program.run_with_input(run, commands.into()).await?.checked()?;
-        self.compact(&key_dir, &path).await?;
-        self.commit(key, version).await?;
-        fetched.iter().for_each(|id| self.queries.record(key, id, Presence::Present));
-        Ok(true)
-    }
-
-    /// Fetches the wanted objects that the mirror still lacks, and returns those that the origin served. Each takes its
-    /// own fetch, because one unknown id fails a whole request.
-    async fn fetch_wanted<'a>(
-        &self,
-        key: &Key,
-        remote: &Remote,
-        listing: &Listing,
-        context: &'a UpdateContext,
-    ) -> Result<Vec<&'a str>, UpdateError> {
-        let key_dir = self.store.key_dir(key);
-        let (path, mut missing) = (path_text(&key_dir)?, Vec::new());
-        for id in context.wanted_parts() {
-            let is_valid = Format::of(id).is_some_and(|format| listing.format.is_none_or(|ours| ours == format));
+        let turn = self.activities.of(key).turn(Scope::none());
+        let (ours, mut missing) = (self.references(key).await?, Vec::new());
+        let is_valid = |id: &ObjectId| ours.format().unwrap_or(Format::Sha1) == id.format();
+        for id in wanted.iter().filter_map(|id| ObjectId::parse(id.as_bytes())).filter(is_valid) {
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
-            if is_valid && !self.has_object(key, id).await? && self.fetch_by_id {
-                missing.push(id.as_str());
+            if !self.has_object(key, &id.to_string()).await? && self.fetch_by_id {
+                missing.push(id);
             }
         }
-        let mut fetched = Vec::new();
-        for ids in missing.chunks(CONCURRENCY) {
-            let batch = try_join_all(ids.iter().map(|&id| self.fetch_object(&path, remote, id)));
-            fetched.extend(self.monitored(batch, &key_dir, context).await?.into_iter().flatten());
-        }
-        Ok(fetched)
+        let update = async {
+            let (_objects, mut fetched) = (turn.activity.objects.read().await, Vec::new());
+            let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
+            // Each takes its own fetch, because one unknown id fails a whole request.
+            for ids in missing.chunks(CONCURRENCY) {
+                fetched.extend(
+                    try_join_all(ids.iter().map(|id| self.fetch_request(key, &transfer, &ours, *id))).await?.concat(),
+                );
+            }
+            self.commit_hidden(key, &fetched, context).await
+        };
+        turn.guard(update).await
     }
 
-    /// Fetches one object without a reference. Returns its id, or `None` if the origin does not serve it.
-    async fn fetch_object<'a>(&self, path: &str, remote: &Remote, id: &'a str) -> Result<Option<&'a str>, UpdateError> {
-        let outcome = self.fetch_one(path, remote, id).await?;
-        if !outcome.success && is_object_refused(&outcome.stderr) {
-            tracing::debug!(url = remote.url, id, "the origin does not serve this object");
-            return Ok(None);
+    /// Fetches `id` with the other missing objects of its request. Returns those that the origin has served.
+    async fn fetch_request(
+        &self,
+        key: &Key,
+        transfer: &Transfer<'_>,
+        ours: &References,
+        id: ObjectId,
+    ) -> Result<Vec<ObjectId>, UpdateError> {
+        let wants = self.findings.take_wants(key, id);
+        let present = self.objects.infos(key, &wants).await.unwrap_or_default();
+        let others = wants.into_iter().zip(present).filter(|(other, info)| *other != id && info.is_none());
+        let all = Vec::from_iter([id].into_iter().chain(others.map(|(other, _)| other)));
+        for ids in Some(all).filter(|all| all.len() > 1).into_iter().chain([vec![id]]) {
+            let outcome = transfer.fetch(&ids, &bases(ours, &Edits::new())).await?;
+            if outcome.success || !is_object_refused(&outcome.stderr) {
+                return outcome.checked().map(|_| ids);
+            }
         }
-        outcome.checked().map(|_| Some(id))
+        tracing::debug!(%key, %id, "the origin does not serve this object");
+        Ok(Vec::new())
+    }
+
+    async fn commit_hidden(
+        &self,
+        key: &Key,
+        fetched: &[ObjectId],
+        context: &UpdateContext,
+    ) -> Result<bool, UpdateError> {
+        let locked = self.lock(key).await?;
+        let now = self.store.durable.system().now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let expired = locked
+            .ours
+            .below(HIDDEN_REFS)
+            .filter(|one| is_expired(&String::from_utf8_lossy(one.name), now, self.unreachable_kept));
+        let mut edits = Edits::from_iter(expired.map(|one| (one.name.to_vec(), None)));
+        if edits.is_empty() && fetched.is_empty() {
+            return Ok(false);
+        }
+        edits.extend(
+            fetched.iter().map(|id| (format!("{HIDDEN_REFS}{}-{id}", now.as_secs()).into_bytes(), Some((*id).into()))),
+        );
+        let version = Dating::Minimal.after(locked.version, context);
+        self.commit(key, locked, Plan { edits, ..Plan::default() }, version).await?;
+        fetched.iter().rev().for_each(|id| self.queries.record(key, &id.to_string(), Presence::Present));
+        Ok(true)
     }
 }
 
 /// Returns whether a hidden reference has outlived `ttl`. A time far in the future comes from a wrong clock, and counts too.
 fn is_expired(name: &str, now: Duration, ttl: Duration) -> bool {
     let created = name.strip_prefix(HIDDEN_REFS).and_then(|rest| rest.split_once('-')?.0.parse().ok());
-    created.is_none_or(|seconds| now.abs_diff(Duration::from_secs(seconds)) >= ttl)
+    created.is_some_and(|seconds| now.abs_diff(Duration::from_secs(seconds)) >= ttl)
 }

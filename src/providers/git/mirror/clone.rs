@@ -6,19 +6,26 @@ use std::{
     sync::Arc,
 };
 
+use tokio_util::sync::CancellationToken;
+
 use super::{
+    inspect::LISTING_BYTES_MAX,
     packs::{files_below, packs},
-    pending::{Advertised, Registration},
-    store::{Mirrors, path_text, source_of},
+    store::{Mirrors, path_text},
+    transfer::Transfer,
 };
 use crate::{
     durable::Durable,
-    key::Key,
-    provider::{UpdateContext, UpdateError},
+    key::{Key, NodeName},
+    provider::{Scope, UpdateContext, UpdateError},
     providers::{
         git::{
             origin::template::Remote,
-            protocol::listing::{Head, Listing, Source},
+            process::{program::Outcome, stderr::is_bad_reference},
+            protocol::{
+                coverage,
+                plan::{Broken, Plan},
+            },
             serve::bundle::{Bundle, write_record},
         },
         key_store::StagingDir,
@@ -27,125 +34,162 @@ use crate::{
 };
 
 impl Mirrors {
-    /// Creates the mirror of `key`, replacing any existing one. Returns its references.
+    /// Creates the mirror of `key` from `peer` or the origin, replacing any existing one.
     pub(super) async fn create(
         &self,
         key: &Key,
+        peer: Option<&NodeName>,
         remote: &Remote,
         context: &UpdateContext,
-    ) -> Result<Listing, UpdateError> {
-        let staging = match self.stage_from_bundle(key, remote, context).await {
-            Ok(Some(staging)) => staging,
-            Err(UpdateError::NoRoom(reason)) => return Err(UpdateError::NoRoom(reason)),
-            without_bundle => {
-                if let Err(error) = without_bundle {
-                    tracing::debug!(%key, %error, "cannot copy from a bundle; cloning instead");
-                }
-                self.stage_clone(key, remote, context).await?
-            }
+    ) -> Result<(), UpdateError> {
+        let staging = match peer {
+            Some(peer) => self.stage_from_peer(key, peer, remote, context).await?,
+            None => self.stage_from_origin(key, remote, context).await?,
         };
-        let path = path_text(staging.path())?;
         if let Err(error) = self.make_bundle(staging.path()).await {
             // The mirror is complete without it.
             tracing::debug!(%key, %error, "cannot record a bundle");
         }
-        let listing = self.list_local(&path).await?;
-        if listing.is_empty() && source_of(context) == Source::Origin {
+        let references = self.read(staging.path()).await?;
+        if references.format().is_none() && peer.is_none() {
             self.origin.confirm_repository(remote).await?;
         }
-        let version = context.version(listing.digest);
+        let (version, replacing) = (context.version(references.digest()), self.activities.replace(key).await);
         self.indexing.stop(&self.store.key_dir(key));
         let (store, published) = (Arc::clone(&self.store), key.clone());
         let publish = move |durable: &Durable| {
             write_version(durable, staging.path(), version)?;
-            store.publish(&published, staging)
+            store.publish(&published, staging).map(|()| replacing)
         };
-        self.store.durable.run(publish).await?;
+        let _replacing = self.store.durable.run(publish).await?;
         self.invalidate(key);
-        Ok(listing)
+        Ok(())
     }
 
-    async fn stage_clone(
+    async fn stage_from_origin(
         &self,
         key: &Key,
         remote: &Remote,
         context: &UpdateContext,
     ) -> Result<StagingDir, UpdateError> {
-        let (staging, source) = (self.store.staging()?, source_of(context));
-        let path = path_text(staging.path())?;
-        // During a copy from a peer, clients are served by that peer.
-        let registration = (source == Source::Origin).then(|| self.pending.register(key, remote));
-        if source == Source::Origin && self.ref_filter.is_configured() {
-            self.monitored(self.clone_filtered(&path, remote), staging.path(), context).await?;
-        } else {
-            self.monitored(self.clone_all(&path, remote), staging.path(), context).await?;
+        let scope = if context.may_be_partial { coverage::initial() } else { Scope::all() };
+        let registration = self.pending.register(key, remote, scope.clone());
+        let has_more = async { Ok(context.may_be_partial && self.has_more_than(key, remote, &scope).await) };
+        let (staging, has_more) =
+            tokio::try_join!(biased; Box::pin(self.stage_scope(key, remote, &scope, context)), Box::pin(has_more))?;
+        let transfer = Transfer { mirrors: self, folder: staging.path(), remote, context };
+        let ours = self.read(staging.path()).await?;
+        match ours.head_id() {
+            _ if !has_more => {}
+            Some(id) => {
+                let plan = Plan { edits: coverage::markers(scope.prefixes(), id), ..Plan::default() };
+                self.write_staged(staging.path(), ours.clone(), plan).await?;
+            }
+            None => self.sync_staged(key, &transfer, &Scope::all(), None).await?,
         }
-        if let Some(advertised) = registration.and_then(Registration::close)
-            && let Err(error) = self.monitored(self.catch_up(&path, remote, &advertised), staging.path(), context).await
+        let mut served = registration.close();
+        served.retain(|scope, theirs| !Plan::update(&ours, theirs, scope, &Scope::none(), &Broken::new()).is_empty());
+        let behind = Scope::from_iter(served.keys().flat_map(Scope::prefixes));
+        if !served.is_empty()
+            && let Err(error) = self.sync_staged(key, &transfer, &behind, None).await
         {
             tracing::debug!(%key, %error, "the new mirror may lack references that clients have seen");
-            self.sweep(staging.path().to_owned()).await?;
         }
+        self.sweep(staging.path().to_owned()).await?;
         Ok(staging)
     }
 
-    async fn clone_all(&self, path: &str, remote: &Remote) -> Result<(), UpdateError> {
-        let clone = ["clone", "--quiet", "--mirror", "--template=", "--", &remote.url, path];
-        self.program.run(self.program.to_remote(clone, remote)).await?.checked()?;
-        // The remote is derived from the template, and may be a peer next time.
-        let remove_remote = ["--git-dir", path, "config", "--remove-section", "remote.origin"];
-        self.program.run(self.program.command(remove_remote, None)).await?.checked().map(drop)
+    /// Returns whether the origin may have references outside `scope`. The listing ends at the first one.
+    async fn has_more_than(&self, key: &Key, remote: &Remote, scope: &Scope) -> bool {
+        let found = CancellationToken::new();
+        let on_name = |name: &[u8]| {
+            if !scope.covers(name) {
+                found.cancel();
+            }
+        };
+        let listed = found.run_until_cancelled(self.list(key, remote, &Scope::from_iter(["refs/"]), &on_name)).await;
+        found.is_cancelled() || !matches!(listed, Some(Ok(_)))
     }
 
-    /// Clones without the excluded references. `git clone` takes no refspecs, so this fetches into an empty repository.
-    async fn clone_filtered(&self, path: &str, remote: &Remote) -> Result<(), UpdateError> {
-        let theirs = self.list_remote(path, remote, Source::Origin).await?;
-        // Only a clone learns the object format and default branch of an empty repository.
-        let Some(format) = theirs.format else { return self.clone_all(path, remote).await };
-        self.init(Path::new(path), format).await?;
-        self.fetch(path, remote, theirs.head(), Source::Origin).await?;
-        self.point_head(path, theirs.head()).await?;
-        self.program
-            .run(self.program.command(["--git-dir", path, "pack-refs", "--all"], None))
-            .await?
-            .checked()
-            .map(drop)
-    }
-
-    /// Fetches again if the clone differs from the last listing that clients were served.
-    async fn catch_up(&self, path: &str, remote: &Remote, advertised: &Advertised) -> Result<(), UpdateError> {
-        let ours = self.list_local(path).await?;
-        if !ours.matches(&advertised.listing, Source::Origin) {
-            self.fetch(path, remote, ours.head(), Source::Origin).await?;
-        }
-        Ok(())
-    }
-
-    /// Copies a bundle from peers, and fetches the rest from `remote`. Returns `None` if no peer has a large bundle.
-    async fn stage_from_bundle(
+    /// Prefers `git clone`, which checks its pack faster, but can neither exclude nor skip a reference.
+    async fn stage_scope(
         &self,
         key: &Key,
         remote: &Remote,
+        scope: &Scope,
         context: &UpdateContext,
-    ) -> Result<Option<StagingDir>, UpdateError> {
-        if context.peers().is_empty() {
-            return Ok(None);
+    ) -> Result<StagingDir, UpdateError> {
+        if !self.ref_filter.is_configured() {
+            match self.stage_clone(remote, scope, context).await? {
+                (_, outcome) if !outcome.success && is_bad_reference(&outcome.stderr) => {}
+                (staging, outcome) => return outcome.checked().map(|_| staging),
+            }
         }
+        let listing = self.list(key, remote, scope, &|_| context.note_work()).await?;
+        let Some(format) = listing.references.format() else {
+            // Only a clone learns the object format and default branch of an empty repository.
+            let (staging, outcome) = self.stage_clone(remote, &coverage::initial(), context).await?;
+            return outcome.checked().map(|_| staging);
+        };
         let staging = self.store.staging()?;
-        let path = path_text(staging.path())?;
-        let copy = async {
-            if !self.unpack_peer_bundle(key, staging.path(), context).await? {
+        self.init(staging.path(), format).await?;
+        self.sync_staged(
+            key,
+            &Transfer { mirrors: self, folder: staging.path(), remote, context },
+            scope,
+            Some(listing),
+        )
+        .await?;
+        Ok(staging)
+    }
+
+    /// Clones all references, or else branches and tags.
+    async fn stage_clone(
+        &self,
+        remote: &Remote,
+        scope: &Scope,
+        context: &UpdateContext,
+    ) -> Result<(StagingDir, Outcome), UpdateError> {
+        let staging = self.store.staging()?;
+        let (path, kind) = (path_text(staging.path())?, if scope.is_all() { "--mirror" } else { "--bare" });
+        let clone = self.program.to_remote(["clone", "--quiet", kind, "--template=", "--", &remote.url, &path], remote);
+        let outcome = self.monitored(self.program.run(clone), staging.path(), context).await?;
+        if outcome.success {
+            // The remote is derived from the template, and may be a peer next time.
+            let remove_remote = ["--git-dir", &path, "config", "--remove-section", "remote.origin"];
+            self.program.run(self.program.command(remove_remote, None)).await?.checked()?;
+        }
+        Ok((staging, outcome))
+    }
+
+    /// Starts from a bundle if a peer has a large one.
+    async fn stage_from_peer(
+        &self,
+        key: &Key,
+        peer: &NodeName,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<StagingDir, UpdateError> {
+        let staging = self.store.staging()?;
+        let folder = staging.path();
+        let from_bundle = async {
+            if !self.monitored(self.unpack_peer_bundle(key, folder, context), folder, context).await? {
                 return Ok(false);
             }
-            let theirs = self.list_remote(&path, remote, Source::Mirror).await?;
-            let nowhere = || UpdateError::Unavailable("the peer's HEAD is unborn".to_owned());
-            let head = theirs.head().ok_or_else(nowhere)?;
-            self.fetch(&path, remote, Some(head).filter(|head| matches!(head, Head::Detached(_))), Source::Mirror)
-                .await?;
-            self.point_head(&path, Some(head)).await?;
-            Ok(true)
+            let ours = self.read(folder).await?;
+            let plan =
+                self.fetch_from_peer(key, peer, &Transfer { mirrors: self, folder, remote, context }, &ours).await?;
+            self.write_staged(folder, ours, plan).await.map(|()| true)
         };
-        Ok(self.monitored(copy, staging.path(), context).await?.then_some(staging))
+        match from_bundle.await {
+            Ok(true) => return Ok(staging),
+            Ok(false) => {}
+            Err(UpdateError::NoRoom(reason)) => return Err(UpdateError::NoRoom(reason)),
+            Err(error) => tracing::debug!(%key, %error, "cannot copy from a bundle; cloning instead"),
+        }
+        drop(staging);
+        let (staging, outcome) = self.stage_clone(remote, &Scope::all(), context).await?;
+        outcome.checked().map(|_| staging)
     }
 
     /// Records a bundle for the mirror in `folder`, if it has exactly one pack and no bundle yet.
@@ -154,14 +198,17 @@ impl Mirrors {
     /// The mirror cannot be read.
     pub(crate) async fn make_bundle(&self, folder: &Path) -> Result<(), UpdateError> {
         let (durable, dir) = (&self.store.durable, folder.to_owned());
+        // Read first, so that the pack has all that they reach, even during another update.
+        let references = self.read(folder).await?;
         let Some(hash) = durable.run(move |durable| only_pack(durable, &dir)).await? else { return Ok(()) };
         if Bundle::of(durable, folder).await?.is_some() {
             return Ok(());
         }
-        let references = self.local_references(&path_text(folder)?).await?;
-        if let Some(head) = references.map(|all| all.bundle_header()) {
+        if let Some(head) =
+            references.bundle_header().filter(|head| head.len() < LISTING_BYTES_MAX && str::from_utf8(head).is_ok())
+        {
             let folder = folder.to_owned();
-            durable.run(move |durable| write_record(durable, &folder, &hash, head.as_bytes())).await?;
+            durable.run(move |durable| write_record(durable, &folder, &hash, &head)).await?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::{
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError, empty},
     providers::{
-        git::{origin::template::url_encoded, protocol::references::Format, serve::bundle::write_record},
+        git::{origin::template::url_encoded, protocol::object::Format, serve::bundle::write_record},
         parts::multi_source::{self, FetchRange},
     },
 };

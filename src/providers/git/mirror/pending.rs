@@ -2,30 +2,32 @@
 //!
 //! ```text
 //!   update:  clone --------------------------- close --> differs from the last listing? fetch --> publish
-//!   client:       ls-refs --> git ls-remote
+//!   client:       ls-refs --> the origin
 //! ```
 //!
 //! Invariant: a published mirror is at least as new as every listing that was served during its clone. So no listing is
 //! served after the close, and the last one is compared with the clone.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
 };
 
 use tokio::sync::OnceCell;
 
+use super::activity::lock;
 use crate::{
     key::Key,
+    provider::Scope,
     providers::git::{
         origin::template::Remote,
-        protocol::{
-            listing::Listing,
-            references::{Format, References},
-        },
+        protocol::{object::Format, references::References},
     },
     util::single_flight::SingleFlight,
 };
+
+/// Clients with further scopes wait for the clone.
+const SCOPES_MAX: usize = 64;
 
 /// The clones in progress: at most one for each updater.
 #[derive(Default)]
@@ -33,30 +35,27 @@ pub(crate) struct PendingClones(Mutex<BTreeMap<Key, Arc<PendingClone>>>);
 
 pub(super) struct PendingClone {
     pub(super) remote: Remote,
+    /// What is being cloned.
+    pub(super) scope: Scope,
     /// The origin's object format, or `None` if its references cannot be served early.
     pub(super) format: OnceCell<Option<Format>>,
-    listings: SingleFlight<(), Option<Arc<Advertised>>>,
+    listings: SingleFlight<Scope, Option<References>>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    last_served: Option<Arc<Advertised>>,
+    last_served: BTreeMap<Scope, References>,
+    /// The scopes that could not be served. Waiting clients would otherwise list them again and again.
+    refused: BTreeSet<Scope>,
     is_closed: bool,
-}
-
-/// References that are served to clients from memory.
-#[derive(Debug)]
-pub(crate) struct Advertised {
-    pub(crate) references: References,
-    pub(super) listing: Listing,
 }
 
 impl PendingClones {
     /// Registers a clone of `remote` until the registration is closed or dropped.
-    pub(super) fn register(&self, key: &Key, remote: &Remote) -> Registration<'_> {
+    pub(super) fn register(&self, key: &Key, remote: &Remote, scope: Scope) -> Registration<'_> {
         let (format, listings, state) = Default::default();
-        let clone = Arc::new(PendingClone { remote: remote.clone(), format, listings, state });
+        let clone = Arc::new(PendingClone { remote: remote.clone(), scope, format, listings, state });
         lock(&self.0).insert(key.clone(), clone.clone());
         Registration { clones: self, key: key.clone(), clone }
     }
@@ -69,16 +68,32 @@ impl PendingClones {
 impl PendingClone {
     /// Returns a listing that started after this call, or `None` if it fails or the clone ends first. A clone can take
     /// minutes, so an earlier listing could hide a push.
-    pub(super) async fn advertise(&self, list: impl Future<Output = Option<Advertised>>) -> Option<Arc<Advertised>> {
+    pub(super) async fn advertise(
+        &self,
+        scope: &Scope,
+        list: impl Future<Output = Option<References>>,
+    ) -> Option<References> {
         let list = Box::pin(async {
-            let listed = list.await?;
-            let mut state = Some(lock(&self.state)).filter(|state| !state.is_closed)?;
+            lock(&self.state).accepts(scope).then_some(())?;
+            let listed = list.await;
+            let mut state = Some(lock(&self.state)).filter(|state| state.accepts(scope))?;
+            let Some(listed) = listed else {
+                state.refused.insert(scope.clone());
+                return None;
+            };
             // Slow readers of an unchanged repository share one copy.
-            let unchanged = state.last_served.take().filter(|last| last.references == listed.references);
-            state.last_served = unchanged.or_else(|| Some(Arc::new(listed)));
-            state.last_served.clone()
+            let served = state.last_served.remove(scope).filter(|last| *last == listed).unwrap_or(listed);
+            state.last_served.insert(scope.clone(), served.clone());
+            Some(served)
         });
-        self.listings.join_next(&(), list).await
+        self.listings.join_next(scope, list).await
+    }
+}
+
+impl State {
+    fn accepts(&self, scope: &Scope) -> bool {
+        let has_room = self.last_served.len() + self.refused.len() < SCOPES_MAX || self.last_served.contains_key(scope);
+        has_room && !self.is_closed && !self.refused.contains(scope)
     }
 }
 
@@ -90,11 +105,11 @@ pub(super) struct Registration<'a> {
 }
 
 impl Registration<'_> {
-    /// Ends early listings, and returns the last one that was served.
-    pub(super) fn close(self) -> Option<Arc<Advertised>> {
+    /// Ends early listings, and returns the last one of each scope.
+    pub(super) fn close(self) -> BTreeMap<Scope, References> {
         let clone = self.clone.clone();
         drop(self);
-        lock(&clone.state).last_served.take()
+        std::mem::take(&mut lock(&clone.state).last_served)
     }
 }
 
@@ -108,10 +123,6 @@ impl Drop for Registration<'_> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under this lock")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,14 +131,15 @@ mod tests {
     #[tokio::test]
     async fn listings_are_current_and_end_with_the_clone() {
         let (clones, key) = (PendingClones::default(), key("a"));
-        let registration = clones.register(&key, &Template::parse("file:///{key}").unwrap().remote(&key).unwrap());
+        let registration =
+            clones.register(&key, &Template::parse("file:///{key}").unwrap().remote(&key).unwrap(), Scope::all());
         let clone = clones.get(&key).unwrap();
-        let references = |id: u8| References::parse(&format!("{id:040}\tHEAD\n")).unwrap();
-        let list = async |id| Some(Advertised { references: references(id), listing: Listing::default() });
+        let references = |id: u8| References::new(None, format!("{id:040} refs/a\n").into());
+        let list = async |id| Some(references(id));
         for id in [1, 2] {
-            assert_eq!(clone.advertise(list(id)).await.unwrap().references, references(id));
+            assert_eq!(clone.advertise(&Scope::all(), list(id)).await.unwrap(), references(id));
         }
-        assert_eq!(registration.close().unwrap().references, references(2));
-        assert!(clone.advertise(list(3)).await.is_none() && clones.get(&key).is_none());
+        assert_eq!(registration.close()[&Scope::all()], references(2));
+        assert!(clone.advertise(&Scope::all(), list(3)).await.is_none() && clones.get(&key).is_none());
     }
 }

@@ -21,13 +21,16 @@ use std::{
 use super::{
     indexing::move_indexes,
     packs::{Pack, files, packs},
-    store::Mirrors,
+    store::{Mirrors, path_text},
 };
 use crate::{
     durable::{Durable, OpenAs},
     key::Key,
     provider::{Capacity, UpdateContext, UpdateError},
-    providers::git::process::progress::has_free_space,
+    providers::git::{
+        process::progress::has_free_space,
+        protocol::references::{Edits, References},
+    },
 };
 
 /// A marker file. Its modification time is when objects may first have become unreachable.
@@ -37,11 +40,33 @@ const REPACK_DELAY_SHARE: u32 = 14;
 /// How many times, and how often, to poll for a moment without readers.
 const POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A change to more references marks the mirror without a look at their history.
+const COMPARED_MAX: usize = 1_000;
 
 impl Mirrors {
-    /// Records that references of the mirror were deleted or rewound.
-    pub(super) async fn schedule_prune(&self, key: &Key) -> io::Result<()> {
-        let key_dir = self.store.key_dir(key);
+    /// Marks the mirror if `edits` delete or rewind references.
+    pub(super) async fn schedule_prune(&self, key: &Key, ours: &References, edits: &Edits) -> io::Result<()> {
+        let old = Vec::from_iter(edits.keys().filter_map(|name| ours.get(name)).map(|tip| tip.id));
+        let (key_dir, mark) = (self.store.key_dir(key), self.store.key_dir(key).join(MARK));
+        if old.is_empty() || self.store.durable.run(move |durable| durable.exists(&mark)).await? {
+            return Ok(());
+        }
+        let mut input = String::from_iter(old.iter().map(|id| format!("{id}\n")));
+        let kept = ours.head_id().filter(|_| ours.default_branch().is_some_and(|branch| !edits.contains_key(branch)));
+        input.extend(
+            edits.values().flatten().map(|tip| tip.id).chain(kept).take(COMPARED_MAX).map(|id| format!("^{id}\n")),
+        );
+        let list =
+            self.program.command(["--git-dir", &path_text(&key_dir)?, "rev-list", "--objects", "-1", "--stdin"], None);
+        if old.len() <= COMPARED_MAX
+            && self
+                .program
+                .run_with_input(list, input.into())
+                .await
+                .is_ok_and(|lost| lost.success && lost.stdout.is_empty())
+        {
+            return Ok(());
+        }
         self.store.durable.run(move |durable| Self::mark(durable, &key_dir)).await
     }
 
@@ -50,20 +75,24 @@ impl Mirrors {
     }
 
     /// Prunes the mirror if that is due. A failure is logged and does not fail the update.
-    pub(crate) async fn prune(&self, key: &Key, path: &str, context: &UpdateContext) {
+    pub(crate) async fn prune(&self, key: &Key, context: &UpdateContext) {
         let (key_dir, kept) = (self.store.key_dir(key), self.unreachable_kept);
         match self.store.durable.run(move |durable| is_due(durable, &key_dir, kept)).await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => return tracing::warn!(%key, %error, "cannot check whether pruning is due"),
         }
-        if let Err(error) = self.repack(key, path, context).await {
+        if let Err(error) = self.repack(key, context).await {
             tracing::warn!(%key, %error, "cannot prune unreachable objects; will retry");
         }
     }
 
-    async fn repack(&self, key: &Key, path: &str, context: &UpdateContext) -> Result<(), UpdateError> {
+    async fn repack(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let key_dir = self.store.key_dir(key);
+        let (path, activity) = (&path_text(&key_dir)?, self.activities.of(key));
+        let _repacking = activity.repacking.lock().await;
+        // A pack whose references are still to come would look unreachable.
+        let Ok(exclusive) = activity.objects.try_write() else { return Ok(()) };
         // Postpone the next attempt, even if this one fails.
         let marked = key_dir.clone();
         let before = self.store.durable.run(move |durable| {
@@ -72,6 +101,7 @@ impl Mirrors {
             touched_packs(durable, &marked)
         });
         let before = before.await?;
+        drop(exclusive);
         let Capacity { used, total } = self.store.capacity().await?;
         let bytes: u64 = before.values().map(|pack| pack.bytes).sum();
         if !has_free_space(Capacity { used: used + bytes, total }) {

@@ -1,7 +1,7 @@
 //! Limits concurrent git queries about mirrors, coalesces identical ones, and caches their results.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use crate::{
     key::Key,
     provider::{DataVersion, Description, ProviderError},
-    providers::git::protocol::listing::Listing,
+    providers::git::protocol::references::References,
     util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
@@ -20,9 +20,10 @@ const CONCURRENCY: usize = 2;
 const MIRRORS_MAX: usize = 256;
 /// Cached object lookups for each mirror.
 const OBJECTS_MAX: usize = 256;
-/// The capacity of the listing cache: one for each listing, plus one for each reference name in it.
-const LISTING_WEIGHT_MAX: usize = 16 << 10;
-/// How long listings and object lookups are cached.
+/// The capacity and the lifetime of the cache of references.
+const REFERENCES_CACHE_BYTES: usize = 256 << 20;
+const REFERENCES_TTL: Duration = Duration::from_secs(600);
+/// How long object lookups are cached.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 /// How long a description is cached. It is short because indexing changes a mirror's size without an update.
 const DESCRIPTION_TTL: Duration = Duration::from_secs(1);
@@ -41,14 +42,13 @@ type DescriptionKey = (Key, Option<u64>);
 /// The running queries and recent results.
 pub(crate) struct RepoQueries {
     permits: Semaphore,
-    versions: SingleFlight<Key, Option<DataVersion>>,
     descriptions: SingleFlight<DescriptionKey, Result<Description, String>>,
     caches: Mutex<Caches>,
 }
 
 struct Caches {
     objects: TtlMap<Key, TtlMap<String, Presence, Instant>, Instant>,
-    listings: TtlMap<Key, Arc<Listing>, Instant>,
+    references: TtlMap<Key, ([u8; 32], References), Instant>,
     descriptions: TtlMap<DescriptionKey, Description, Instant>,
 }
 
@@ -56,44 +56,32 @@ impl Default for RepoQueries {
     fn default() -> Self {
         let caches = Caches {
             objects: TtlMap::new(MIRRORS_MAX),
-            listings: TtlMap::new(LISTING_WEIGHT_MAX),
+            references: TtlMap::new(REFERENCES_CACHE_BYTES),
             descriptions: TtlMap::new(MIRRORS_MAX),
         };
-        Self {
-            permits: Semaphore::new(CONCURRENCY),
-            versions: SingleFlight::default(),
-            descriptions: SingleFlight::default(),
-            caches: Mutex::new(caches),
-        }
+        Self { permits: Semaphore::new(CONCURRENCY), descriptions: SingleFlight::default(), caches: Mutex::new(caches) }
     }
 }
 
 impl RepoQueries {
-    /// Returns a version that `key` had after this call started. Cancel safe.
-    pub(super) async fn version(
-        &self,
-        key: &Key,
-        read: impl Future<Output = Option<DataVersion>>,
-    ) -> Option<DataVersion> {
-        self.versions.join_next(key, Box::pin(self.limited(read))).await
+    /// Returns the references that `key` last had, with their digest.
+    pub(super) fn references(&self, key: &Key) -> Option<([u8; 32], References)> {
+        self.caches().references.get(key, Instant::now()).cloned()
     }
 
-    /// Returns the listing of `version`, or `None` if the mirror no longer has that version. Cancel safe.
-    pub(super) async fn listing(
-        &self,
-        key: &Key,
-        version: DataVersion,
-        list: impl Future<Output = Option<Listing>>,
-    ) -> Option<Arc<Listing>> {
-        let cached = self.caches().listings.get(key, Instant::now()).cloned();
-        if let Some(cached) = cached.filter(|listing| version.is_of(listing.digest)) {
-            return Some(cached);
-        }
-        // Takes no permit: time spent in a queue would count against the origin's timeout.
-        let listing = Arc::new(list.await.filter(|listing| version.is_of(listing.digest))?);
-        let weight = 1 + listing.hidden.len() + listing.excluded.len();
-        self.caches().listings.insert_weighted(key.clone(), listing.clone(), weight, Instant::now(), RESULT_TTL);
-        Some(listing)
+    pub(super) fn keep_references(&self, key: &Key, digest: [u8; 32], references: &References) {
+        let weight = references.records().len() + 1_000;
+        self.caches().references.insert_weighted(
+            key.clone(),
+            (digest, references.clone()),
+            weight,
+            Instant::now(),
+            REFERENCES_TTL,
+        );
+    }
+
+    pub(super) fn drop_references(&self, key: &Key) {
+        self.caches().references.remove(key);
     }
 
     /// Returns whether `version` of a mirror has the object `id`. Without a version, only the cache is used. Cancel safe.
@@ -152,11 +140,7 @@ impl RepoQueries {
     /// Drops the object lookups of `key`. A version identifies the references, but not the unreachable objects.
     pub(super) fn invalidate(&self, key: &Key) {
         self.caches().objects.remove(key);
-    }
-
-    async fn limited<T>(&self, query: impl Future<Output = T>) -> T {
-        let _permit = self.permits.acquire().await;
-        query.await
+        self.drop_references(key);
     }
 
     fn caches(&self) -> MutexGuard<'_, Caches> {
@@ -177,17 +161,6 @@ mod tests {
         runs.set(runs.get() + 1);
         tokio::time::sleep(Duration::from_millis(10)).await;
         result
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn callers_share_a_version_of_their_key_that_was_read_after_they_arrived() {
-        let (queries, runs) = (RepoQueries::default(), Cell::new(0));
-        let read = async |(name, data): (&str, &str)| {
-            let version = Some(DataVersion::of_unknown_age(data));
-            assert_eq!(queries.version(&key(name), slow(&runs, version)).await, version);
-        };
-        join_all([("a", "old"), ("b", "other")].into_iter().chain([("a", "new"); 20]).map(read)).await;
-        assert_eq!(runs.get(), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,15 +2,17 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use super::{indexing::Indexing, objects::Objects, pending::PendingClones, queries::RepoQueries, readers::Readers};
+use tokio::sync::Semaphore;
+
+use super::{
+    activity::Activities, findings::Findings, indexing::Indexing, objects::Objects, pending::PendingClones,
+    queries::RepoQueries, readers::Readers,
+};
 use crate::{
     key::Key,
-    provider::UpdateContext,
     providers::{
         git::{
-            origin::client::OriginClient,
-            process::program::Program,
-            protocol::{listing::Source, ref_filter::RefFilter},
+            origin::client::OriginClient, process::program::Program, protocol::ref_filter::RefFilter,
             serve::pack_cache::PackCache,
         },
         key_store::KeyStore,
@@ -30,6 +32,10 @@ pub(crate) struct Mirrors {
     /// Whether objects that no advertised reference reaches are fetched on request.
     pub(crate) fetch_by_id: bool,
     pub(crate) pending: PendingClones,
+    pub(crate) activities: Activities,
+    pub(crate) findings: Findings,
+    /// Limits the processes that fetch into existing mirrors.
+    pub(crate) fetch_permits: Semaphore,
     pub(crate) queries: RepoQueries,
     pub(crate) objects: Arc<Objects>,
     pub(crate) indexing: Indexing,
@@ -43,11 +49,6 @@ impl Mirrors {
         self.objects.invalidate(key);
         self.queries.invalidate(key);
     }
-}
-
-/// Returns what an update fetches from.
-pub(super) fn source_of(context: &UpdateContext) -> Source {
-    if context.peers().is_empty() { Source::Origin } else { Source::Mirror }
 }
 
 pub(crate) fn path_text(path: &Path) -> io::Result<String> {

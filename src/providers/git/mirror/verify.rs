@@ -86,9 +86,11 @@ impl Mirrors {
                 return Err(ServeError::Failed(checked.stderr.trim().to_owned().into()));
             }
         }
-        let references = self.list_local(&path).await.map_err(|error| ServeError::Failed(error.into()))?;
+        // git omits references whose objects are missing.
+        let before = self.store.settled_version(key).await;
+        let references = self.list_local(&key_dir).await.map_err(|error| ServeError::Failed(error.into()))?;
         match self.store.settled_version(key).await {
-            Some(version) if !version.is_of(references.digest) => {
+            Some(version) if Some(version) == before && !version.is_of(references.digest()) => {
                 Err(ServeError::Failed("the references do not match the stored version".into()))
             }
             _ => Ok(()),

@@ -1,13 +1,17 @@
 //! Prepares the access to a repository's origin: allow list, address pinning and credentials.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{Request, Response};
+use tokio::time::Instant;
 use url::Url;
 
-use super::{template::Remote, templates::Origins, tiers::KnownTiers};
+use super::{template::Remote, templates::Origins};
 use crate::{
     key::Key,
     provider::{Body, UpdateError, async_trait},
@@ -27,6 +31,7 @@ use crate::{
             upstreams::UpstreamUrls,
         },
     },
+    util::ttl_map::TtlMap,
 };
 
 /// Decides which origins may be contacted, and sends requests to them.
@@ -39,7 +44,8 @@ pub(crate) struct OriginClient {
     pub(crate) private_origins: bool,
     pub(crate) program: Program,
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
-    pub(crate) tiers: KnownTiers,
+    /// The origins that have recently lacked protocol version 2.
+    pub(crate) legacy: Mutex<TtlMap<String, (), Instant>>,
 }
 
 impl OriginClient {

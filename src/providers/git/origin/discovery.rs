@@ -3,18 +3,14 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use url::Url;
 
 use super::{client::OriginClient, template::Remote};
 use crate::{
     provider::{Admission, Body, UpdateError},
     providers::{
-        git::protocol::{
-            advertisement::{AdvertisementParser, MEDIA_TYPE, Stage, is_dumb_advertisement},
-            listing::{Listing, ListingBuilder, Source},
-            ref_filter::RefFilter,
-        },
+        git::protocol::advertisement::{AdvertisementParser, MEDIA_TYPE, Stage, is_dumb_advertisement},
         origin::{
             client::{Target, chunks, request},
             error::{OriginError, parse_url, successful},
@@ -24,32 +20,12 @@ use crate::{
 
 /// The path and query of the request, relative to the repository.
 pub(super) const INFO_REFS: &str = "/info/refs?service=git-upload-pack";
+pub(super) const VERSION_2: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("git-protocol"), HeaderValue::from_static("version=2"));
 /// Enough of a dumb server's response to recognize its first line.
 const SNIFF_BYTES: usize = 128;
 
 impl OriginClient {
-    /// Lists the references of `remote`. Returns `None` if it is not a smart HTTP server, so that git has to do it.
-    ///
-    /// # Errors
-    /// The request failed, or the response has an error status.
-    pub(crate) async fn list(&self, remote: &Remote, filter: &RefFilter) -> Result<Option<Listing>, UpdateError> {
-        if !remote.scheme.is_http() {
-            return Ok(None);
-        }
-        let response = successful(self.discover(remote).await?)?;
-        if !is_smart(&response) {
-            return Ok(None);
-        }
-        let mut builder = ListingBuilder::new(filter, Source::Origin);
-        let (mut body, mut parser, mut stage) =
-            (chunks(response.into_body()), AdvertisementParser::default(), Stage::Start);
-        while let Some(chunk) = body.try_next().await? {
-            let Ok(reached) = parser.push(&chunk, |line| _ = builder.push(line)) else { return Ok(None) };
-            stage = reached;
-        }
-        Ok((stage == Stage::Complete).then(|| builder.finish()))
-    }
-
     /// Checks that `remote` really is a repository. git takes a web page without a newline for an empty repository on a
     /// dumb server, and fetching from that would delete every reference of a mirror.
     ///
@@ -100,11 +76,23 @@ impl OriginClient {
 
     /// Requests the advertisement. Returns the final URL and its response.
     pub(super) async fn discover(&self, remote: &Remote) -> Result<(Url, Response<Body>), UpdateError> {
+        self.discover_with(remote, HeaderMap::new()).await
+    }
+
+    /// Like [`Self::discover`], but a server with protocol version 2 lists only its capabilities.
+    pub(super) async fn handshake(&self, remote: &Remote) -> Result<(Url, Response<Body>), UpdateError> {
+        self.discover_with(remote, HeaderMap::from_iter([VERSION_2])).await
+    }
+
+    async fn discover_with(
+        &self,
+        remote: &Remote,
+        mut headers: HeaderMap,
+    ) -> Result<(Url, Response<Body>), UpdateError> {
         let url = parse_url(&format!("{}{INFO_REFS}", remote.url.trim_end_matches('/')))?;
         // git sends this too, to bypass caching proxies.
-        let headers = [(header::PRAGMA, HeaderValue::from_static("no-cache"))].into_iter().collect();
-        let sent = self.http(url.clone(), remote, Target::Repository).send(&url, request(Method::GET, headers)).await;
-        sent.inspect(|(_, response)| self.tiers.record(remote, response))
+        headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
+        self.http(url.clone(), remote, Target::Repository).send(&url, request(Method::GET, headers)).await
     }
 
     /// Lets the current update observe whether an upstream tier is stale, which git would not report. Errors are left to git.
@@ -115,7 +103,7 @@ impl OriginClient {
     }
 }
 
-fn is_smart(response: &Response<Body>) -> bool {
+pub(super) fn is_smart(response: &Response<Body>) -> bool {
     let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     content_type
         .and_then(|value| value.split(';').next())

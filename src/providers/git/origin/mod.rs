@@ -2,7 +2,7 @@
 
 pub(super) mod client;
 mod discovery;
+pub(super) mod lister;
 mod operation;
 pub(super) mod template;
 pub(super) mod templates;
-pub(super) mod tiers;

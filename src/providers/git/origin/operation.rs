@@ -99,7 +99,7 @@ impl OriginClient {
             if !matches!(status.as_u16(), 300..400 | 403 | 429 | 503) {
                 return Err(by_status().into());
             }
-            let (at, response) = self.discover(&remote).await?;
+            let (at, response) = self.handshake(&remote).await?;
             if !response.status().is_success() {
                 return Err(OriginError::from_response(&at, response.status(), response.headers()).into());
             }

@@ -42,14 +42,13 @@ use crate::{
             config::GitConfig,
             origin::template::{Remote, Scheme},
         },
+        origin::error::parse_url,
     },
     util::trace,
 };
 
 /// How much of the start of stdout is kept.
 const STDOUT_BYTES_KEPT: usize = 8 << 10;
-/// How git reports a rewound or deleted reference.
-const DROPPED: [&str; 2] = ["(forced update)", "[deleted]"];
 /// Longer lines are split. No reference name is this long.
 const LINE_BYTES_MAX: u64 = 128 << 10;
 /// How much of the end of stderr is kept.
@@ -180,6 +179,16 @@ impl Program {
         run
     }
 
+    /// Builds a command that runs `SERVICE PATH ARGUMENT` where an ssh or local repository is. It is a git alias, so that it
+    /// gets the environment, limits and cleanup of any git process.
+    pub(crate) fn at_remote(&self, remote: &Remote, service: &str, argument: &str) -> Result<Run, UpdateError> {
+        let mut alias = OsString::from("!");
+        alias.push(self.ssh.service(remote, &parse_url(&remote.url)?, service, argument));
+        let mut run = self.command(["--git-dir", "/dev/null", "at-remote"], None);
+        configure(&mut run, vec![("alias.at-remote".to_owned(), alias)]);
+        Ok(run)
+    }
+
     /// Asks a credential helper for the `Authorization` header for the host of `url`.
     ///
     /// # Errors
@@ -212,6 +221,16 @@ impl Program {
     /// Like [`Self::run`], with `input` on stdin.
     pub(crate) async fn run_with_input(&self, run: Run, input: Bytes) -> Result<Outcome, UpdateError> {
         self.feed(run, stream::once(ready(Ok(input)))).await
+    }
+
+    /// Like [`Self::run_streaming`], with `input` on stdin.
+    pub(crate) async fn pipe(
+        &self,
+        run: Run,
+        input: Bytes,
+        mut on_line: impl FnMut(&[u8]) + Send,
+    ) -> Result<Outcome, UpdateError> {
+        self.execute(Run { has_input: true, ..run }, stream::once(ready(Ok(input))), &mut on_line).await
     }
 
     /// Like [`Self::run`], and streams `input` to stdin.
@@ -251,11 +270,11 @@ impl Program {
             let _ = stdin.shutdown().await;
             Ok::<_, UpdateError>(())
         };
-        let (written, out, (stderr, drops), status) =
-            tokio::join!(write, read_stdout(stdout, on_line), read_stderr(stderr), process.wait());
+        let (written, out, stderr, status) =
+            tokio::join!(write, read_stdout(stdout, on_line), tail(stderr), process.wait());
         written?;
         let stdout = out.map_err(spawn_error)?;
-        Ok(Outcome { success: status.map_err(spawn_error)?.success(), stdout, stderr, drops })
+        Ok(Outcome { success: status.map_err(spawn_error)?.success(), stdout, stderr })
     }
 }
 
@@ -293,8 +312,6 @@ pub(crate) struct Outcome {
     pub(crate) stdout: String,
     /// The end of its standard error.
     pub(crate) stderr: String,
-    /// Whether a reference was deleted or rewound.
-    pub(crate) drops: bool,
 }
 
 impl Outcome {
@@ -317,22 +334,14 @@ async fn read_stdout(stdout: impl AsyncRead + Unpin, on_line: OnLine<'_>) -> io:
 }
 
 /// Reads a stream to its end, and returns the last [`STDERR_BYTES_KEPT`] bytes.
-pub(crate) async fn tail(from: impl AsyncRead + Unpin) -> String {
-    read_stderr(from).await.0
-}
-
-/// Like [`tail`], and also returns whether a reference was deleted or rewound.
-async fn read_stderr(mut from: impl AsyncRead + Unpin) -> (String, bool) {
-    let (mut kept, mut buffer, mut drops) = (Vec::new(), vec![0; 4 << 10], false);
+pub(crate) async fn tail(mut from: impl AsyncRead + Unpin) -> String {
+    let (mut kept, mut buffer) = (Vec::new(), vec![0; 4 << 10]);
     while let Ok(read) = from.read(&mut buffer).await
         && read > 0
     {
-        // A phrase may span two reads.
-        let from = kept.len().saturating_sub(DROPPED.map(str::len).into_iter().sum());
         kept.extend_from_slice(&buffer[..read]);
-        drops |= DROPPED.iter().any(|words| kept[from..].windows(words.len()).any(|part| part == words.as_bytes()));
         let surplus = kept.len().saturating_sub(STDERR_BYTES_KEPT);
         kept.drain(..surplus);
     }
-    (String::from_utf8_lossy(&kept).into_owned(), drops)
+    String::from_utf8_lossy(&kept).into_owned()
 }

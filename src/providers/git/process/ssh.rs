@@ -2,9 +2,10 @@
 
 use std::{ffi::OsString, path::Path};
 
+use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::providers::git::origin::template::Remote;
+use crate::providers::git::origin::template::{Remote, Scheme};
 
 /// Never prompt, connect only to known hosts, and disconnect after a minute of silence.
 const OPTIONS: &str = "-o BatchMode=yes -o StrictHostKeyChecking=yes -o ConnectTimeout=20 -o ServerAliveInterval=20";
@@ -24,6 +25,21 @@ impl Ssh {
         command.push(" ");
         command.push(OPTIONS);
         Self(command)
+    }
+
+    /// Returns the shell command that runs `SERVICE PATH ARGUMENT` at `remote`, as git would.
+    pub(crate) fn service(&self, remote: &Remote, url: &Url, service: &str, argument: &str) -> OsString {
+        let path = percent_decode_str(url.path()).decode_utf8_lossy();
+        let path = if path.starts_with("/~") { &path[1..] } else { &path };
+        let line = format!("{service} {} {argument}", quoted(path));
+        if remote.scheme != Scheme::Ssh {
+            return line.into();
+        }
+        let port = url.port().map(|port| format!(" -p {port}")).unwrap_or_default();
+        let login = format!("{}@{}", url.username(), url.host_str().unwrap_or_default().trim_matches(['[', ']']));
+        let mut command = self.command(remote);
+        command.push(format!(" -o SendEnv=GIT_PROTOCOL{port} -- {} {}", quoted(&login), quoted(line.trim_end())));
+        command
     }
 
     /// Returns the shell command for `remote`.

@@ -5,7 +5,10 @@
 
 use http::StatusCode;
 
-use crate::{provider::UpdateError, providers::credentials::scrub};
+use crate::{
+    provider::UpdateError,
+    providers::{credentials::scrub, git::protocol::object::Format},
+};
 
 /// The maximum length of an error message.
 const MESSAGE_CHARS_MAX: usize = 600;
@@ -39,6 +42,17 @@ const OBJECT_REFUSED: &[&str] = &[
     "rpc failed; http 500",
 ];
 
+const BROKEN_OBJECT: &[&str] = &[
+    "unable to read",
+    "could not read",
+    "cannot be read",
+    "unable to find",
+    "missing",
+    "bad ",
+    "corrupt",
+    "did not receive",
+    "shallow roots",
+];
 const DISK_FULL: &[&str] = &["no space left", "quota exceeded"];
 
 /// The origin is unavailable, and a retry may help.
@@ -83,9 +97,11 @@ const SHORTAGE: &[&str] = &[
 /// headers that tell a denial from a rate limit.
 pub(crate) fn classify(stderr: &str) -> UpdateError {
     let is_missing = |line: String| {
-        (line.starts_with("fatal:") || line.starts_with("error:"))
-            && contains_any(&line, MISSING)
-            && !contains_any(&line, NOT_MISSING)
+        // Gitea and its relatives prefix this with their own name.
+        line.contains(": cannot find repository")
+            || (line.starts_with("fatal:") || line.starts_with("error:"))
+                && contains_any(&line, MISSING)
+                && !contains_any(&line, NOT_MISSING)
     };
     let message = message(stderr);
     if mentions(stderr, DISK_FULL) {
@@ -118,9 +134,20 @@ pub(crate) fn is_object_refused(stderr: &str) -> bool {
     mentions(stderr, OBJECT_REFUSED)
 }
 
-/// Returns whether a transaction failed because one reference needs a directory where another is a file.
-pub(crate) fn is_reference_conflict(stderr: &str) -> bool {
-    mentions(stderr, &["cannot lock ref", "cannot create", "conflicts with", "cannot process"])
+/// Returns the line that shows that the remote lacks or cannot read an object. A server that is merely failing names none.
+pub(crate) fn broken_object(stderr: &str) -> Option<String> {
+    let is_evidence = |line: &&str| {
+        let names_object =
+            line.split(|letter: char| !letter.is_ascii_hexdigit()).any(|word| Format::of(word).is_some());
+        names_object && contains_any(&line.to_ascii_lowercase(), BROKEN_OBJECT)
+    };
+    stderr.split(['\n', '\r']).find(is_evidence).map(|line| message(line.trim_start_matches("remote:")))
+}
+
+/// Returns whether a clone may have failed because of a single reference.
+pub(crate) fn is_bad_reference(stderr: &str) -> bool {
+    broken_object(stderr).is_some()
+        || mentions(stderr, &["cannot lock ref", "cannot create '", "cannot process", "name too long", "not our ref"])
 }
 
 fn mentions(stderr: &str, phrases: &[&str]) -> bool {

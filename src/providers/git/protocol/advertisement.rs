@@ -1,14 +1,15 @@
-//! Incrementally parses an origin's response to `GET info/refs` in protocol version 0 (gitprotocol-http(5)). Pure.
+//! Incrementally parses an origin's list of references (gitprotocol-http(5), gitprotocol-v2(5)). Pure.
 //!
 //! ```text
 //!   # service=git-upload-pack   flush   ID HEAD \0 CAPABILITIES   ID NAME   ...   flush
+//!   version 2   CAPABILITY   ...   flush   ID NAME ATTRIBUTES   ...   flush
 //! ```
 //!
-//! Every smart server supports this version, and it lists all references in one round trip.
+//! Over HTTP, the two parts of version 2 are separate responses.
 
 use super::{
+    object::{Format, split_once},
     packets::{Packet, first},
-    references::Format,
 };
 
 /// The `Content-Type` of a smart server's advertisement.
@@ -26,6 +27,7 @@ pub(crate) enum Stage {
     #[default]
     Start,
     Service,
+    Capabilities,
     BeforeReferences,
     /// At least one reference, or the placeholder of an empty repository, has arrived.
     References,
@@ -37,9 +39,16 @@ pub(crate) enum Stage {
 pub(crate) struct AdvertisementParser {
     stage: Stage,
     incomplete: Vec<u8>,
+    /// The object format of a server that has announced version 2.
+    pub(crate) version_2: Option<Format>,
 }
 
 impl AdvertisementParser {
+    /// Creates a parser for input other than the response to `GET info/refs`.
+    pub(crate) fn without_preface() -> Self {
+        Self { stage: Stage::BeforeReferences, ..Self::default() }
+    }
+
     /// Parses the next chunk of the body, and passes each resulting line to `emit`.
     ///
     /// # Errors
@@ -54,7 +63,19 @@ impl AdvertisementParser {
                     Stage::Service
                 }
                 (Stage::Service, Packet::Data(_)) => Stage::Service,
-                (Stage::Service, Packet::Flush) => Stage::BeforeReferences,
+                (Stage::Start | Stage::BeforeReferences, Packet::Data(line))
+                    if line.trim_ascii_end() == b"version 2" =>
+                {
+                    self.version_2 = Some(Format::Sha1);
+                    Stage::Capabilities
+                }
+                (Stage::Capabilities, Packet::Data(line)) => {
+                    if line.trim_ascii_end() == b"object-format=sha256" {
+                        self.version_2 = Some(Format::Sha256);
+                    }
+                    Stage::Capabilities
+                }
+                (Stage::Service | Stage::Capabilities, Packet::Flush) => Stage::BeforeReferences,
                 (Stage::References, Packet::Data(line)) if line.starts_with(b"shallow ") => Stage::References,
                 (Stage::BeforeReferences | Stage::References, Packet::Data(line)) => {
                     translate(line.trim_ascii_end(), &mut emit).ok_or(Malformed)?;
@@ -70,16 +91,19 @@ impl AdvertisementParser {
 }
 
 fn translate(line: &[u8], emit: &mut impl FnMut(&[u8])) -> Option<()> {
-    let (reference, capabilities) = split_once(line, 0).unwrap_or((line, &[]));
-    let (id, name) = split_once(reference, b' ').filter(|(id, _)| is_object_id(id))?;
-    let mut capabilities = capabilities.split(|byte| *byte == b' ');
+    let mut words = line.split(|byte| matches!(byte, b' ' | 0));
+    let (id, name) = (words.next().filter(|id| is_object_id(id))?, words.next()?);
+    let attribute = |label: &[u8]| words.clone().find_map(|word| word.strip_prefix(label));
     if name == b"HEAD"
-        && let Some(target) = capabilities.find_map(|one| one.strip_prefix(b"symref=HEAD:"))
+        && let Some(target) = attribute(b"symref=HEAD:").or_else(|| attribute(b"symref-target:"))
     {
         emit(&[b"ref: ", target, b"\tHEAD\n"].concat());
     }
     if name != b"capabilities^{}" {
         emit(&[id, b"\t", name, b"\n"].concat());
+    }
+    if let Some(peeled) = attribute(b"peeled:") {
+        emit(&[peeled, b"\t", name, b"^{}\n"].concat());
     }
     Some(())
 }
@@ -91,11 +115,6 @@ pub(crate) fn is_dumb_advertisement(body: &[u8]) -> bool {
 
 fn is_object_id(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|id| Format::of(id).is_some())
-}
-
-fn split_once(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
-    let at = bytes.iter().position(|byte| *byte == separator)?;
-    Some((&bytes[..at], &bytes[at + 1..]))
 }
 
 #[cfg(test)]

@@ -2,8 +2,11 @@
 
 pub(super) mod advertisement;
 pub(super) mod cgi;
+pub(super) mod coverage;
 pub(super) mod listing;
+pub(super) mod ls_refs;
 pub(super) mod object;
 pub(super) mod packets;
+pub(super) mod plan;
 pub(super) mod ref_filter;
 pub(super) mod references;

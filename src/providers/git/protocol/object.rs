@@ -3,11 +3,45 @@
 use std::{fmt, str::FromStr};
 
 use bytes::{Buf, Bytes};
+use sha2::Digest;
 
-use super::references::Format;
+/// The hash algorithm of a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    Sha1,
+    Sha256,
+}
+
+impl Format {
+    /// Returns git's name for it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Sha1 => "sha1",
+            Self::Sha256 => "sha256",
+        }
+    }
+
+    /// Returns the id of the empty tree, which git knows in every repository.
+    pub(crate) fn empty_tree(self) -> ObjectId {
+        match self {
+            Self::Sha1 => ObjectId::Sha1(sha1::Sha1::digest(b"tree 0\0").into()),
+            Self::Sha256 => ObjectId::Sha256(sha2::Sha256::digest(b"tree 0\0").into()),
+        }
+    }
+
+    /// Returns the format of a full object id.
+    pub(crate) fn of(id: &str) -> Option<Self> {
+        let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match id.len() {
+            40 if is_hex => Some(Self::Sha1),
+            64 if is_hex => Some(Self::Sha256),
+            _ => None,
+        }
+    }
+}
 
 /// A full object id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ObjectId {
     Sha1([u8; 20]),
     Sha256([u8; 32]),

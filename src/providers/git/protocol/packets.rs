@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::{HeaderValue, Response, header, request::Parts};
 
+use super::object::ObjectId;
 use crate::provider::Body;
 
 /// Limits on the decompressed size and the arguments of a parsed request, to bound CPU time. Larger ones go to git
@@ -157,6 +158,14 @@ impl Command {
         let is_plain = |given: &String| PLAIN.contains(&given.split(' ').next().unwrap_or_default());
         self.has("done") && self.values("want").next().is_some() && self.arguments.iter().all(is_plain)
     }
+}
+
+/// Returns the objects that a fetch in any protocol version asks for.
+pub(crate) fn wants_in(request: &Parts, body: &[u8]) -> Vec<ObjectId> {
+    let body = decode(request, body, REQUEST_BYTES_MAX).unwrap_or_default();
+    let packets = std::iter::successors(first(&body), |(_, rest)| first(rest));
+    let want = |line: &[u8]| ObjectId::parse(line.strip_prefix(b"want ")?.split(u8::is_ascii_whitespace).next()?);
+    packets.filter_map(|(packet, _)| if let Packet::Data(line) = packet { want(line) } else { None }).collect()
 }
 
 /// Undoes the content encoding of a body, decompressing at most `limit` bytes.

@@ -37,11 +37,6 @@ impl RefFilter {
         self.prefixes().any(|prefix| name.starts_with(prefix.as_bytes()))
     }
 
-    /// Returns the refspecs that keep `git fetch` from fetching or pruning excluded references.
-    pub(crate) fn negative_refspecs(&self) -> impl Iterator<Item = String> {
-        self.prefixes().map(|prefix| format!("^{prefix}*"))
-    }
-
     fn prefixes(&self) -> impl Iterator<Item = &str> {
         self.configured.iter().map(String::as_str).chain([HIDDEN_REFS])
     }

@@ -1,203 +1,260 @@
-//! Parses the output of `git ls-remote --symref`, and serves it as an `ls-refs` response (gitprotocol-v2(5)). Pure.
+//! The references of a repository, in the sorted form of git's `packed-refs` file. Pure.
+//!
+//! Looking up a name or a prefix is a binary search, so its cost does not depend on the number of other references.
 
 use std::collections::BTreeMap;
 
-use super::packets::{Command, FLUSH, packet};
+use bytes::Bytes;
+use memchr::{memchr, memrchr};
+use sha2::{Digest, Sha256};
 
-/// Bounds the cost of filtering. With more prefixes a client gets all references, which the protocol allows.
-const PREFIXES_MAX: usize = 64;
-/// A response chunk ends at this size, or after this many references were examined.
-const CHUNK_BYTES: usize = 64 << 10;
-const CHUNK_REFERENCES: usize = 4_096;
+use super::{
+    object::{Format, ObjectId},
+    ref_filter::HIDDEN_REFS,
+};
+use crate::provider::Scope;
 
-/// The hash algorithm of a repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Format {
-    Sha1,
-    Sha256,
+pub(crate) const HEAD: &str = "HEAD";
+pub(crate) const BRANCHES: &str = "refs/heads/";
+pub(crate) const TAGS: &str = "refs/tags/";
+/// The first line of a `packed-refs` file that can be used without git.
+pub(crate) const PACKED_HEADER: &[u8] = b"# pack-refs with: peeled fully-peeled sorted \n";
+/// The limit for the references of one repository: about four million.
+pub(crate) const REFERENCES_BYTES_MAX: usize = 256 << 20;
+
+/// The target of HEAD.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Head {
+    Branch(Vec<u8>),
+    Detached(ObjectId),
 }
 
-impl Format {
-    /// Returns git's name for it.
-    pub(crate) fn name(self) -> &'static str {
+impl Head {
+    /// Parses the file `HEAD`.
+    pub(crate) fn parse(file: &[u8]) -> Option<Self> {
+        match file.trim_ascii_end().strip_prefix(b"ref: ") {
+            Some(name) => is_valid_name(name).then(|| Self::Branch(name.to_vec())),
+            None => ObjectId::parse(file.trim_ascii_end()).map(Self::Detached),
+        }
+    }
+
+    pub(crate) fn to_file(&self) -> Vec<u8> {
         match self {
-            Self::Sha1 => "sha1",
-            Self::Sha256 => "sha256",
-        }
-    }
-
-    /// Returns the format of a full object id.
-    pub(crate) fn of(id: &str) -> Option<Self> {
-        let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match id.len() {
-            40 if is_hex => Some(Self::Sha1),
-            64 if is_hex => Some(Self::Sha256),
-            _ => None,
+            Self::Branch(name) => [b"ref: ", &name[..], b"\n"].concat(),
+            Self::Detached(id) => format!("{id}\n").into_bytes(),
         }
     }
 }
 
-/// All references of a repository, `HEAD` among them.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct References {
-    pub(crate) format: Format,
-    references: Vec<Reference>,
+/// Applies the rules of git-check-ref-format(1).
+pub(crate) fn is_valid_name(name: &[u8]) -> bool {
+    name.starts_with(b"refs/")
+        && !name.ends_with(b".")
+        && !name.iter().any(|byte| byte.is_ascii_control() || b" ~^:?*[\\".contains(byte))
+        && !name.windows(2).any(|pair| pair == b".." || pair == b"@{")
+        && name
+            .split(|byte| *byte == b'/')
+            .all(|part| !(part.is_empty() || part[0] == b'.' || part.ends_with(b".lock")))
 }
 
-#[derive(Debug, PartialEq, Eq)]
-struct Reference {
-    name: String,
-    id: String,
-    /// The target of a symbolic reference.
-    target: Option<String>,
+/// What a reference points at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tip {
+    pub(crate) id: ObjectId,
     /// The object of an annotated tag.
-    peeled: Option<String>,
+    pub(crate) peeled: Option<ObjectId>,
+}
+
+impl From<ObjectId> for Tip {
+    fn from(id: ObjectId) -> Self {
+        Self { id, peeled: None }
+    }
+}
+
+/// One record, with hexadecimal ids. Names need not be UTF-8.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Reference<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) id: &'a [u8],
+    pub(crate) peeled: Option<&'a [u8]>,
+}
+
+impl<'a> Reference<'a> {
+    /// Splits off the first record.
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        let line = |rest: &mut &'a [u8]| rest.split_off(..=memchr(b'\n', rest)?)?.split_last().map(|(_, line)| line);
+        let first = line(rest)?;
+        let space = if first.get(40) == Some(&b' ') { 40 } else { 64 };
+        let peeled = if rest.first() == Some(&b'^') { Some(&line(rest)?[1..]) } else { None };
+        Some(Self { name: first.get(space..)?.strip_prefix(b" ")?, id: &first[..space], peeled })
+    }
+
+    /// Returns `None` if the record is corrupt.
+    pub(crate) fn tip(self) -> Option<Tip> {
+        Some(Tip { id: ObjectId::parse(self.id)?, peeled: self.peeled.and_then(ObjectId::parse) })
+    }
+
+    pub(crate) fn is_hidden(self) -> bool {
+        self.name.starts_with(HIDDEN_REFS.as_bytes())
+    }
+
+    pub(crate) fn write(self, records: &mut Vec<u8>) {
+        [self.id, b" ", self.name, b"\n"].iter().for_each(|part| records.extend_from_slice(part));
+        if let Some(peeled) = self.peeled {
+            records.extend_from_slice(&[b"^", peeled, b"\n"].concat());
+        }
+    }
+}
+
+/// New targets by name. `None` deletes a reference.
+pub(crate) type Edits = BTreeMap<Vec<u8>, Option<Tip>>;
+
+/// Some or all references of a repository. Cheap to clone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct References {
+    /// `None` if a listing does not name it, because it is unborn.
+    pub(crate) head: Option<Head>,
+    records: Bytes,
 }
 
 impl References {
-    /// Parses git's output. Returns `None` if it is invalid or HEAD is unborn, because git does not print the target
-    /// then.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (mut references, mut targets) = (Vec::<Reference>::new(), BTreeMap::new());
-        for line in text.lines() {
-            let (value, name) = line.split_once('\t')?;
-            if let Some(target) = value.strip_prefix("ref: ") {
-                targets.insert(name, target);
-                continue;
-            }
-            Format::of(value)?;
-            match name.strip_suffix("^{}") {
-                Some(tag) => references.last_mut().filter(|last| last.name == tag)?.peeled = Some(value.to_owned()),
-                None => {
-                    let target = targets.get(name).map(|target| (*target).to_owned());
-                    let (name, id) = (name.to_owned(), value.to_owned());
-                    references.push(Reference { name, id, target, peeled: None });
-                }
-            }
+    /// Sorts `records` if necessary, and drops duplicates.
+    pub(crate) fn new(head: Option<Head>, records: Bytes) -> Self {
+        let given = Self { head, records };
+        if given.iter().is_sorted_by(|a, b| a.name < b.name) {
+            return given;
         }
-        let format = Format::of(&references.iter().find(|reference| reference.name == "HEAD")?.id)?;
-        references.iter().all(|reference| Format::of(&reference.id) == Some(format)).then_some(())?;
-        Some(Self { format, references })
+        let mut sorted = Vec::new();
+        BTreeMap::from_iter(given.iter().map(|one| (one.name, one))).values().for_each(|one| one.write(&mut sorted));
+        Self { records: sorted.into(), ..given }
     }
 
-    /// Returns the header of a bundle with these references (gitformat-bundle(5)).
-    pub(crate) fn bundle_header(&self) -> String {
-        let version = match self.format {
-            Format::Sha1 => "# v2 git bundle\n",
-            Format::Sha256 => "# v3 git bundle\n@object-format=sha256\n",
+    pub(crate) fn records(&self) -> &Bytes {
+        &self.records
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Reference<'_>> {
+        self.starting_at(b"")
+    }
+
+    /// Returns the references whose names do not sort before `name`.
+    pub(crate) fn starting_at<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = Reference<'a>> + use<'a> {
+        let mut rest = &self.records[self.offset_of(name)..];
+        std::iter::from_fn(move || Reference::take(&mut rest))
+    }
+
+    pub(crate) fn below<P: AsRef<[u8]>>(&self, prefix: P) -> impl Iterator<Item = Reference<'_>> {
+        self.starting_at(prefix.as_ref()).take_while(move |one| one.name.starts_with(prefix.as_ref()))
+    }
+
+    pub(crate) fn within<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Reference<'a>> {
+        scope.prefixes().flat_map(|prefix| self.below(prefix))
+    }
+
+    /// Resolves a full name, or `HEAD`.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Tip> {
+        match &self.head {
+            Some(Head::Branch(branch)) if name == HEAD.as_bytes() => self.get(branch),
+            Some(Head::Detached(id)) if name == HEAD.as_bytes() => Some((*id).into()),
+            _ => self.starting_at(name).next().filter(|one| one.name == name)?.tip(),
+        }
+    }
+
+    pub(crate) fn head_id(&self) -> Option<ObjectId> {
+        self.get(HEAD.as_bytes()).map(|tip| tip.id)
+    }
+
+    pub(crate) fn default_branch(&self) -> Option<&[u8]> {
+        if let Some(Head::Branch(name)) = &self.head { Some(name) } else { None }
+    }
+
+    /// Returns `None` if there are no references.
+    pub(crate) fn format(&self) -> Option<Format> {
+        self.head_id().or_else(|| Some(self.iter().next()?.tip()?.id)).map(ObjectId::format)
+    }
+
+    /// Hashes what `git ls-remote --symref` would print. Stored versions are derived from this, so it must not change.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        let mut hash = Sha256::new();
+        let mut add = |parts: &[&[u8]]| parts.iter().for_each(|part| hash.update(part));
+        if let Some(id) = self.head_id() {
+            self.default_branch().inspect(|branch| add(&[b"ref: ", branch, b"\tHEAD\n"]));
+            add(&[id.to_string().as_bytes(), b"\tHEAD\n"]);
+        }
+        for Reference { name, id, peeled } in self.iter() {
+            add(&[id, b"\t", name, b"\n"]);
+            peeled.inspect(|peeled| add(&[peeled, b"\t", name, b"^{}\n"]));
+        }
+        hash.finalize().into()
+    }
+
+    pub(crate) fn edited(&self, edits: &Edits) -> Self {
+        let (mut records, mut copied) = (Vec::with_capacity(self.records.len() + 128 * edits.len()), 0);
+        for (name, tip) in edits {
+            let at = self.offset_of(name).max(copied);
+            records.extend_from_slice(&self.records[copied..at]);
+            let mut rest = &self.records[at..];
+            let exists = Reference::take(&mut rest).is_some_and(|one| one.name == name);
+            copied = if exists { self.records.len() - rest.len() } else { at };
+            if let Some(tip) = tip {
+                let (id, peeled) = (tip.id.to_string(), tip.peeled.map(|id| id.to_string()));
+                Reference { name, id: id.as_bytes(), peeled: peeled.as_deref().map(str::as_bytes) }.write(&mut records);
+            }
+        }
+        records.extend_from_slice(&self.records[copied..]);
+        Self { head: self.head.clone(), records: records.into() }
+    }
+
+    /// Returns the header of a bundle with the visible references (gitformat-bundle(5)), unless HEAD is unborn.
+    pub(crate) fn bundle_header(&self) -> Option<Vec<u8>> {
+        let head = self.head_id()?;
+        let version = match head.format() {
+            Format::Sha1 => "# v2 git bundle",
+            Format::Sha256 => "# v3 git bundle\n@object-format=sha256",
         };
-        let references = self.references.iter().map(|reference| format!("{} {}\n", reference.id, reference.name));
-        std::iter::once(version.to_owned()).chain(references).chain(["\n".to_owned()]).collect()
+        let mut header = format!("{version}\n{head} HEAD\n").into_bytes();
+        self.iter().filter(|one| !one.is_hidden()).for_each(|one| Reference { peeled: None, ..one }.write(&mut header));
+        header.push(b'\n');
+        Some(header)
     }
 
-    /// Returns the next, possibly empty, chunk of an `ls-refs` response, or `None` at its end.
-    pub(crate) fn chunk(&self, cursor: &mut LsRefsCursor) -> Option<Vec<u8>> {
-        let rest = self.references.get(cursor.next?..).unwrap_or_default();
-        let mut chunk = Vec::new();
-        for (number, reference) in rest.iter().enumerate() {
-            if number >= CHUNK_REFERENCES || chunk.len() >= CHUNK_BYTES {
-                cursor.next = cursor.next.map(|next| next + number);
-                return Some(chunk);
+    /// Returns where the record of `name` is, or would be.
+    fn offset_of(&self, name: &[u8]) -> usize {
+        let (all, mut low, mut high) = (&self.records[..], 0, self.records.len());
+        while low < high {
+            let line_at = |at: usize| memrchr(b'\n', &all[low..at]).map_or(low, |newline| low + newline + 1);
+            let line = line_at(low.midpoint(high));
+            let start = if all[line] == b'^' && line > low { line_at(line - 1) } else { line };
+            let mut rest = &all[start..];
+            match Reference::take(&mut rest) {
+                Some(one) if one.name < name => low = all.len() - rest.len(),
+                _ => high = start,
             }
-            cursor.append(reference, &mut chunk);
         }
-        cursor.next = None;
-        chunk.extend_from_slice(FLUSH);
-        Some(chunk)
-    }
-}
-
-/// The options and position of an `ls-refs` response.
-#[derive(Debug)]
-pub(crate) struct LsRefsCursor {
-    /// Empty for all references.
-    prefixes: Vec<String>,
-    symrefs: bool,
-    peel: bool,
-    next: Option<usize>,
-}
-
-impl LsRefsCursor {
-    /// Starts the response to `command`.
-    pub(crate) fn to(command: &Command) -> Self {
-        let prefixes: Vec<String> = command.values("ref-prefix").take(PREFIXES_MAX + 1).map(str::to_owned).collect();
-        let prefixes = if prefixes.len() > PREFIXES_MAX { Vec::new() } else { prefixes };
-        Self { prefixes, symrefs: command.has("symrefs"), peel: command.has("peel"), next: Some(0) }
-    }
-
-    fn append(&self, Reference { name, id, target, peeled }: &Reference, chunk: &mut Vec<u8>) {
-        if !self.prefixes.is_empty() && !self.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
-            return;
-        }
-        let target = target.as_ref().filter(|_| self.symrefs).map(|target| format!(" symref-target:{target}"));
-        let peeled = peeled.as_ref().filter(|_| self.peel).map(|peeled| format!(" peeled:{peeled}"));
-        let line = format!("{id} {name}{}{}\n", target.unwrap_or_default(), peeled.unwrap_or_default());
-        chunk.extend(packet(line.as_bytes()));
+        low
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    const A: &str = "0123456789012345678901234567890123456789";
-    const B: &str = "abcdefabcdefabcdefabcdefabcdefabcdefabcd";
-
-    fn advertised(arguments: &[&str]) -> String {
-        let text = format!(
-            "ref: refs/heads/main\tHEAD\n{A}\tHEAD\n{A}\trefs/heads/main\n{B}\trefs/tags/v1\n{A}\trefs/tags/v1^{{}}\n"
-        );
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        let mut cursor = LsRefsCursor::to(&Command { name: "ls-refs".to_owned(), arguments });
-        let references = References::parse(&text).unwrap();
-        String::from_utf8(std::iter::from_fn(|| references.chunk(&mut cursor)).flatten().collect()).unwrap()
-    }
-
-    #[test]
-    fn a_long_response_comes_in_pieces_and_each_piece_is_limited_work() {
-        let lines: String = (0..10_000).map(|number| format!("{A}\trefs/heads/{number:05}\n")).collect();
-        let references = References::parse(&format!("{A}\tHEAD\n{lines}")).unwrap();
-        let chunks = |arguments: Vec<String>| {
-            let mut cursor = LsRefsCursor::to(&Command { name: "ls-refs".to_owned(), arguments });
-            std::iter::from_fn(|| references.chunk(&mut cursor)).collect::<Vec<_>>()
-        };
-        let all = chunks(Vec::new());
-        assert!(all.len() > 8 && all.iter().all(|chunk| chunk.len() < CHUNK_BYTES + 1_000), "{}", all.len());
-        assert_eq!(all.concat().len(), "0032".len() + 46 + 10_000 * 0x3e + FLUSH.len());
-        let prefixes = |count: usize| (0..count).map(|number| format!("ref-prefix x{number}")).collect();
-        let few = chunks(prefixes(PREFIXES_MAX));
-        assert_eq!((few.len(), few.concat()), (3, FLUSH.to_vec()), "references that are left out count as work too");
-        assert_eq!(chunks(prefixes(PREFIXES_MAX + 1)), all, "too many to compare each with each");
-    }
-
-    #[test]
-    fn a_client_gets_the_references_that_it_asks_for() {
-        assert_eq!(
-            advertised(&["peel", "symrefs", "unborn"]),
-            format!(
-                "0050{A} HEAD symref-target:refs/heads/main\n003d{A} refs/heads/main\n006a{B} refs/tags/v1 peeled:{A}\n0000"
-            )
-        );
-        assert_eq!(advertised(&["ref-prefix refs/heads/", "ref-prefix x"]), format!("003d{A} refs/heads/main\n0000"));
-        assert_eq!(
-            advertised(&["ref-prefix HEAD", "ref-prefix refs/tags/"]),
-            format!("0032{A} HEAD\n003a{B} refs/tags/v1\n0000")
-        );
-    }
-
-    #[test]
-    fn an_incomplete_list_of_references_is_not_used() {
-        let long = "0".repeat(64);
-        for text in [
-            String::new(),
-            format!("{A}\trefs/heads/main\n"),
-            "rubbish".to_owned(),
-            "x\tHEAD\n".to_owned(),
-            format!("{A}\tHEAD\n{long}\trefs/heads/main\n"),
-            format!("{A}\tHEAD\n{A}\trefs/tags/v1^{{}}\n"),
-        ] {
-            assert_eq!(References::parse(&text), None, "{text}");
+    proptest! {
+        #[test]
+        fn edits_and_lookups_agree_with_a_map(steps in prop::collection::vec(prop::collection::btree_map("[ab/-]{1,3}", 0..4u8, 0..9), 1..5)) {
+            let (mut references, mut model) = (References::default(), Edits::new());
+            let id = |number: u8| ObjectId::parse(format!("{number:040}").as_bytes()).unwrap();
+            for step in steps {
+                let tip = |number| (number > 0).then(|| Tip { id: id(number), peeled: (number == 3).then(|| id(9)) });
+                let edits = Edits::from_iter(step.into_iter().map(|(name, number)| (name.into_bytes(), tip(number))));
+                references = references.edited(&edits);
+                model.extend(edits);
+                prop_assert!(model.iter().all(|(name, tip)| references.get(name) == *tip));
+                let below = model.iter().filter(|(name, tip)| name[0] == b'a' && tip.is_some()).map(|(name, _)| name);
+                prop_assert!(below.eq(references.below("a").map(|one| one.name)));
+            }
         }
-        assert_eq!(References::parse(&format!("{long}\tHEAD\n")).unwrap().format, Format::Sha256);
     }
 }

@@ -7,17 +7,14 @@
 //! Both bodies are streamed. Each request gets a process group that is killed when the response body is dropped. A fair
 //! queue limits how many run at once.
 
-use std::{io, path::Path, time::Duration};
+use std::{io, path::Path};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    time::Instant,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::bundle::{Bundle, offer};
@@ -34,9 +31,9 @@ use crate::{
             },
             protocol::{
                 cgi::{HEAD_BYTES_MAX, parse_head},
+                object::Format,
                 packets::{Packet, first, speaks_version_2},
                 ref_filter::HIDDEN_REFS,
-                references::Format,
             },
             resource::Caller,
         },
@@ -50,8 +47,8 @@ use crate::{
 pub(crate) const PREBUFFER_BYTES_MAX: usize = 256 << 10;
 /// The read size for responses.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How long to wait for the start of a pack. git reports a missing or unreadable object sooner.
-const START_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many repeated progress messages are held back. After that, the client needs a sign of life.
+const UPDATES_HELD_MAX: usize = 3;
 /// git's default limit for a request. Space for the mirror's references is added to it.
 const REQUEST_BYTES: u64 = 10 << 20;
 /// The maximum length of a header value that is passed to git.
@@ -221,6 +218,16 @@ fn response_start(mut bytes: &[u8]) -> ResponseStart {
     }
 }
 
+/// Returns whether git has accepted all wanted objects, and has reported several times that it is still at the same step.
+fn is_long_running(start: &[u8]) -> bool {
+    let step = |line: &[u8]| {
+        let rest = &line[memchr::memmem::rfind(line, b" objects: ")?..];
+        Some(memchr::memchr(b'%', rest).map(|end| rest[..end].to_vec()))
+    };
+    let steps = Vec::from_iter(start.split(|byte| *byte == b'\r').filter_map(step));
+    steps.windows(2).filter(|pair| pair[0] == pair[1]).count() > UPDATES_HELD_MAX
+}
+
 /// Extracts the missing object from an error packet.
 fn wanted(refusal: &[u8]) -> Option<AtLeast> {
     let (_, rest) = std::str::from_utf8(refusal).ok()?.split_once("not our ref ")?;
@@ -277,15 +284,12 @@ impl Reply {
         }
     }
 
-    /// Briefly waits for pack data or an error. Once a byte is sent, the request can no longer fail over to another
-    /// node.
+    /// Waits for pack data or an error, however slow git is. Once a byte is sent, the request can no longer fail over.
     async fn response_start(&mut self) -> Result<ResponseStart, ServeError> {
-        let until = Instant::now() + START_TIMEOUT;
         let mut first = response_start(&self.buffer);
-        while first == ResponseStart::Preface && self.buffer.len() < CHUNK_BYTES {
+        while first == ResponseStart::Preface && self.buffer.len() < CHUNK_BYTES && !is_long_running(&self.buffer) {
             self.buffer.reserve(CHUNK_BYTES);
-            let read = tokio::time::timeout_at(until, self.stdout.read_buf(&mut self.buffer)).await;
-            if read.is_err() || read.is_ok_and(|read| matches!(read, Ok(0))) {
+            if self.stdout.read_buf(&mut self.buffer).await? == 0 {
                 break;
             }
             first = response_start(&self.buffer);

@@ -28,8 +28,8 @@ use crate::{
     provider::{Body, BoxError, SECOND_OPINION, ServeError, body, full},
     providers::{
         git::protocol::{
+            object::Format,
             packets::{self, Command, FLUSH, packet, result},
-            references::Format,
         },
         parts::{Validators, head_of, plain},
     },

@@ -10,7 +10,7 @@
 //! A fetch whose response does not start with the pack, such as a shallow one, waits without progress messages. Older
 //! protocol versions wait like any other request.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use bytesize::ByteSize;
@@ -23,11 +23,11 @@ use crate::{
     key::Key,
     provider::{Body, BoxError, MissPolicy, PendingResponse, ServeError, body, full},
     providers::git::{
-        mirror::pending::Advertised,
         path::{self, GitRequest},
         protocol::{
+            ls_refs,
+            object::Format,
             packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, PACKFILE, Packet, on, result},
-            references::{Format, LsRefsCursor},
         },
         setup::Git,
     },
@@ -78,9 +78,11 @@ impl Git {
         let Some(command) = Command::read(&parts, &sent).filter(|command| command.name == "ls-refs") else {
             return Ok(None);
         };
-        let advertised = self.mirrors.pending_references(key).await;
-        Ok(advertised
-            .map(|advertised| result(body(StreamBody::new(references(advertised, LsRefsCursor::to(&command)))))))
+        let Some(listed) = self.mirrors.pending_references(key, &ls_refs::scope(&command)).await else {
+            return Ok(None);
+        };
+        let frames = ls_refs::response(listed, &command).map(|chunk| Ok::<_, BoxError>(Frame::data(chunk)));
+        Ok(Some(result(body(StreamBody::new(stream::iter(frames))))))
     }
 
     /// Returns an empty repository for advertising capabilities, creating it on first use.
@@ -92,22 +94,6 @@ impl Git {
         };
         self.empty_repositories[format as usize].get_or_try_init(|| make).await.cloned()
     }
-}
-
-/// Streams an `ls-refs` response, yielding between chunks.
-fn references(
-    advertised: Arc<Advertised>,
-    cursor: LsRefsCursor,
-) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
-    stream::unfold((advertised, cursor), |(advertised, mut cursor)| async move {
-        loop {
-            let chunk = advertised.references.chunk(&mut cursor)?;
-            tokio::task::yield_now().await;
-            if !chunk.is_empty() {
-                return Some((Ok(Frame::data(chunk.into())), (advertised, cursor)));
-            }
-        }
-    })
 }
 
 /// Starts the response to a fetch with progress messages.

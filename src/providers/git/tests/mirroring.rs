@@ -58,10 +58,10 @@ async fn an_update_adds_new_references_and_removes_deleted_ones() {
     assert_eq!(fs::read_to_string(key_dir.join("HEAD")).unwrap().trim(), "ref: refs/heads/main");
 }
 
-/// A git that renames the origin's default branch just before it fetches all references, and notes where the mirror's
+/// A git that renames the origin's default branch just before a fetch, and notes where the mirror's
 /// HEAD leads afterwards.
 const RENAMES: &str = r#"#!/bin/sh
-case "$*" in *--prune*) ;; *) exec git "$@" ;; esac
+case "$*" in *fetch*) ;; *) exec git "$@" ;; esac
 git -C UP branch -m "$(git -C UP symbolic-ref --short HEAD)" "late-$$"
 git "$@"
 status=$?

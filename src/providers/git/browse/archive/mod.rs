@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use headers::{ETag, HeaderMapExt};
 use http::{HeaderValue, Response, StatusCode, header};
+use sha2::{Digest, Sha256};
 use tokio::{io::AsyncBufReadExt, sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::SyncIoBridge;
@@ -34,9 +35,16 @@ use super::{
     response::{etag_of, text, typed},
 };
 use crate::{
+    key::Key,
     provider::Body,
     providers::{
-        git::{protocol::object::ObjectId, serve::pack_cache::Reader},
+        git::{
+            protocol::{
+                object::ObjectId,
+                references::{PACKED_HEADER, References},
+            },
+            serve::pack_cache::Reader,
+        },
         parts::{Validators, head_of},
     },
 };
@@ -74,31 +82,86 @@ impl Format {
 pub(super) struct Options {
     format: Format,
     paths: Vec<Vec<u8>>,
-    is_github_style: bool,
+    style: Style,
+    pub(super) export_subst: bool,
+}
+
+/// The form of the URL, which determines the name of the top directory.
+enum Style {
+    /// `-/archive/REV`, or GitLab's `-/archive/REV/NAME`.
+    Own,
+    /// `archive/REV` or `archive/REV/NAME`.
+    GitHub,
+    /// `tarball/REV` or `zipball/REV`.
+    Legacy,
 }
 
 impl Options {
     /// Parses the options, and removes the extension from `target`.
-    pub(super) fn parse(target: &mut Vec<u8>, query: &mut Query<'_>, is_github_style: bool) -> Result<Self> {
-        let format =
-            [Format::TarGz, Format::Zip].into_iter().find(|format| target.ends_with(format.extension().as_bytes()));
-        let format =
-            format.ok_or_else(|| BrowseError::Invalid("expected archive/REV.tar.gz or archive/REV.zip".to_owned()))?;
-        target.truncate(target.len() - format.extension().len());
-        Ok(Self { format, paths: query.paths()?, is_github_style })
+    pub(super) fn parse(
+        route: &str,
+        target: &mut Vec<u8>,
+        query: &mut Query<'_>,
+        is_github_style: bool,
+    ) -> Result<Self> {
+        let (format, style) = match route {
+            "tarball" => (Format::TarGz, Style::Legacy),
+            "zipball" => (Format::Zip, Style::Legacy),
+            _ => {
+                let format = [Format::TarGz, Format::Zip]
+                    .into_iter()
+                    .find(|format| target.ends_with(format.extension().as_bytes()));
+                let format = format
+                    .ok_or_else(|| BrowseError::Invalid("expected archive/REV.tar.gz or archive/REV.zip".to_owned()))?;
+                target.truncate(target.len() - format.extension().len());
+                (format, if is_github_style { Style::GitHub } else { Style::Own })
+            }
+        };
+        Ok(Self { format, paths: query.paths()?, style, export_subst: false })
     }
 }
 
-pub(super) async fn respond(repo: &Arc<Repo>, at: &Location, options: Options) -> Result<Response<Body>> {
-    let Options { format, paths, is_github_style } = options;
+fn top_directory(key: &Key, at: &Location, style: &Style) -> Result<String> {
+    let (components, commit) = (Vec::from_iter(key.components()), at.commit);
+    let (name, reference) = (components[components.len() - 1], at.reference.as_deref());
+    let revision = |spell: fn(&[u8]) -> String, reference: Option<&[u8]>| {
+        format!("{name}-{}", reference.map_or_else(|| commit.to_string(), spell))
+    };
+    match style {
+        Style::Own if at.path.is_empty() => Ok(format!("{name}-{commit}")),
+        Style::Legacy if at.path.is_empty() => {
+            Ok(format!("{}-{:.7}", components[components.len().saturating_sub(2)..].join("-"), commit.to_string()))
+        }
+        Style::GitHub if !at.path.contains(&b'/') => {
+            Ok(revision(github_version, reference.filter(|name| *name != b"HEAD")))
+        }
+        Style::Own if !at.path.contains(&b'/') => {
+            let usual = revision(|reference| text(short_name(reference)).replace('/', "-"), reference);
+            Ok(if usual.as_bytes() == at.path { usual } else { format!("{usual}-{commit}") })
+        }
+        _ => Err(BrowseError::NoRevision(format!("unexpected `{}` after the revision", text(&at.path)))),
+    }
+}
+
+pub(super) async fn respond(
+    repo: &Arc<Repo>,
+    references: &References,
+    at: &Location,
+    options: Options,
+) -> Result<Response<Body>> {
+    let Options { format, paths, style, export_subst } = options;
     for path in &paths {
         repo.entry(at.commit, path).await?;
     }
-    let version = at.reference.as_deref().filter(|name| is_github_style && *name != b"HEAD").map(github_version);
-    let name = repo.key.components().last().unwrap_or_default();
-    let directory = format!("{name}-{}", version.unwrap_or_else(|| at.commit.to_string()));
+    let directory = top_directory(&repo.key, at, &style)?;
+    let tags = export_subst.then(|| {
+        let mut packed = PACKED_HEADER.to_vec();
+        references.below(TAGS).for_each(|tag| tag.write(&mut packed));
+        packed.into()
+    });
     let disposition = format!("attachment; filename=\"{}{}\"", encode(directory.as_bytes()), format.extension());
-    let mut response = Archive { repo: repo.clone(), commit: at.commit, directory, format, paths }.respond().await?;
+    let mut response =
+        Archive { repo: repo.clone(), commit: at.commit, directory, format, paths, tags }.respond().await?;
     if response.status().is_success() {
         let disposition = HeaderValue::try_from(disposition).expect("the name is percent-encoded");
         response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
@@ -110,9 +173,13 @@ pub(super) async fn respond(repo: &Arc<Repo>, at: &Location, options: Options) -
 fn github_version(reference: &[u8]) -> String {
     let name = match reference.strip_prefix(TAGS) {
         Some([b'v', version @ ..]) if version.first().is_some_and(u8::is_ascii_digit) => version,
-        _ => PREFIXES.iter().rev().find_map(|prefix| reference.strip_prefix(*prefix)).unwrap_or(reference),
+        _ => short_name(reference),
     };
     text(name).replace(['/', '+'], "-")
+}
+
+fn short_name(reference: &[u8]) -> &[u8] {
+    PREFIXES.iter().rev().find_map(|prefix| reference.strip_prefix(*prefix)).unwrap_or(reference)
 }
 
 /// Everything that determines the bytes of an archive.
@@ -123,6 +190,7 @@ struct Archive {
     directory: String,
     format: Format,
     paths: Vec<Vec<u8>>,
+    tags: Option<Bytes>,
 }
 
 impl Archive {
@@ -158,7 +226,12 @@ impl Archive {
 
     fn name(&self) -> String {
         let Self { commit, directory, format, paths, .. } = self;
-        format!("archive {ENCODING_VERSION} {commit} {directory}{} {}", format.extension(), encode(&paths.join(&0)))
+        let tags = self.tags.as_ref().map(|tags| format!(" {}", hex::encode(Sha256::digest(tags)))).unwrap_or_default();
+        format!(
+            "archive {ENCODING_VERSION} {commit} {directory}{} {}{tags}",
+            format.extension(),
+            encode(&paths.join(&0))
+        )
     }
 
     fn etag(&self) -> ETag {
@@ -172,7 +245,8 @@ impl Archive {
     /// Starts git and the compression. Dropping the response stops both.
     async fn build(self) -> Result<Response<Body>> {
         let Self { commit, format, .. } = self;
-        let command = Command::new(["archive", "--format=tar", &format!("--prefix={}/", self.directory)], commit);
+        let mut command = Command::new(["archive", "--format=tar", &format!("--prefix={}/", self.directory)], commit);
+        command.tags.clone_from(&self.tags);
         let (job, mut stdout) = self.repo.start(command.paths(&self.paths)).await?;
         if stdout.fill_buf().await?.is_empty() {
             return job.finish().await.and(Err(BrowseError::suspect("git archive wrote nothing")));

@@ -1,0 +1,131 @@
+//! Coordinates the concurrent updates of one mirror.
+//!
+//! Any number of them may fetch objects, and one at a time changes references. A slow update must not undo a later one, so
+//! each listing of the origin has a [`Turn`], which learns what later listings have covered.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use tokio::sync::RwLock;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{
+    key::Key,
+    provider::{Scope, UpdateError},
+    providers::git::protocol::object::ObjectId,
+};
+
+/// The mirrors that are in use.
+#[derive(Default)]
+pub(crate) struct Activities(Mutex<BTreeMap<Key, Weak<Activity>>>);
+
+#[derive(Default)]
+pub(super) struct Activity {
+    /// Is held while references are read from disk or changed.
+    pub(super) references: Arc<tokio::sync::Mutex<()>>,
+    /// Is shared while there may be temporary files, or objects whose references are still to come.
+    pub(super) objects: RwLock<()>,
+    pub(super) repacking: tokio::sync::Mutex<()>,
+    /// Is cancelled and renewed when the mirror is removed or replaced.
+    replaced: Mutex<CancellationToken>,
+    started: AtomicU64,
+    turns: Mutex<Vec<Weak<Turn>>>,
+    fetches: Mutex<Vec<(BTreeSet<ObjectId>, CancellationToken)>>,
+}
+
+/// The position of a listing among all others of its mirror.
+pub(super) struct Turn {
+    pub(super) activity: Arc<Activity>,
+    pub(super) scope: Scope,
+    pub(super) number: u64,
+    replaced: CancellationToken,
+    overtaken: Mutex<BTreeSet<Scope>>,
+}
+
+impl Activities {
+    pub(super) fn of(&self, key: &Key) -> Arc<Activity> {
+        let mut all = lock(&self.0);
+        all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            all.retain(|_, other| other.strong_count() > 0);
+            let activity = Arc::default();
+            all.insert(key.clone(), Arc::downgrade(&activity));
+            activity
+        })
+    }
+
+    /// Aborts all updates of `key`, and blocks new ones until the result is dropped.
+    pub(crate) async fn replace(&self, key: &Key) -> impl Send + use<> {
+        let activity = self.of(key);
+        let guard = activity.references.clone().lock_owned().await;
+        std::mem::take(&mut *lock(&activity.replaced)).cancel();
+        (guard, activity)
+    }
+}
+
+impl Activity {
+    /// Takes a turn. Call this before the origin is asked.
+    pub(super) fn turn(self: Arc<Self>, scope: Scope) -> Arc<Turn> {
+        let (replaced, mut turns) = (lock(&self.replaced).clone(), lock(&self.turns));
+        let number = self.started.fetch_add(1, Ordering::Relaxed);
+        let turn = Arc::new(Turn { activity: self.clone(), scope, number, replaced, overtaken: Mutex::default() });
+        turns.retain(|other| other.upgrade().is_some_and(|other| !other.is_obsolete()));
+        turns.push(Arc::downgrade(&turn));
+        turn
+    }
+
+    /// Registers a fetch until the result is dropped, after waiting for earlier ones that fetch nothing but these objects.
+    pub(super) async fn start_fetch(&self, wants: &BTreeSet<ObjectId>) -> DropGuard {
+        let done = CancellationToken::new();
+        let earlier = {
+            let mut fetches = lock(&self.fetches);
+            fetches.retain(|(_, done)| !done.is_cancelled());
+            let earlier =
+                Vec::from_iter(fetches.iter().filter(|(ids, _)| ids.is_subset(wants)).map(|(_, done)| done.clone()));
+            fetches.push((wants.clone(), done.clone()));
+            earlier
+        };
+        let guard = done.drop_guard();
+        for other in earlier {
+            other.cancelled().await;
+        }
+        guard
+    }
+}
+
+impl Turn {
+    pub(super) fn overtaken(&self) -> Scope {
+        lock(&self.overtaken).iter().flat_map(Scope::prefixes).collect()
+    }
+
+    /// Records that the mirror matches this listing. The caller holds the lock of the references.
+    pub(super) fn conclude(&self) {
+        for turn in
+            lock(&self.activity.turns).iter().filter_map(Weak::upgrade).filter(|turn| turn.number <= self.number)
+        {
+            lock(&turn.overtaken).insert(self.scope.clone());
+        }
+    }
+
+    /// Runs `work`, unless or until the mirror is removed or replaced.
+    pub(super) async fn guard<T>(&self, work: impl Future<Output = Result<T, UpdateError>>) -> Result<T, UpdateError> {
+        tokio::select! {
+            biased;
+            () = self.replaced.cancelled() => Err(UpdateError::Failed("the mirror was removed or replaced".to_owned())),
+            result = Box::pin(work) => result,
+        }
+    }
+
+    fn is_obsolete(&self) -> bool {
+        let overtaken = lock(&self.overtaken);
+        overtaken.contains(&self.scope) || overtaken.contains(&Scope::all())
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}

@@ -1,0 +1,77 @@
+//! The `ls-refs` command (gitprotocol-v2(5)). Pure.
+
+use bytes::Bytes;
+
+use super::{
+    object::Format,
+    packets::{Command, FLUSH, packet},
+    references::{HEAD, References},
+};
+use crate::provider::Scope;
+
+/// With longer prefixes, all references are checked.
+const PREFIXES_BYTES_MAX: usize = 32 << 10;
+const CHUNK_REFERENCES: usize = 1_000;
+
+/// Returns the references that `command` lists.
+pub(crate) fn scope(command: &Command) -> Scope {
+    let scope = Scope::from_iter(command.values("ref-prefix"));
+    let is_bounded = (1..=PREFIXES_BYTES_MAX).contains(&scope.prefixes().map(str::len).sum());
+    let is_plain = scope.prefixes().all(|prefix| !prefix.contains(char::is_control));
+    if is_bounded && is_plain && !scope.covers(b"refs/") { scope } else { Scope::all() }
+}
+
+/// Encodes a request for `scope` and HEAD.
+pub(crate) fn request(scope: &Scope, format: Format) -> Bytes {
+    let mut body = packet(b"command=ls-refs\n");
+    if format != Format::Sha1 {
+        body.extend(packet(format!("object-format={}\n", format.name()).as_bytes()));
+    }
+    body.extend([&b"0001"[..], &packet(b"peel\n"), &packet(b"symrefs\n")].concat());
+    for prefix in Scope::from_iter(scope.prefixes().chain([HEAD])).prefixes() {
+        body.extend(packet(format!("ref-prefix {prefix}\n").as_bytes()));
+    }
+    [&body, FLUSH].concat().into()
+}
+
+/// Encodes a response in chunks. It may list more than the command asks for, which the protocol allows.
+pub(crate) fn response(references: References, command: &Command) -> impl Iterator<Item = Bytes> + use<> {
+    let line = |id: &[u8], name: &[u8], label: &[u8], value: Option<&[u8]>| {
+        packet(&[id, b" ", name, value.map_or(&[], |_| label), value.unwrap_or_default(), b"\n"].concat())
+    };
+    let (target, peels) = (references.default_branch().filter(|_| command.has("symrefs")), command.has("peel"));
+    let head = references.head_id().map(|id| line(id.to_string().as_bytes(), b"HEAD", b" symref-target:", target));
+    let mut next = Some(Vec::new());
+    let chunks = std::iter::from_fn(move || {
+        let mut rest = references.starting_at(&next.take()?);
+        let lines = rest.by_ref().take(CHUNK_REFERENCES);
+        let chunk = lines.flat_map(|one| line(one.id, one.name, b" peeled:", one.peeled.filter(|_| peels))).collect();
+        next = rest.next().map(|one| one.name.to_vec());
+        Some(chunk)
+    });
+    head.into_iter().chain(chunks).chain([FLUSH.to_vec()]).map(Bytes::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{
+            advertisement::{AdvertisementParser, Stage},
+            listing::ListingBuilder,
+            references::Head,
+        },
+        *,
+    };
+
+    #[test]
+    fn a_long_response_parses_to_the_same_references() {
+        let records: String = (0..2_500).map(|n| format!("{n:040} refs/{n:04}\n^{:040}\n", n + 1)).collect();
+        let (references, all) = (References::new(Head::parse(b"ref: refs/0007"), records.into()), Scope::all());
+        let command = Command { name: "ls-refs".into(), arguments: vec!["peel".into(), "symrefs".into()] };
+        let (mut parser, mut builder) = (AdvertisementParser::without_preface(), ListingBuilder::new(&all, None));
+        let stages = response(references.clone(), &command)
+            .map(|chunk| parser.push(&chunk, |line| _ = builder.push(line)).unwrap());
+        assert_eq!(Vec::from_iter(stages)[3..], [Stage::References, Stage::Complete]);
+        assert_eq!(builder.finish(), references);
+    }
+}

@@ -1,0 +1,89 @@
+//! Checks and fetches only the references that a request reads.
+
+use async_trait::async_trait;
+use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
+
+use super::{
+    mirror::sync::Dating,
+    protocol::{coverage, ls_refs, packets::Command},
+    setup::Git,
+};
+use crate::{
+    key::Key,
+    provider::{Body, DataVersion, SECOND_OPINION, Scope, Scoped, UpdateContext, UpdateError, Validation},
+    providers::parts::plain,
+};
+
+#[async_trait]
+impl Scoped for Git {
+    fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
+        match self.browser.route(request) {
+            Some(Ok(route)) => route.scope(),
+            _ => Command::read(request, body)
+                .filter(|_| request.method == Method::POST)
+                .as_ref()
+                .map_or_else(Scope::all, ls_refs::scope),
+        }
+    }
+
+    async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
+        self.mirrors.validate(key, scope).await
+    }
+
+    async fn update_scope(
+        &self,
+        key: &Key,
+        scope: &Scope,
+        context: &UpdateContext,
+    ) -> Result<DataVersion, UpdateError> {
+        let (mirrors, dating) =
+            (&self.mirrors, if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal });
+        let sync = |remote| async move {
+            mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await
+        };
+        self.finish(key, self.origin.run(key, true, sync).await?, context).await
+    }
+
+    /// With a maximum age, a client that requires a commit relies on the full update to move the branches too.
+    fn fetches_parts(&self, key: &Key) -> bool {
+        self.mirrors.fetch_by_id && self.freshness.max_age(key).is_zero()
+    }
+
+    async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
+        let fetch =
+            |remote| async move { self.mirrors.update_hidden_refs(key, &remote, &[part.to_owned()], context).await };
+        self.finish(key, self.origin.run(key, true, fetch).await?, context).await
+    }
+
+    async fn is_partial(&self, key: &Key) -> bool {
+        self.mirrors.references(key).await.is_ok_and(|references| coverage::is_partial(&references))
+    }
+
+    fn skipped(&self, key: &Key) -> Option<String> {
+        self.mirrors.findings.describe_skipped(key)
+    }
+}
+
+impl Git {
+    async fn finish(&self, key: &Key, changed: bool, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
+        context.report_changed(changed);
+        if changed {
+            self.mirrors.compact(key).await?;
+            self.mirrors.store.touch(key).await;
+            self.mirrors.indexing.begin(self.mirrors.store.key_dir(key));
+        }
+        Ok(self.mirrors.data_version(key).await?.unwrap_or_default())
+    }
+
+    /// Refuses a request for references that a partial mirror has not fetched yet. Another holder may have them.
+    pub(super) async fn refuse_uncovered(&self, key: &Key, request: &Parts, body: &[u8]) -> Option<Response<Body>> {
+        if coverage::covers(&self.mirrors.references(key).await.ok()?, &self.scope_of(request, body)) {
+            return None;
+        }
+        let text =
+            "the mirror has only branches and tags so far, and cannot get the other references from the origin\n";
+        let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, text);
+        response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
+        Some(response)
+    }
+}

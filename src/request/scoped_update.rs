@@ -1,0 +1,113 @@
+//! Updates a part of a held key. This bypasses the updater, whose queue for the key may be busy with a slow full update.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use http::{Request, Response};
+use tokio::{sync::oneshot, time::timeout};
+use tracing::Instrument;
+
+use crate::{
+    core::{
+        events::Why,
+        membership::Capability,
+        registry::{ClaimState, HolderState},
+        updater::{FETCH_MAX, OriginAccess},
+    },
+    key::{Key, NodeName},
+    net::wire::Ensured,
+    provider::{AskedAt, Body, BoxError, DataVersion, PeerFetch, Scoped, UpdateContext, UpdateError, UpdateReason},
+    runtime::{Shared, counts::Source, validations::KeyPart},
+};
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns the provider of `key` if it and all members support scopes.
+pub(super) fn provider<'a>(shared: &'a Shared, key: &Key) -> Option<&'a dyn Scoped> {
+    shared.context.provider.as_ref()?.scoped(key).filter(|_| shared.lookup.view.load().all_support(Capability::SCOPES))
+}
+
+/// Returns the result of an update that starts after this call. It continues if the caller leaves, so that a retry succeeds.
+pub(super) async fn run(shared: &Arc<Shared>, key: &Key, part: KeyPart) -> Result<DataVersion, UpdateError> {
+    let (node, subject, (sender, result)) = (shared.clone(), (key.clone(), part), oneshot::channel());
+    let task = async move {
+        let update = update(&node, &subject.0, &subject.1).boxed();
+        let _ = sender.send(node.routing.validations.scoped_updates.join_next(&subject, update).await);
+    };
+    shared.context.spawn(task.in_current_span());
+    result.await.map_err(interrupted)?
+}
+
+/// Waits for the running update of `part`, if there is one.
+pub(super) async fn finished(shared: &Arc<Shared>, key: &Key, part: KeyPart) {
+    let (updates, subject) = (&shared.routing.validations.scoped_updates, (key.clone(), part));
+    if updates.is_running(&subject) {
+        let _ = updates.join_running(&subject, update(shared, key, &subject.1).boxed()).await;
+    }
+}
+
+async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersion, UpdateError> {
+    let scoped =
+        shared.context.provider.as_ref().and_then(|provider| provider.scoped(key)).ok_or(()).map_err(interrupted)?;
+    let (ports, routing, reason) = (&shared.ports, &shared.routing, UpdateReason::Request);
+    // The result becomes the newest version, so it must include what other holders have fetched.
+    if shared.lookup.own_claim(key) == Some(HolderState::Stale) {
+        let copied = ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, reason);
+        let _ = timeout(shared.context.config.request_patience / 4, copied).await;
+    }
+    let ticket = routing.origins.limits().ticket(key);
+    let _permit = match ticket {
+        Some(ticket) => Some(ports.updater.acquire(ticket).await.map_err(interrupted)?),
+        None => None,
+    };
+    let known = ports.registry.versions(key.clone(), Vec::new()).await.map_err(interrupted)?.known;
+    let context = UpdateContext::new(reason, Vec::new(), Arc::new(NoPeers))
+        .asked_at(AskedAt::after(shared.context.world.unix_ms(), known))
+        .not_before(AskedAt::after(0, known));
+    let update = match part {
+        KeyPart::Scope(scope) => scoped.update_scope(key, scope, &context),
+        KeyPart::Named(name) => scoped.fetch_part(key, name, &context),
+    };
+    let (result, _) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(timeout(FETCH_MAX, update)).await;
+    let result = result.map_err(interrupted)?;
+    if context.changed() != Some(false) {
+        let source = Source::origin(&shared.context.present.borrow().upstreams, key);
+        routing.counts.fetched(source, context.progress_bytes(), result.is_err());
+        shared.traffic.usage.meter(key).count_fetched(context.progress_bytes());
+    }
+    routing.origins.record(key, result.as_ref().err());
+    let is_held =
+        shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && !shared.lookup.policy.standing(key).pending;
+    match &result {
+        Ok(version) if is_held && context.changed() == Some(true) => {
+            let _ = ports.registry.claim(key.clone(), ClaimState::Ready(*version), Why::Refreshed).await;
+        }
+        Ok(_) => {}
+        Err(error) => tracing::info!(%key, ?part, %error, "update failed"),
+    }
+    result
+}
+
+/// Converts an error into the reply for the node that has the request.
+pub(super) fn reply(shared: &Shared, error: UpdateError) -> Ensured {
+    let after = match error {
+        UpdateError::NotFound => return Ensured::NotFound,
+        UpdateError::Later { after, .. } => after,
+        _ => RETRY_AFTER,
+    };
+    let retry_after_ms = after.as_millis().try_into().unwrap_or(u32::MAX);
+    Ensured::Failed { node: shared.context.name.clone(), reason: error.to_string(), retry_after_ms, kind: error.kind() }
+}
+
+fn interrupted<E>(_: E) -> UpdateError {
+    UpdateError::Unavailable("the update was interrupted".to_owned())
+}
+
+struct NoPeers;
+
+#[async_trait::async_trait]
+impl PeerFetch for NoPeers {
+    async fn fetch(&self, _: &NodeName, _: &Key, _: Request<Body>) -> Result<Response<Body>, BoxError> {
+        Err("a scoped update reads only from the origin".into())
+    }
+}
