@@ -155,7 +155,7 @@ pub mod world;
 
 pub use self::core::{
     balancer::{IntendedAction, PlannedAction},
-    catalog::{IntentAck, IntentError, PendingMember, Pin},
+    catalog::{DenyRule, IntentAck, IntentError, PendingMember, Pin},
     events::{Cause, Event},
     health::{Finding, Severity},
     membership::{

@@ -147,6 +147,20 @@ pub enum RouteError {
     /// The body of the request failed, so the request was not sent, or not sent completely.
     #[error("the request could not be read: {0}")]
     Request(String),
+    /// A deny rule or a minimum age forbids serving the key, even if it is held.
+    #[error("{reason}")]
+    Denied {
+        /// The key.
+        key: Key,
+        /// The rule, and the operator's reason for it.
+        reason: String,
+    },
+    /// No node holds the key, and this one is [offline](crate::NodeBuilder::offline).
+    #[error("{key} is not in this cache, which is offline")]
+    Offline {
+        /// The key.
+        key: Key,
+    },
 }
 
 /// Explains [`FailureKind::Loop`] to the operator.
@@ -176,9 +190,9 @@ impl RouteError {
     #[must_use]
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::NotFound { .. } | Self::Lacking { .. } => StatusCode::NOT_FOUND,
+            Self::NotFound { .. } | Self::Lacking { .. } | Self::Offline { .. } => StatusCode::NOT_FOUND,
             Self::Deleted { .. } => StatusCode::GONE,
-            Self::Forbidden { .. } => StatusCode::FORBIDDEN,
+            Self::Forbidden { .. } | Self::Denied { .. } => StatusCode::FORBIDDEN,
             Self::Failed { attempts, .. } if are_overloaded(attempts) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed { .. } if self.kind() == FailureKind::NoStore => StatusCode::FORBIDDEN,
             Self::Failed { .. } if self.kind() == FailureKind::Loop => StatusCode::LOOP_DETECTED,

@@ -184,8 +184,8 @@ impl PathTransport {
             return Ok(Box::pin(route(&self.shared, key, request)).await?);
         };
         let (parts, body) = request.into_parts();
-        match mirror
-            .verbatim_lifetime(key)
+        let lifetime = mirror.verbatim_lifetime(key, &self.shared.lookup.policy.denied.load());
+        match lifetime
             .filter(|_| !provider::is_resumption(&parts.headers))
             .and_then(|lifetime| from_memory(&self.shared, key, &parts, Some(lifetime)))
         {
@@ -206,6 +206,7 @@ impl PathTransport {
         let mut response =
             self.shared.context.provider.as_ref()?.redirect_write(key, request, body, has_cluster_token)?;
         if let Some(tier) = response.extensions_mut().remove::<Arc<dyn crate::provider::tier::Relocate>>()
+            && !self.shared.context.is_offline
             && let Some(location) = response.headers_mut().get_mut(http::header::LOCATION)
             && let Some(ready) = tier.relocate(location).await
         {

@@ -243,6 +243,24 @@ impl From<explain::Unanswered> for Unanswered {
     }
 }
 
+/// An entry of `/-/deny`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DenyRule {
+    /// A key, a pattern or a version.
+    pub pattern: Key,
+    /// What clients are told. It may be empty.
+    #[serde(default)]
+    pub reason: String,
+}
+
+impl From<crate::core::catalog::DenyRule> for DenyRule {
+    fn from(rule: crate::core::catalog::DenyRule) -> Self {
+        Self { pattern: rule.pattern, reason: rule.reason }
+    }
+}
+
 /// An entry of `/-/pins`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]

@@ -17,6 +17,12 @@ pub struct Mirror {
     /// For `oci`: the origin's host, with its port if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry: Option<String>,
+    /// For `npm`, `pypi` and `cargo`: the origin's host, and a hash of its URL, whose path may contain a token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// The cluster's URL, if one is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_url: Option<String>,
     /// Whether some of its keys need a token. Omitted if none do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub requires_login: bool,
@@ -34,6 +40,8 @@ impl Mirror {
             kind: kind.to_owned(),
             replaces: Vec::new(),
             registry: None,
+            origin: None,
+            public_url: None,
             requires_login: false,
             settings: None,
         }

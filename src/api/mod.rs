@@ -12,9 +12,9 @@
 //! | --- | --- |
 //! | `status` | `/-/status`, and `/-/keys?under_replicated=true` |
 //! | `members` | `/-/members`, removing and draining |
-//! | `keys` | `/-/locate`, `/-/history`, `/-/pins`, `/-/update`, `/-/webhook` |
+//! | `keys` | `/-/locate`, `/-/history`, `/-/pins`, `/-/deny`, `/-/update`, `/-/webhook` |
 //! | `mirrors`, `client_settings` | `/-/mirrors` |
-//! | `usage` | `/-/usage` |
+//! | `usage`, `space` | `/-/usage`, `/-/space` |
 //! | `plan` | `/-/plan` |
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
 //!
@@ -28,6 +28,7 @@ mod plan;
 mod recording;
 #[cfg(feature = "gateway")]
 mod schema;
+mod space;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -39,13 +40,15 @@ use std::borrow::Cow;
 pub(crate) use self::members::state_name;
 pub use self::{
     keys::{
-        Children, Data, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin, PlannedAction,
-        RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys, UpdatedReplica,
+        Children, Data, DenyRule, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin,
+        PlannedAction, RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys,
+        UpdatedReplica,
     },
     members::{Drained, Member, Reloaded, RemovedMember},
     mirrors::Mirror,
     plan::{Plan, PlannedNode},
     recording::{Answered, Recorded},
+    space::{SourceSpace, Space, SpaceUsed},
     status::{
         Avoided, Clock, Disk, Draining, Finding, Lane, OriginProblem, RunningUpdate, Seed, Setting, Shortage, Status,
     },

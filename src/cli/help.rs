@@ -6,8 +6,8 @@ use wildmatch::WildMatch;
 /// Commands that are not listed here come last.
 const COMMANDS: [(&str, &str); 4] = [
     ("Set up and run", "dev serve check keygen token setup"),
-    ("Inspect a cluster", "status top members keys locate watch history doctor"),
-    ("Manage data", "prefetch update pin unpin pins forget export import"),
+    ("Inspect a cluster", "status top members keys du locate watch history doctor"),
+    ("Manage data", "prefetch update pin unpin pins forget deny export import"),
     ("Manage nodes", "plan drain wait migrate"),
 ];
 
@@ -15,7 +15,7 @@ const COMMANDS: [(&str, &str); 4] = [
 const SETTINGS: [(&str, &str); 13] = [
     ("Node", "config name data http advertise-http shutdown-timeout drain-timeout"),
     ("Joining a cluster", "seed listen advertise cluster* tls-* zone expect-members profile"),
-    ("Origins", "git files mirror exec allow origin-* private-origins upstream* data-url key-depth"),
+    ("Origins", "git files mirror exec allow origin-* private-origins offline upstream* data-url key-depth"),
     ("Git", "git-*"),
     ("Files and package mirrors", "files-* mirror-* block-* cache-rule public-url"),
     ("Client access and HTTPS", "auth* rules tokens jwt-* http-tls-* host-name admin-* webhook-*"),
@@ -25,7 +25,7 @@ const SETTINGS: [(&str, &str); 13] = [
     ("Failures and repair", "repair* dead-* mass-failure-*"),
     ("Limits and timeouts", "request* client-* update* fetch-* attempts"),
     ("Coordination through etcd instead of gossip", "etcd*"),
-    ("Logs", "otlp"),
+    ("Logs", "access-log otlp"),
 ];
 
 /// The settings that `-h` shows.

@@ -1,6 +1,7 @@
 //! The `pin`, `unpin`, `forget`, `pins`, `export` and `import` commands.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -8,18 +9,18 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use datad_gossip::{
-    api::{IntentAck, Pin, counted},
+    api::{DenyRule, IntentAck, Pin, counted},
     config::REPLICAS_MAX,
     key::{Key, NodeName},
 };
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
     ask::{Ask, parse_key, print, typed},
-    endpoint::{Endpoint, in_path},
+    endpoint::{Connection, Endpoint, in_path},
     failure::Failure,
     input, output,
     table::Table,
@@ -92,16 +93,23 @@ pub(crate) struct Import {
 #[serde(deny_unknown_fields)]
 struct Intents {
     pins: Vec<Pin>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    denied: Vec<DenyRule>,
 }
 
 pub(super) async fn export(export: &Export) -> Result<(), Failure> {
     let pins = typed(export.endpoint.get("pins", &[]).await?)?;
-    Ok(output::line(&serde_json::to_string_pretty(&Intents { pins }).map_err(anyhow::Error::from)?)?)
+    let denied = deny_rules(&export.endpoint.connect().await?).await?;
+    Ok(output::line(&serde_json::to_string_pretty(&Intents { pins, denied }).map_err(anyhow::Error::from)?)?)
 }
 
 pub(super) async fn import(import: &Import) -> Result<(), Failure> {
     // Validate the whole file before changing anything.
-    let Intents { pins } = read(&import.file).map_err(|error| Failure::Usage(format!("{error:#}")))?;
+    let Intents { pins, denied } = read(&import.file).map_err(|error| Failure::Usage(format!("{error:#}")))?;
+    // First, so that no pin fetches what is denied.
+    if !denied.is_empty() {
+        import_rules(&import.endpoint.connect().await?, &denied).await?;
+    }
     let present: Vec<Pin> = typed(import.endpoint.get("pins", &[]).await?)?;
     let missing: Vec<&Pin> = pins.iter().filter(|pin| !present.contains(pin)).collect();
     let mut last_report = Instant::now();
@@ -114,6 +122,27 @@ pub(super) async fn import(import: &Import) -> Result<(), Failure> {
     }
     let (set, unchanged) = (missing.len(), pins.len() - missing.len());
     Ok(output::line(&format!("{} set, {unchanged} unchanged", counted(set, "pin", "pins")))?)
+}
+
+/// Returns no rules for a node of an earlier release.
+async fn deny_rules(node: &Connection) -> anyhow::Result<Vec<DenyRule>> {
+    let response = node.send(node.request(Method::GET, "-/deny", &[])).await?;
+    if response.status() == StatusCode::NOT_FOUND { Ok(Vec::new()) } else { typed(node.json(response).await?) }
+}
+
+async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<()> {
+    let present = BTreeMap::from_iter(deny_rules(node).await?.into_iter().map(|rule| (rule.pattern, rule.reason)));
+    let missing = Vec::from_iter(rules.iter().filter(|rule| present.get(&rule.pattern) != Some(&rule.reason)));
+    for rule in &missing {
+        let request =
+            node.request(Method::PUT, &format!("-/deny/{}", in_path(&rule.pattern)), &[("reason", &rule.reason)]);
+        node.json(node.send(request).await?).await.with_context(|| format!("cannot deny {}", rule.pattern))?;
+    }
+    output::line(&format!(
+        "{} set, {} unchanged",
+        counted(missing.len(), "deny rule", "deny rules"),
+        rules.len() - missing.len()
+    ))
 }
 
 fn read(file: &Path) -> anyhow::Result<Intents> {
@@ -158,7 +187,7 @@ pub(super) async fn forget(forget: &ForgetKey) -> Result<(), Failure> {
 
 /// Prints which members have recorded the intent. Pending members are not an error: it is durable and reaches them
 /// later.
-fn recorded(ask: &Ask, document: Value) -> Result<(), Failure> {
+pub(super) fn recorded(ask: &Ask, document: Value) -> Result<(), Failure> {
     print(document, ask.json, |recorded: &IntentAck| {
         if recorded.keys == Some(0) {
             let reason = if recorded.skipped.is_some() { "" } else { ": no known key matches" };

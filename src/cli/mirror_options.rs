@@ -9,6 +9,7 @@ use datad_gossip::{
         FilesConfig,
         mirror::{CacheRule, MirrorConfig, MirrorKind},
     },
+    syntax::parse_duration,
 };
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use url::Url;
@@ -16,7 +17,8 @@ use url::Url;
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct HttpOptions {
     /// Mirror a package registry or web server below `/NAME/`, which defaults to `/KIND/`. KIND is pypi, npm, oci, hf,
-    /// cargo, go, maven, conda, apt or files; see docs/mirrors.md
+    /// cargo, go, maven, conda, apt or files; see docs/mirrors.md. `'npm=URL min-age=3d exempt=@team/*'` holds back new
+    /// releases; see docs/control.md
     #[arg(long, alias = "mirrors", env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     #[serde(default, deserialize_with = "list_or_tables")]
@@ -42,6 +44,8 @@ pub(crate) struct MirrorSpec {
     pub(crate) kind: MirrorKind,
     pub(crate) url: String,
     directives: String,
+    min_age: Duration,
+    exempt: Vec<String>,
 }
 
 /// The validated rules and the public URL.
@@ -106,6 +110,8 @@ impl HttpPolicy {
         config.name = mirror.map(|mirror| mirror.name.clone());
         config.rules = self.rules.iter().chain(self.timer_rules.iter().filter(|_| mirror.is_none())).cloned().collect();
         config.public_url.clone_from(&self.public_url);
+        (config.min_age, config.min_age_exempt) =
+            mirror.map(|mirror| (mirror.min_age, mirror.exempt.clone())).unwrap_or_default();
         config
     }
 }
@@ -120,8 +126,25 @@ impl MirrorSpec {
         let kind = kind.parse::<MirrorKind>().map_err(|error| error.to_string())?;
         let mut config = MirrorConfig::new(kind, FilesConfig::new(url, ""));
         config.name = Some(name.to_owned());
+        let mut others = Vec::new();
+        for directive in directives.split_whitespace() {
+            match directive.split_once('=') {
+                Some(("min-age", time)) => {
+                    config.min_age = parse_duration(time).map_err(|error| format!("{directive}: {error}"))?
+                }
+                Some(("exempt", pattern)) => config.min_age_exempt.push(pattern.to_owned()),
+                _ => others.push(directive),
+            }
+        }
         config.check().map_err(|error| format!("{name}: {error}"))?;
-        Ok(Self { name: name.to_owned(), kind, url: url.to_owned(), directives: directives.trim().to_owned() })
+        Ok(Self {
+            name: name.to_owned(),
+            kind,
+            url: url.to_owned(),
+            directives: others.join(" "),
+            min_age: config.min_age,
+            exempt: config.min_age_exempt,
+        })
     }
 }
 
@@ -139,11 +162,17 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         #[serde(alias = "max-age")]
         max_age: Option<String>,
         deleted: Option<String>,
+        #[serde(alias = "min-age")]
+        min_age: Option<String>,
+        #[serde(default)]
+        exempt: Vec<String>,
     }
     let flag = |(name, table): (String, Table)| {
         let max_age = table.max_age.map(|age| format!(" max-age={}", age.replace(' ', ""))).unwrap_or_default();
         let deleted = table.deleted.map(|rule| format!(" deleted={rule}")).unwrap_or_default();
-        format!("{name}:{}={}{max_age}{deleted}", table.kind.as_ref().unwrap_or(&name), table.url)
+        let min_age = table.min_age.map(|age| format!(" min-age={}", age.replace(' ', ""))).unwrap_or_default();
+        let exempt = String::from_iter(table.exempt.iter().map(|pattern| format!(" exempt={pattern}")));
+        format!("{name}:{}={}{max_age}{deleted}{min_age}{exempt}", table.kind.as_ref().unwrap_or(&name), table.url)
     };
     let values = match toml::Value::deserialize(deserializer)? {
         toml::Value::Table(tables) => {

@@ -9,7 +9,7 @@
 //! | `dev`, `child`, `hints`, `running` | a local cluster with one process per node, and its discovery by other commands |
 //! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
 //! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | the admin API client, and output formatting |
-//! | `status`, `top`, `events`, `wait`, `members`, `keys`, `locate`, `update`, `intents`, `plan`, `drain` | admin commands |
+//! | `status`, `top`, `events`, `wait`, `members`, `keys`, `du`, `locate`, `update`, `intents`, `deny`, `plan`, `drain` | admin commands |
 //! | `mirror_options`, `client_setup` | package mirrors, and the configuration of their clients |
 //! | `prefetch`, `input` | warms the cache from a list; file arguments |
 //! | `record` | records a workload for the simulator |
@@ -26,11 +26,13 @@ mod block_options;
 mod child;
 mod client_setup;
 mod clusters;
+mod deny;
 mod dev;
 mod doctor;
 #[cfg(test)]
 mod documented;
 mod drain;
+mod du;
 mod endpoint;
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -145,6 +147,8 @@ enum Command {
     Members(members::Members),
     /// Lists the known keys
     Keys(keys::Keys),
+    /// Shows the used space by source and package
+    Du(du::Du),
     /// Shows which nodes hold a key and which ones should
     Locate(locate::Locate),
     /// Streams cluster events and their causes
@@ -153,7 +157,7 @@ enum Command {
     History(events::OfKey),
     /// Records the cluster's workload for replay in the simulator
     Record(record::Record),
-    /// Fetches a list of keys or URLs into the cache
+    /// Fetches a lock file, or a list of keys, images and models
     Prefetch(prefetch::Prefetch),
     /// Brings every replica of a key up to date, or fetches the key
     Update(update::Update),
@@ -163,11 +167,13 @@ enum Command {
     Unpin(intents::UnpinKey),
     /// Deletes every replica of a key
     Forget(intents::ForgetKey),
+    /// Refuses a package, version, image or key on all nodes
+    Deny(deny::Deny),
     /// Lists the pins
     Pins(ask::Ask),
-    /// Prints the pins in the format that `import` reads
+    /// Prints the pins and deny rules for `import`
     Export(intents::Export),
-    /// Adds the pins from a file written by `export`
+    /// Adds the pins and deny rules that `export` has written
     Import(intents::Import),
     /// Estimates how much data would move if members left or joined
     Plan(plan::Plan),
@@ -311,6 +317,8 @@ async fn dispatch(
         Command::Top(top) => top::top(&top).await,
         Command::Members(members) => members::members(&members).await,
         Command::Keys(keys) => keys::keys(&keys).await,
+        Command::Du(du) => du::du(&du).await,
+        Command::Deny(deny) => deny::deny(&deny).await,
         Command::Locate(locate) => locate::locate(&locate).await,
         Command::Watch(watch) => events::watch(&watch).await,
         Command::History(of) => events::history(&of).await,

@@ -179,7 +179,7 @@ impl Origin {
     }
 
     /// Lists what `setup` can point clients at.
-    pub(crate) fn listing(&self) -> Vec<api::Mirror> {
+    pub(crate) fn listing(&self, public_url: Option<&url::Url>) -> Vec<api::Mirror> {
         let git = self.sources().into_iter().find_map(|source| {
             let Self::Git { template, others, .. } = source else { return None };
             let templates = others.iter().cloned().chain([(String::new(), template.clone())]);
@@ -192,8 +192,13 @@ impl Origin {
         });
         let mirror = |spec: &MirrorSpec| {
             let mut mirror = api::Mirror::new(&spec.name, spec.kind.as_str());
-            let url = url::Url::parse(&spec.url).ok().filter(|_| mirror.kind == "oci");
-            mirror.registry = url.map(|url| url[url::Position::BeforeHost..url::Position::AfterPort].to_owned());
+            let (url, has_lock_files) =
+                (url::Url::parse(&spec.url).ok(), matches!(spec.kind.as_str(), "npm" | "pypi" | "cargo"));
+            mirror.origin = url.as_ref().filter(|_| has_lock_files).map(MirrorConfig::describe_origin);
+            mirror.public_url = public_url.map(ToString::to_string);
+            mirror.registry = url
+                .filter(|_| mirror.kind == "oci")
+                .map(|url| url[url::Position::BeforeHost..url::Position::AfterPort].to_owned());
             mirror
         };
         git.into_iter().chain(self.mirrors().iter().map(mirror)).collect()

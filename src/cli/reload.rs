@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use datad_gossip::{
     Client,
     api::Reloaded,
-    gateway::{Control, Gateway},
+    gateway::{AccessLog, Control, Gateway},
     providers::AllowList,
 };
 use sha2::{Digest, Sha256};
@@ -83,6 +83,7 @@ pub(super) struct Running {
     pub(super) allow: AllowList,
     pub(super) upstream: Upstream,
     pub(super) log: LogFilter,
+    pub(super) access_log: Option<AccessLog>,
     /// Host names implied by the node's addresses.
     pub(super) names: Vec<String>,
 }
@@ -194,6 +195,7 @@ impl Reloader {
 #[async_trait]
 impl Control for Reloader {
     async fn reload(&self) -> Result<Reloaded, String> {
+        self.running.get().and_then(|running| running.access_log.as_ref()).inspect(|log| log.reopen());
         match self.apply() {
             Ok(reloaded) => {
                 info!(applied = ?reloaded.applied, need_restart = ?reloaded.need_restart, "reloaded the settings");

@@ -21,11 +21,11 @@ use clap::Args;
 use datad_gossip::key::NodeName;
 use datad_gossip::{
     Node,
-    gateway::{Gateway, GatewayBuilder, Rights},
+    gateway::{AccessLog, Certificate, Gateway, GatewayBuilder, Rights},
 };
 use futures::future::OptionFuture;
 use rustix::io::Errno;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
@@ -150,6 +150,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     let _lock = lock(&plan.data)?;
     make_private(&plan.data)?;
     let secrets = plan.secrets()?;
+    let access_log = plan.open_access_log()?;
     let started = reload::table(&settings)?;
     let socket = admin::listen(&plan.data)?;
     let listener = bind(plan.http).await?;
@@ -159,7 +160,10 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         () = signals.next() => return Ok(()),
     };
     let reloader = Reloader::new(options.sources, started, log.clone());
-    let (stop, gateway) = (CancellationToken::new(), gateway(&plan, &node, watchdog).control(reloader.clone()).build());
+    let (stop, gateway) = (
+        CancellationToken::new(),
+        gateway(&plan, &node, watchdog, access_log.clone()).control(reloader.clone()).build(),
+    );
     let running = Running {
         gateway: gateway.clone(),
         node: node.client(),
@@ -167,6 +171,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         upstream: plan.upstream.clone(),
         names: fixed_names(&plan, &node, http),
         log,
+        access_log: access_log.clone(),
     };
     reloader.begin(running, &plan, &secrets);
     let (rights, hangups) = (plan.rights.clone(), signals.hangups.clone());
@@ -175,16 +180,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         tokio::join!(reloader.reload_on(hangups), reloader.follow_credentials(), rights);
     }));
     let admin_server = tokio::spawn(DataFolder::serve(plan.data.clone(), gateway.clone(), socket, stop.clone()));
-    let stopped = stop.clone().cancelled_owned();
-    let mut serving = match plan.certificate.clone() {
-        None => tokio::spawn(gateway.serve(listener, stopped)),
-        Some(certificate) => tokio::spawn(async move {
-            tokio::select! {
-                served = gateway.serve_tls(listener, certificate.clone(), stopped) => served,
-                () = certificate.follow() => unreachable!("the certificate watcher never returns"),
-            }
-        }),
-    };
+    let mut serving = tokio::spawn(serve_clients(gateway, listener, plan.certificate.clone(), stop.clone()));
+
     let ended = tokio::select! {
         ended = until_stopped(&plan, &node, http, &mut signals) => ended,
         gone = &mut serving => return Err(anyhow!("the gateway stopped unexpectedly: {gone:?}").into()),
@@ -199,6 +196,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         stop.cancel();
         let (_, _folder) = tokio::join!(serving, admin_server);
         node.shutdown_within(plan.shutdown_timeout).await;
+        let _ = timeout(plan.shutdown_timeout, OptionFuture::from(access_log.as_ref().map(AccessLog::flush))).await;
     };
     tokio::select! {
         () = finish => {}
@@ -208,6 +206,19 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         }
     }
     ended
+}
+
+async fn serve_clients(
+    gateway: Gateway,
+    listener: TcpListener,
+    certificate: Option<Certificate>,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let Some(certificate) = certificate else { return gateway.serve(listener, stop.cancelled()).await };
+    tokio::select! {
+        served = gateway.serve_tls(listener, certificate.clone(), stop.cancelled()) => served,
+        () = certificate.follow() => unreachable!("the certificate watcher never returns"),
+    }
 }
 
 /// Makes the node's folders private. An earlier release or a volume mount may have opened them up.
@@ -252,6 +263,7 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
         .config(plan.config.clone())
         .credentials(plan.credentials.clone())
         .provider(provider)
+        .offline(plan.is_offline)
         .data_folder(plan.data.join("node"))
         .advertise_http(url_of(plan, http, plan.config.advertise))
         .launch()
@@ -292,7 +304,7 @@ fn fixed_names(plan: &Plan, node: &Node, http: SocketAddr) -> Vec<String> {
     std::iter::once(http.ip().to_string()).chain(advertised).collect()
 }
 
-fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>) -> GatewayBuilder {
+fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>, log: Option<AccessLog>) -> GatewayBuilder {
     let mut gateway =
         Gateway::builder(node.client()).connections_max(limits::shares().connections).drain(plan.shutdown_timeout);
     if let Some(watchdog) = watchdog {
@@ -304,7 +316,7 @@ fn gateway(plan: &Plan, node: &Node, watchdog: Option<&Watchdog>) -> GatewayBuil
     if let Some(settings) = plan.origin_rights {
         gateway = gateway.origin_rights(settings);
     }
-    gateway.mirrors(plan.origin.listing())
+    log.into_iter().fold(gateway, GatewayBuilder::access_log).mirrors(plan.origin.listing(plan.public_url.as_ref()))
 }
 
 /// Announces readiness, then waits for a stop signal or a node failure.

@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow};
 use datad_gossip::{
     Credentials, Node,
     config::NodeConfig,
-    gateway::{Certificate, OriginRights, Rights},
+    gateway::{AccessLog, Certificate, OriginRights, Rights},
     key::NodeName,
     providers::AllowList,
 };
@@ -60,6 +60,9 @@ pub(super) struct Plan {
     pub(super) log: Option<String>,
     pub(super) shutdown_timeout: Duration,
     pub(super) is_child: bool,
+    pub(super) is_offline: bool,
+    pub(super) access_log: Option<PathBuf>,
+    pub(super) public_url: Option<url::Url>,
 }
 
 /// The secrets of the gateway.
@@ -82,7 +85,14 @@ impl Plan {
         })
     }
 
-    pub(super) fn of(Settings { node, own }: Settings) -> Result<Self, Failure> {
+    pub(super) fn open_access_log(&self) -> anyhow::Result<Option<AccessLog>> {
+        let open = |path: &PathBuf| {
+            AccessLog::open(path).with_context(|| format!("cannot open the access log {}", path.display()))
+        };
+        self.access_log.as_ref().map(open).transpose()
+    }
+
+    pub(super) fn of(Settings { mut node, own }: Settings) -> Result<Self, Failure> {
         let data = own.data.clone().ok_or_else(|| Failure::Usage("no data folder: set --data".into()))?;
         // Fail early. These are read again when the node starts.
         own.admin_token_file.as_deref().map(secret::read_token).transpose()?;
@@ -90,6 +100,8 @@ impl Plan {
         own.log.as_deref().map(log::parse).transpose().map_err(Failure::Usage)?;
         let listens_everywhere = node.advertise.unwrap_or(node.listen).ip().is_unspecified();
         let public_host = own.provider.web.public_url.as_ref().and_then(|url| url.host_str()).map(str::to_owned);
+        let is_offline = own.offline.unwrap_or_default();
+        node.refresh.retain(|_, _| !is_offline);
         let plan = Self {
             name: own.node_name()?,
             config: node,
@@ -104,7 +116,7 @@ impl Plan {
             allow: AllowList::new(key_patterns::allowed(&own.provider)),
             http: own.http.unwrap_or(SocketAddr::from(([127, 0, 0, 1], PORT))),
             upstream: own.provider.upstream()?.with_rights(own.auth.auth.unwrap_or_default() != Auth::None),
-            except: own.secrets().map(Path::to_owned).collect(),
+            except: own.secrets().chain(own.access_log.as_deref()).map(Path::to_owned).collect(),
             advertise_http: own.advertise_http,
             admin_token_file: own.admin_token_file,
             webhook_secret_file: own.webhook_secret_file,
@@ -116,6 +128,9 @@ impl Plan {
             log: own.log,
             shutdown_timeout: own.shutdown_timeout.unwrap_or(Node::SHUTDOWN_TIMEOUT),
             is_child: false,
+            is_offline,
+            access_log: own.access_log,
+            public_url: own.provider.web.public_url,
             data,
         };
         if listens_everywhere && plan.config.seeds.is_empty() {
@@ -124,6 +139,11 @@ impl Plan {
                 "cannot advertise the wildcard address {listen} to other nodes; set --advertise, --listen or \
                  --seed"
             )));
+        }
+        if is_offline && plan.origin_rights.is_some() {
+            return Err(Failure::Usage(
+                "--auth origin asks the origin, which --offline forbids; use --auth tokens".into(),
+            ));
         }
         Ok(plan)
     }

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "gateway")]
 mod anonymized;
+mod deny;
 mod listed;
 #[cfg(feature = "metrics")]
 mod measured;
@@ -500,6 +501,7 @@ impl Client {
         key: &Key,
         credential: Option<&http::HeaderValue>,
     ) -> Result<Admission, UpdateError> {
+        self.shared.context.require_online()?;
         match &self.shared.context.provider {
             Some(provider) => provider.authorize(key, credential).await,
             None => Err(UpdateError::Failed("an observer has no provider".to_owned())),

@@ -1,4 +1,7 @@
-//! The access log: one `debug` line for each request, with the target `datad_gossip::access`.
+//! Logs requests: each at `debug` level with the target `datad_gossip::access`, and data requests also to an access log.
+
+pub(super) mod file;
+pub(super) mod line;
 
 use http::{Method, Request, Response, Uri};
 use tokio::time::Instant;

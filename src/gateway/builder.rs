@@ -20,6 +20,7 @@ use tokio::{
 #[cfg(feature = "metrics")]
 use super::metrics::Metrics;
 use super::{
+    access_log::file::AccessLog,
     admin::{
         background::Background,
         control::Control,
@@ -78,6 +79,7 @@ pub struct GatewayBuilder {
     rights: Option<Rights>,
     origin_rights: Option<OriginRights>,
     mirrors: Vec<api::Mirror>,
+    access_log: Option<AccessLog>,
 }
 
 /// A node's HTTP gateway. Clone it to serve on several listeners.
@@ -103,6 +105,7 @@ impl Gateway {
             rights: None,
             origin_rights: None,
             mirrors: Vec::new(),
+            access_log: None,
         }
     }
 
@@ -219,6 +222,12 @@ impl Gateway {
 }
 
 impl GatewayBuilder {
+    /// Logs each data request when its response ends. Off by default.
+    #[must_use]
+    pub fn access_log(self, log: AccessLog) -> Self {
+        Self { access_log: Some(log), ..self }
+    }
+
     /// Sets what `/-/mirrors` lists, from which `datad-gossip setup` derives the configuration of clients. Empty by default.
     #[must_use]
     pub fn mirrors(self, mirrors: Vec<api::Mirror>) -> Self {
@@ -335,6 +344,7 @@ impl GatewayBuilder {
             origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
             mirrors: self.mirrors,
+            access_log: self.access_log,
             renames: Renames::default(),
             control: self.control,
             requests: FairSemaphore::new(self.requests_max),

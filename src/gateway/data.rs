@@ -1,6 +1,7 @@
 //! The data path: admits and authorizes a request, cleans its headers, and passes it to the router.
 
 mod metering;
+mod refusal;
 
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
@@ -16,6 +17,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header, req
 
 use self::metering::metered;
 use super::{
+    access_log::line::LogLine,
     admin::page,
     auth::{
         principal::{Identity, Principal},
@@ -76,9 +78,10 @@ pub(crate) async fn serve(
         state.count_throttled(&principal.caller, "node");
         return Problem::overloaded("this node lacks CPU time; retry, or use another node").into_response();
     }
+    let log = guards.log.as_deref();
     let routed = match LowerTier::parse(request.headers()) {
-        None => internal_redirect::follow(request, |request| route(state, principal, request)).await,
-        Some(tier) => Box::pin(route_for_tier(state, principal, tier, request)).await,
+        None => internal_redirect::follow(request, |request| route(state, principal, log, request)).await,
+        Some(tier) => Box::pin(route_for_tier(state, principal, log, tier, request)).await,
     };
     routed.inspect(|_| guards.permit = Some(permit)).unwrap_or_else(Problem::into_response)
 }
@@ -87,6 +90,7 @@ pub(crate) async fn serve(
 async fn route_for_tier(
     state: &Arc<State>,
     principal: &Principal,
+    log: Option<&LogLine>,
     tier: LowerTier,
     request: Request<Body>,
 ) -> Result<Response, Problem> {
@@ -96,13 +100,18 @@ async fn route_for_tier(
     }
     let routed = internal_redirect::follow(request, |mut request| {
         request.extensions_mut().insert(tier.clone());
-        route(state, principal, request)
+        route(state, principal, log, request)
     });
     // This context applies to what the node passes through to its origin.
-    OriginCall::new(tier.chain.clone().with(id), tier.max_age).run(routed).await.0
+    OriginCall::new(tier.chain.clone().with(id), tier.max_age).run(routed).await.0.map(refusal::for_tier)
 }
 
-async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>) -> Result<Response, Problem> {
+async fn route(
+    state: &Arc<State>,
+    principal: &Principal,
+    log: Option<&LogLine>,
+    request: Request<Body>,
+) -> Result<Response, Problem> {
     if request.uri().path() == "/"
         && let Some(response) = page::redirect(request.method(), request.uri())
     {
@@ -117,6 +126,7 @@ async fn route(state: &Arc<State>, principal: &Principal, request: Request<Body>
         Ok(key) => key,
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
     };
+    log.inspect(|line| line.set_key(&state.client, &key));
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
     let (json, body) = peek_json(&parts, body).await?;
@@ -197,10 +207,12 @@ async fn forward(
     let began = tokio::time::Instant::now();
     let entry = state.request_feed.begin(&key);
     let refusal: Option<QuotaRefusal> = request.extensions_mut().remove();
-    let response = state.transport.send(&key, request).await.map_err(|error| {
-        let wait = refusal.and_then(|refusal| refusal.0.get().copied());
-        Problem::from(wait.map_or(error, MountError::Quota))
-    });
+    let is_git = request.headers().get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"git/"));
+    let response =
+        state.transport.send(&key, request).await.or_else(|error| refusal::respond(error, is_git)).map_err(|error| {
+            let wait = refusal.and_then(|refusal| refusal.0.get().copied());
+            Problem::from(wait.map_or(error, MountError::Quota))
+        });
     let response = response.map(for_client);
     let response = metered(state.client.shared().traffic.usage.meter(&key), began.elapsed(), response);
     if let Some(entry) = entry {
@@ -224,6 +236,7 @@ async fn forward(
 fn for_client(response: Response<provider::Body>) -> Response<provider::Body> {
     let (mut head, body) = response.into_parts();
     headers::strip_response(&mut head.headers);
+    refusal::add_reason(&mut head);
     headers::add_sandbox_headers(&mut head.headers);
     if let Some(served_by) = head.extensions.get_mut::<ServedBy>() {
         headers::describe(&mut head.headers, served_by);

@@ -34,6 +34,7 @@ mod state;
 mod tests;
 
 pub use self::{
+    access_log::file::AccessLog,
     admin::control::Control,
     auth::{
         jwks::JwksSource,

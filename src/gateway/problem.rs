@@ -197,6 +197,8 @@ impl From<RouteError> for Problem {
                     .about(key)
                     .with_retry_after(Duration::from_secs(1))
             }
+            RouteError::Denied { key, .. } => Self::new(status, "denied", "The key is denied", detail).about(key),
+            RouteError::Offline { key } => Self::new(status, "offline", "The cache is offline", detail).about(key),
             RouteError::Request(_) => Self::bad_request(detail),
         }
     }
@@ -209,7 +211,8 @@ impl From<IntentError> for Problem {
             IntentError::Refused { key, .. } => {
                 Self::new(StatusCode::FORBIDDEN, "forbidden", "Fetching this key is not allowed", detail).about(&key)
             }
-            IntentError::Replicas(_) | IntentError::Pattern(_) => Self::bad_request(detail),
+            IntentError::Replicas(_) | IntentError::Pattern(_) | IntentError::Rule(_) => Self::bad_request(detail),
+            IntentError::Unsupported(_) => Self::new(StatusCode::CONFLICT, "too-old", "A member is too old", detail),
             IntentError::Full { .. } | IntentError::Disk(_) => {
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, "not-recorded", "The change could not be stored", detail)
             }

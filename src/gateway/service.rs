@@ -8,7 +8,7 @@ use tower::ServiceExt;
 use tracing::{Instrument, Span};
 
 use super::{
-    access_log::AccessLogEntry,
+    access_log::{AccessLogEntry, line::LogLine},
     admin::{audit::AuditEntry, routes::routes},
     auth::{access::Peer, principal::Principal},
     data, headers,
@@ -49,7 +49,8 @@ impl Service {
         };
         let log_entry = AccessLogEntry::of(&request);
         let is_change = is_admin && !matches!(*request.method(), Method::GET | Method::HEAD);
-        let principal = self.state.auth.authenticate(peer, request.headers(), self.state.client.unix_ms()).await;
+        let now_ms = self.state.client.unix_ms();
+        let principal = self.state.auth.authenticate(peer, request.headers(), now_ms).await;
         let identity = principal.identity.clone();
         let change =
             is_change.then(|| AuditEntry::of(&self.state.client, &self.state.rejections, peer, &identity, &request));
@@ -61,8 +62,13 @@ impl Service {
             Span::none()
         };
         trace::continue_from(&span, request.headers());
-        let mut guards = Guards::default();
+        let log = self.state.access_log.as_ref().filter(|_| !is_admin);
+        let mut guards =
+            Guards { log: log.map(|log| LogLine::begin(log, now_ms, peer, &identity, &request)), ..Guards::default() };
         let response = self.dispatch(peer, principal, is_admin, is_change, request, &mut guards).instrument(span).await;
+        if let Some(line) = &mut guards.log {
+            line.set_response(&response);
+        }
         if let Some(change) = change {
             change.finish(response.status());
         }

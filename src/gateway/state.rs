@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 #[cfg(feature = "metrics")]
 use super::metrics::Metrics;
 use super::{
+    access_log::file::AccessLog,
     admin::{
         audit::RejectionLimiter,
         background::Background,
@@ -48,6 +49,7 @@ pub(crate) struct State {
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
     pub(crate) mirrors: Vec<api::Mirror>,
+    pub(crate) access_log: Option<AccessLog>,
     pub(crate) renames: Renames,
     pub(crate) control: Option<Controls>,
     /// Permits for data requests.

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     cache::{Cache, Cacheable},
     client::Client,
-    config::{ConfigError, NodeConfig},
+    config::{ConfigError, LastCopies, NodeConfig},
     core::membership::Services,
     key::NodeName,
     key_actors::{ActorType, KeyActor},
@@ -35,6 +35,7 @@ pub struct NodeBuilder {
     world: Option<Arc<dyn World>>,
     folder: Option<PathBuf>,
     http: Option<String>,
+    is_offline: bool,
 }
 
 impl NodeBuilder {
@@ -52,6 +53,7 @@ impl NodeBuilder {
             world: None,
             folder: None,
             http: None,
+            is_offline: false,
         }
     }
 
@@ -135,6 +137,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Makes the node serve only what the cluster holds. It never asks its provider to fetch from or validate with an origin, and evicts
+    /// no last copy. Other keys fail with [`RouteError::Offline`](crate::RouteError::Offline). Set it on all members.
+    #[must_use]
+    pub fn offline(mut self, is_offline: bool) -> Self {
+        self.is_offline = is_offline;
+        self
+    }
+
     /// Sets the gateway URL that is shown in the member list.
     #[must_use]
     pub fn advertise_http(mut self, url: impl Into<String>) -> Self {
@@ -207,14 +217,31 @@ impl NodeBuilder {
         if self.handoff_timeout.is_zero() {
             return Err(ConfigError { field: "handoff_timeout", value: "0".to_owned(), range: "more than 0" }.into());
         }
-        let Self { name, config, coordination, credentials, provider, handlers, world, folder, http, .. } = self;
+        let Self {
+            name,
+            mut config,
+            coordination,
+            credentials,
+            provider,
+            handlers,
+            world,
+            folder,
+            http,
+            is_offline,
+            ..
+        } = self;
+        if is_offline {
+            config.last_copies = LastCopies::Keep;
+            config.refresh.clear();
+        }
         let waits = Arc::<Waits>::default();
         let handlers = self.services.iter().fold(waits.register(handlers), |all, service| service.register(all));
         let world = world.unwrap_or_else(|| match folder {
             Some(folder) => Arc::new(Machine::with_folder(folder)),
             None => Arc::new(Machine::default()),
         });
-        let plan = Plan { name, config, coordination, credentials, provider, handlers, services, world, http };
+        let plan =
+            Plan { name, config, coordination, credentials, provider, handlers, services, is_offline, world, http };
         let node = Node::new(Box::pin(plan.launch()).await?);
         let (shared, supervisor) = (node.running.shared.clone(), node.running.supervisor.get_cell());
         let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };

@@ -19,10 +19,10 @@ use crate::{
     },
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::survey},
-    provider::{Answer, Body, Cluster, UpdateError},
+    provider::{Answer, Body, Cluster, UpdateError, deny::DenyList},
     request::{blocks::report_corrupt, derived, route},
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::{Shared, nested::without_slot, ports::registry::Which},
+    runtime::{Shared, denials::check_denied, nested::without_slot, ports::registry::Which},
 };
 
 /// A client waits for the survey, and this many probes usually decide it.
@@ -77,6 +77,14 @@ impl Cluster for Handle {
         self.shared.upgrade().is_some_and(|shared| shared.lookup.policy.pinned(key).is_some())
     }
 
+    fn deny_rules(&self) -> Arc<DenyList> {
+        self.shared.upgrade().map(|shared| shared.lookup.policy.denied.load_full()).unwrap_or_default()
+    }
+
+    fn check_denied(&self, key: &Key) -> Result<(), RouteError> {
+        self.shared.upgrade().map_or(Ok(()), |shared| check_denied(&shared.context, &shared.lookup, key))
+    }
+
     fn member_without(&self, name: &str) -> Option<NodeName> {
         let view = self.shared.upgrade()?.lookup.view.snapshot();
         let mut owners = view.alive().filter(|member| member.is_eligible());
@@ -94,6 +102,7 @@ impl Cluster for Handle {
 
     async fn pace(&self, key: &Key) -> Result<(), UpdateError> {
         let shared = self.unless_rate_limited(key)?;
+        shared.context.require_online()?;
         let delay = shared.routing.origins.reserve(key, shared.context.config.request_patience);
         tokio::time::sleep(delay.ok_or_else(|| later(RETRY_AFTER))?).await;
         Ok(())

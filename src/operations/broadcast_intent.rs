@@ -30,7 +30,7 @@ pub(crate) async fn write(parts: &Parts, key: Key, intent: Intent) -> Result<Int
 
 /// Like [`write()`], for a non-empty batch of keys that fits into one message. The result names the first key.
 pub(crate) async fn write_all(parts: &Parts, keys: &[Key], intent: Intent) -> Result<IntentAck, IntentError> {
-    let (recorded, later) = write_after(parts, keys, intent, HlcTimestamp::default()).await?;
+    let (recorded, later) = write_after(parts, keys, intent.clone(), HlcTimestamp::default()).await?;
     let Some(time) = later else { return Ok(recorded) };
     // A member with a fast clock has an earlier intent with a later timestamp. Write again, so that this one wins.
     write_after(parts, keys, intent, time).await.map(|(recorded, _)| recorded)

@@ -14,7 +14,7 @@ use crate::{
     core::{
         balancer::{DiskPressure, Need},
         health::{self, Finding, Report, Response, SpreadSurvey},
-        membership::{Member, MemberState, OriginProblem},
+        membership::{Capability, Member, MemberState, OriginProblem},
     },
     key::{Key, NodeName},
     net::{CallError, wire::calls::Health},
@@ -41,7 +41,9 @@ pub(crate) async fn check(shared: &Shared) -> Vec<Finding> {
         join3(asked.buffer_unordered(CONCURRENCY).collect(), survey_spread(shared, deadline), service).await;
     let with_source = |problem: OriginProblem| (shared.traffic.usage.meter(&problem.example).name.clone(), problem);
     let problems: Vec<_> = origin_problems(shared).into_iter().map(with_source).collect();
-    health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread, &service, &problems)
+    let too_old = view.member_without(Capability::DENY).filter(|_| !shared.lookup.policy.denied.load().is_empty());
+    let findings = health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread, &service, &problems);
+    too_old.map(health::ignores_deny_rules).into_iter().chain(findings).collect()
 }
 
 /// Scans the known keys for those in a single zone, until `deadline` at most.

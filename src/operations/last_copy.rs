@@ -26,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Asks the origin whether it has `key`. Returns `None` if the provider cannot tell.
 pub(crate) async fn probe(context: &Context, origins: &Origins, key: &Key) -> Result<Option<bool>, UpdateError> {
-    let Some(provider) = &context.provider else { return Ok(None) };
+    let Some(provider) = context.provider.as_ref().filter(|_| !context.is_offline) else { return Ok(None) };
     let probe = AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind();
     let result = match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
         Ok(Ok(result)) => result,

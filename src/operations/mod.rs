@@ -43,6 +43,7 @@ pub(crate) mod scrub;
 pub(crate) mod self_check;
 pub(crate) mod share_reads;
 pub(crate) mod sole_copies;
+pub(crate) mod space;
 pub(crate) mod storage_upgrade;
 pub(crate) mod survey;
 pub(crate) mod update;

@@ -13,6 +13,7 @@ mod at_least;
 mod blocks;
 mod body;
 pub(crate) mod content;
+pub(crate) mod deny;
 pub(crate) mod digest;
 mod errors;
 pub(crate) mod expiry;
@@ -76,7 +77,7 @@ pub(crate) use self::{
     header_names::BLOCK_MAP,
     messages::{ToHandler, is_name, path_of, refusal, replies},
     mount::{Answer, Cluster, FetchQuota, HEADER, MountError, QUERY},
-    outcome::{CacheOutcome, PassThrough, ServedBy},
+    outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
     update::Progress,
     version::AskedAt,
 };

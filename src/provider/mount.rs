@@ -2,14 +2,19 @@
 //!
 //! A mirror needs it, because one client request may involve several keys, and its response may depend on the client's host.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use serde::{Deserialize, Serialize};
 
-use super::{body::Body, errors::UpdateError, expiry::Lifetime};
+use super::{
+    body::Body,
+    deny::{DenyList, Rule},
+    errors::UpdateError,
+    expiry::Lifetime,
+};
 use crate::{
     key::{Key, KeyError, NodeName},
     route_error::RouteError,
@@ -46,7 +51,7 @@ pub(crate) trait Frontend: Send + Sync {
 
     /// Returns the lifetime of `key` if a GET is answered with its stored response, unchanged. The node may then serve it from
     /// memory without calling [`respond`](Self::respond).
-    fn verbatim_lifetime(&self, _key: &Key) -> Option<Lifetime> {
+    fn verbatim_lifetime(&self, _key: &Key, _rules: &DenyList) -> Option<Lifetime> {
         None
     }
 
@@ -58,6 +63,21 @@ pub(crate) trait Frontend: Send + Sync {
     /// Returns a name for all keys that disappear together with `key`, such as its package.
     fn family<'k>(&self, key: &'k Key) -> &'k str {
         key.as_str()
+    }
+
+    /// Returns the key of the package that `key` belongs to, and the version that its name states.
+    fn release<'k>(&self, key: &'k Key) -> (&'k str, Option<Cow<'k, str>>) {
+        (key.as_str(), None)
+    }
+
+    /// Returns a rule that denies `key` by its name.
+    fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
+        rules.find(key)
+    }
+
+    /// Spells the package in a deny rule as keys do, and checks its version.
+    fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
+        Ok(pattern.clone())
     }
 
     /// Returns the origin's last answer for `key`, if this node remembers one.
@@ -140,6 +160,11 @@ pub(crate) trait Cluster: Send + Sync {
     fn is_held_or_fetching(&self, key: &Key) -> bool;
 
     fn is_pinned(&self, key: &Key) -> bool;
+
+    fn deny_rules(&self) -> Arc<DenyList>;
+
+    /// Fails if a rule denies `key` by its name.
+    fn check_denied(&self, key: &Key) -> Result<(), RouteError>;
 
     /// Returns a live member that may own keys but does not have the mirror `name`.
     fn member_without(&self, name: &str) -> Option<NodeName>;

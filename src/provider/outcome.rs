@@ -45,3 +45,7 @@ pub struct CachedResponse {
 /// A request extension that makes a built-in provider serve from its origin, without storing. The response has it too.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PassThrough;
+
+/// A request extension that keeps a built-in provider from consulting its origin.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Offline;

@@ -19,11 +19,11 @@ use crate::{
     core::{registry::HolderState, router::needs_validation},
     key::Key,
     provider::{
-        self, AT_LEAST, AtLeast, Body, CacheOutcome, ServedBy, VALIDATION, expiry::Lifetime, header_names::MAX_AGE,
-        version_in,
+        self, AT_LEAST, AtLeast, Body, CacheOutcome, ServedBy, ToHandler, VALIDATION, expiry::Lifetime,
+        header_names::MAX_AGE, version_in,
     },
     route_error::RouteError,
-    runtime::{CacheKey, CacheValidator, Shared},
+    runtime::{CacheKey, CacheValidator, Shared, denials::check_denied},
     util::trace,
 };
 
@@ -35,6 +35,9 @@ type Routed = Result<Response<Body>, RouteError>;
 pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Routed {
     let (parts, body) = request.into_parts();
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
+    if parts.extensions.get::<ToHandler>().is_none() {
+        check_denied(&shared.context, &shared.lookup, key)?;
+    }
     if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {
         refusal.extensions_mut().insert(here(shared));
         return Ok(refusal);

@@ -25,7 +25,7 @@ use crate::{
     core::scrub::Why,
     key::Key,
     net::wire::{Ensured, Purpose, Rejection},
-    provider::{self, AT_LEAST, AtLeast, Block, Body, Provider, ServeError, version_in},
+    provider::{self, AT_LEAST, AtLeast, Block, Body, Offline, Provider, ServeError, version_in},
     runtime::{Shared, ports::updater::Interest, uses_of},
     util::{body::GuardedBody, trace},
 };
@@ -120,6 +120,9 @@ async fn answer(
             };
         }
         request.headers_mut().remove(AT_LEAST);
+    }
+    if shared.context.is_offline {
+        request.extensions_mut().insert(Offline);
     }
     provider.serve(key, request).await
 }

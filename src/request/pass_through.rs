@@ -36,6 +36,9 @@ pub(super) async fn after(
         FailureKind::NoRoom | FailureKind::NodeFull => CacheOutcome::NotStored,
         _ => return Err(error),
     };
+    if shared.context.is_offline {
+        return Err(RouteError::Offline { key: key.clone() });
+    }
     let (node, waited) = (shared.context.name.clone(), shared.context.config.request_patience);
     let read = timeout(waited, read(shared, key, request))
         .await

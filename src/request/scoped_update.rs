@@ -47,6 +47,7 @@ pub(super) async fn finished(shared: &Arc<Shared>, key: &Key, part: KeyPart) {
 }
 
 async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersion, UpdateError> {
+    shared.context.require_online()?;
     let scoped =
         shared.context.provider.as_ref().and_then(|provider| provider.scoped(key)).ok_or(()).map_err(interrupted)?;
     let (ports, routing, reason) = (&shared.ports, &shared.routing, UpdateReason::Request);

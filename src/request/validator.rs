@@ -52,6 +52,9 @@ pub(crate) fn validate_here(
     let (shared, key, scope) = (shared.clone(), key.clone(), scope.clone());
     Box::pin(async move {
         let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
+        if shared.context.is_offline {
+            return Ok(Validated::Stale(StaleReason::Unavailable));
+        }
         let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
         let origin = provider.origin_of(&key) + if scope.is_all() { "" } else { " (scoped)" };
         Validator { origin, shared, provider, key, scope }.validate(max_age).await

@@ -19,7 +19,7 @@ use crate::{
     core::membership::SharedSettings,
     key::{Key, NodeName},
     limits::Limits,
-    provider::{Handlers, Mount, Provider},
+    provider::{Handlers, Mount, Provider, UpdateError},
     route_error::RouteError,
     world::{World, rng},
 };
@@ -38,6 +38,8 @@ pub(crate) struct Context {
     /// The application's message handlers.
     pub(crate) handlers: Handlers,
     pub(crate) services: ServiceState,
+    /// Whether the node must never contact an origin.
+    pub(crate) is_offline: bool,
     /// Cancelled when the node ends.
     pub(crate) stop: CancellationToken,
     /// The tasks that end with the node.
@@ -67,6 +69,7 @@ impl Context {
             provider,
             handlers,
             services,
+            is_offline: false,
             stop,
             tasks,
             has_ended,
@@ -82,6 +85,11 @@ impl Context {
     /// Monotonic time since the node was created.
     pub(crate) fn uptime(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Fails if the node must not contact an origin.
+    pub(crate) fn require_online(&self) -> Result<(), UpdateError> {
+        if self.is_offline { Err(UpdateError::Forbidden("this node is offline".to_owned())) } else { Ok(()) }
     }
 
     /// Returns the mirror that `key` belongs to, if any.

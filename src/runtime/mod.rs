@@ -26,6 +26,7 @@ mod cache_key;
 mod coalescer;
 pub(crate) mod context;
 pub(crate) mod counts;
+pub(crate) mod denials;
 pub(crate) mod disk;
 pub(crate) mod events;
 pub(crate) mod free_space;

@@ -157,7 +157,7 @@ impl Origins {
     /// Returns whether a HEAD request for `key` may go to the origin.
     pub(crate) fn may_head(&self, key: &Key) -> bool {
         let origin = self.name_of(key);
-        self.backoff().may_head(self.context.uptime(), &origin, key)
+        !self.context.is_offline && self.backoff().may_head(self.context.uptime(), &origin, key)
     }
 
     /// Records a failed HEAD request. Only a rate limit carries over to fetches: some origins refuse HEAD but allow GET.

@@ -38,6 +38,7 @@ pub(crate) struct Plan {
     pub(crate) provider: Option<Arc<dyn Provider>>,
     pub(crate) handlers: Handlers,
     pub(crate) services: Services,
+    pub(crate) is_offline: bool,
     pub(crate) world: Arc<dyn World>,
     /// URL of its HTTP gateway, for people.
     pub(crate) http: Option<String>,
@@ -77,6 +78,7 @@ impl Plan {
         let seeds = self.coordination.seeds(&self.config);
         let mut context = Context::new(self.name, self.config, world, self.provider, self.handlers);
         context.services.announced = self.services;
+        context.is_offline = self.is_offline;
         let (shared, coordination) = (Shared::new(context, net, seeds), self.coordination);
         shared.disk.integrity.recall(&shared.context).await;
         shared.events.recall().await;

@@ -26,7 +26,7 @@ use crate::{
         explain::local_report,
         handoff, health,
         pull::feed,
-        queues, share_reads,
+        queues, share_reads, space,
         update::{create_at_leader, refresh},
         usage,
         watch::watch,
@@ -40,7 +40,7 @@ use crate::{
         local::serve_part,
         pass_on, serve_peer, validate_here, zone_reads,
     },
-    runtime::{Shared, ports::updater::Interest},
+    runtime::{Shared, denials::check_denied, ports::updater::Interest},
     util::body::GuardedBody,
 };
 
@@ -127,6 +127,7 @@ impl PeerService for PeerServer {
             Call::Recall(call) => Reply::Recalled(answers::on_recall(shared, &call.key)),
             Call::DeletedKeys(call) => Reply::FailingKeys(KeyList::Deleted.page(&shared.as_ref().into(), &call.0)),
             Call::Store(call) => Reply::Stored(derived::store_here(shared, &call.key, call.content).await),
+            Call::Space(call) => calls::Space::respond(space::local(shared, call).await.map_err(stopping)),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
@@ -167,6 +168,15 @@ impl PeerService for PeerServer {
         let Some(place) = room.try_acquire(from) else { return Err(Rejection::Overloaded) };
         if !self.0.gossip.load_shedder.admit().await {
             return Err(Rejection::Overloaded);
+        }
+        // The peer may be an observer, which knows no packages, or may not have the rule yet.
+        if matches!(head.purpose, Purpose::Serve | Purpose::Part | Purpose::Relay { .. })
+            && let Err(denied) = check_denied(&self.0.context, &self.0.lookup, &head.key)
+        {
+            let response = Response::builder()
+                .status(denied.status())
+                .header(http::header::CONTENT_TYPE, "text/plain; charset=utf-8");
+            return Ok(response.body(provider::full(format!("{denied}\n"))).expect("the header is valid"));
         }
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
         let serve = |request| async {

@@ -26,7 +26,8 @@ use super::journal::Journal;
 use crate::{
     core::{
         catalog::{
-            Catalog, Entry, HlcTimestamp, HybridClock, Intent, IntentError, Page, Pin, Record, Stamp, is_pattern,
+            Catalog, Entry, HlcTimestamp, HybridClock, Intent, IntentError, Page, Pin, Record, Register, Stamp,
+            is_pattern,
         },
         events::What,
         registry::Changes,
@@ -175,7 +176,7 @@ impl State {
     }
 
     async fn write(&mut self, keys: Vec<Key>, intent: Intent, after: HlcTimestamp) -> Result<Vec<Record>, IntentError> {
-        keys.iter().try_for_each(|key| self.check_capacity(key, intent))?;
+        keys.iter().try_for_each(|key| self.check_capacity(key, &intent))?;
         let added = keys.iter().filter(|key| !self.catalog.contains(key)).count();
         if added > 1 && self.catalog.len() + added > BATCH_RECORDS_MAX {
             return Err(IntentError::Full { limit: BATCH_RECORDS_MAX });
@@ -183,7 +184,7 @@ impl State {
         let physical = self.physical();
         let stamp = |key: Key| {
             let time = self.clock.after(physical, self.catalog.latest(&key).max(after));
-            Record { key, stamp: Stamp { time, node: self.parts.context.name.clone() }, intent }
+            Record { key, stamp: Stamp { time, node: self.parts.context.name.clone() }, intent: intent.clone() }
         };
         let records: Vec<Record> = keys.into_iter().map(stamp).collect();
         if self.parts.context.provider.is_some() {
@@ -192,7 +193,7 @@ impl State {
         Ok(records)
     }
 
-    fn check_capacity(&self, key: &Key, intent: Intent) -> Result<(), IntentError> {
+    fn check_capacity(&self, key: &Key, intent: &Intent) -> Result<(), IntentError> {
         let is_new_pattern = matches!(intent, Intent::Pin { .. })
             && is_pattern(key)
             && !self.catalog.pins().any(|(pinned, _)| pinned == key);
@@ -283,10 +284,17 @@ impl State {
 
     /// Publishes to readers, and notifies the actors that have work to do.
     fn announce(&self, news: &[Record]) {
-        self.parts.lookup.policy.show(&self.catalog, news.iter().map(|record| &record.key));
+        let (rules, others): (Vec<_>, Vec<_>) =
+            news.iter().cloned().partition(|record| record.intent.register() == Register::Deny);
+        self.parts.lookup.policy.show_denials(&self.catalog, &Vec::from_iter(rules.iter().map(|record| &record.key)));
+        self.parts.lookup.policy.show(&self.catalog, others.iter().map(|record| &record.key));
         self.publish_digest();
         self.tell(news);
-        for Record { key, stamp, intent } in news {
+        if rules.iter().any(|record| record.intent == Intent::Undeny) {
+            // Ends the backoffs of the fetches that the rule has refused.
+            self.parts.updater.pinned(Key::new("*").expect("it is a pattern"));
+        }
+        for Record { key, stamp, intent } in &others {
             debug!(%key, ?intent, by = %stamp.node, "intent");
             // Both end a cached "not found" and any other backoff.
             if matches!(intent, Intent::Pin { .. } | Intent::Forget) {
@@ -298,7 +306,7 @@ impl State {
                 self.parts.balancer.keys_changed(vec![key.clone()]);
             }
         }
-        self.recheck_children(news);
+        self.recheck_children(&others);
         self.execute_pending();
     }
 
@@ -326,7 +334,7 @@ impl State {
             [] => {}
             [Record { key, stamp, intent }] => {
                 let by = Some(&stamp.node).filter(|by| **by != self.parts.context.name).cloned();
-                self.parts.events.note(&What::Intended { key: key.clone(), intent: *intent, by });
+                self.parts.events.note(&What::Intended { key: key.clone(), intent: intent.clone(), by });
             }
             many => self.parts.events.note(&What::TakenOver(many.len())),
         }

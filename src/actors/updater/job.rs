@@ -40,7 +40,7 @@ use crate::{
         peer_client::{NotHeld, PeerClient},
     },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
-    runtime::{counts::Source, nested::Enclosing},
+    runtime::{counts::Source, denials::check_denied, nested::Enclosing},
     util::trace,
 };
 
@@ -442,6 +442,11 @@ async fn update_once(
     let versions = parts.registry.versions(key.clone(), peers.clone()).await;
     let versions = versions.unwrap_or_else(|_| Versions { peers, ..Versions::default() });
     let peers = versions.peers;
+    if peers.is_empty() {
+        parts.context.require_online()?;
+        check_denied(&parts.context, &parts.lookup, key)
+            .map_err(|denied| UpdateError::Forbidden(denied.to_string()))?;
+    }
     let source = match peers.is_empty() {
         true => Source::origin(&parts.context.present.borrow().upstreams, key),
         false => Source::Peers(*reason),

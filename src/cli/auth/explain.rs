@@ -65,9 +65,11 @@ impl Whose {
             };
             (right.name(), verdict)
         });
+        let deny = subject.and_then(|subject| rules.decide_deny(&subject, target.key.as_str()));
+        let deny = ("deny", deny.map_or_else(|| "no".to_owned(), |line| format!("yes, by {}:{line}", file.display())));
         let mapped =
             (target.acl_key != *path).then(|| ("key", format!("{} (rules are matched against this)", target.acl_key)));
-        Ok(Some(output::line(&Table::of_pairs(mapped.into_iter().chain(rights)).text())?))
+        Ok(Some(output::line(&Table::of_pairs(mapped.into_iter().chain(rights).chain([deny])).text())?))
     }
 }
 

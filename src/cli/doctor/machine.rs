@@ -50,9 +50,11 @@ pub(super) async fn look(plan: &Plan) -> Vec<Finding> {
         if matches!(source, Origin::Git { .. }) {
             found.extend(git().await);
         }
-        found.extend(origin(source).await);
+        if !plan.is_offline {
+            found.extend(origin(source).await);
+        }
     }
-    for mirror in plan.origin.mirrors() {
+    for mirror in plan.origin.mirrors().iter().filter(|_| !plan.is_offline) {
         found.extend(reach(&format!("the origin of {}", mirror.name), &mirror.url).await);
     }
     found

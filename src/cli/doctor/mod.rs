@@ -57,8 +57,15 @@ pub(super) async fn doctor(doctor: Doctor) -> Result<(), Failure> {
     let found = if doctor.sources.are_given() && !doctor.place.is_given() {
         examine(&doctor.sources).await?
     } else {
-        let (status, members) = ask(&doctor.place.with_token(doctor.sources.admin_token_file())).await?;
-        cluster::diagnose(&status, &members)
+        match ask(&doctor.place.with_token(doctor.sources.admin_token_file())).await {
+            Ok((status, members)) => cluster::diagnose(&status, &members),
+            // The settings may explain why that node is down.
+            Err(error) if doctor.sources.are_given() => {
+                let silent = Finding::new(format!("{error:#}"), "start that node, or remove --at and DATAD_AT");
+                examine(&doctor.sources).await?.into_iter().chain([silent]).collect()
+            }
+            Err(error) => return Err(error.into()),
+        }
     };
     let (notes, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| finding.is_note);
     if doctor.json {

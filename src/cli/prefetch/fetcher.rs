@@ -3,10 +3,11 @@
 //! A key is updated, so its data stays inside the cluster. A URL is downloaded and discarded, because only a real request
 //! reaches all the keys behind it, such as a branch of a model and then its file.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use datad_gossip::api::{Member, Mirror, UpdatedKey};
+use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, header};
 use tokio::time::Instant;
 use url::Url;
@@ -14,9 +15,14 @@ use url::Url;
 use super::list::Target;
 use crate::cli::{
     ask::typed,
-    endpoint::{Connection, Endpoint, gateway_url},
+    endpoint::{Connection, Endpoint, IN_PATH, gateway_url},
 };
 
+pub(super) const ANY: &str = "*/*";
+pub(super) const NPM_TYPES: [&str; 2] = ["application/vnd.npm.install-v1+json", "application/json"];
+pub(super) const PYPI_TYPES: &str = "application/vnd.pypi.simple.v1+json, text/html; q=0.1";
+/// The concurrent downloads for one image or model.
+const FILES_AT_ONCE: usize = 4;
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,8 +32,8 @@ pub(super) enum FetchedBy {
 }
 
 pub(super) struct Fetcher {
-    node: Connection,
-    mirrors: Vec<Mirror>,
+    pub(super) node: Connection,
+    pub(super) mirrors: Vec<Mirror>,
     /// The hosts and ports that belong to the cluster. A URL's path means nothing at any other.
     authorities: Vec<String>,
     retry_for: Duration,
@@ -44,14 +50,53 @@ impl Fetcher {
         Ok(Self { node: endpoint.connect().await?, mirrors, authorities, retry_for })
     }
 
-    pub(super) async fn fetch(&self, target: &Target) -> anyhow::Result<FetchedBy> {
-        if let Some(url) = &target.node {
-            ensure!(
-                self.authorities.contains(&authority(url)),
-                "{} is not a known address of this cluster; list the key instead, or pass that address with --at",
-                url.authority()
-            );
+    pub(super) fn is_member(&self, url: &Url) -> bool {
+        self.authorities.contains(&authority(url))
+    }
+
+    /// Sends a GET for a percent-encoded path.
+    pub(super) async fn request(&self, path: &str, accept: &str) -> anyhow::Result<Response> {
+        self.send(|| {
+            self.node.request(Method::GET, path, &[]).header(header::ACCEPT, accept).header("sec-purpose", "prefetch")
+        })
+        .await
+    }
+
+    /// Fails unless the cluster stores the response.
+    pub(super) async fn get(&self, path: &str, accept: &str) -> anyhow::Result<Response> {
+        self.stored(self.request(path, accept).await?).await
+    }
+
+    pub(super) async fn warm(&self, path: &str, accept: &str) -> anyhow::Result<()> {
+        read(self.get(path, accept).await?, |_| {}).await
+    }
+
+    pub(super) async fn warm_if_present(&self, path: &str, accept: &str) -> anyhow::Result<()> {
+        let response = self.request(path, accept).await?;
+        if matches!(response.status().as_u16(), 403 | 404 | 406) {
+            Ok(())
+        } else {
+            read(self.stored(response).await?, |_| {}).await
         }
+    }
+
+    pub(super) async fn warm_all(&self, paths: BTreeSet<String>) -> anyhow::Result<()> {
+        stream::iter(paths)
+            .map(Ok)
+            .try_for_each_concurrent(FILES_AT_ONCE, async |path| self.warm(&path, ANY).await.context(path))
+            .await
+    }
+
+    async fn stored(&self, response: Response) -> anyhow::Result<Response> {
+        let response = self.node.successful(response).await?;
+        let status = header_text(&response, "cache-status");
+        ensure!(!status.contains("datad-gossip; fwd=bypass"), "the origin does not allow caching it; see --cache-rule");
+        ensure!(!status.ends_with("datad-gossip; fwd=miss"), "the cluster has no space for it");
+        Ok(response)
+    }
+
+    /// Fetches a single key or URL.
+    pub(super) async fn fetch(&self, target: &Target) -> anyhow::Result<FetchedBy> {
         let kind = self.mirror_kind(&target.path);
         if target.node.is_none() && kind.is_none() {
             return self.update(target).await;
@@ -59,20 +104,13 @@ impl Fetcher {
         let url =
             format!("{}{}", target.path, target.query.as_ref().map(|query| format!("?{query}")).unwrap_or_default());
         for accept in media_types(kind, &target.path) {
-            let response = self
-                .send(|| {
-                    self.node
-                        .request(Method::GET, &url, &[])
-                        .header(header::ACCEPT, *accept)
-                        .header("sec-purpose", "prefetch")
-                })
-                .await?;
+            let response = self.request(&url, accept).await?;
             // Not every key can be downloaded: the root of a repository cannot, and a mirror's keys differ from its URLs.
             let may_be_key = target.node.is_none() || (kind.is_none() && self.is_repository_root(target, &response));
             if response.status().is_client_error() && may_be_key {
                 return self.update(target).await;
             }
-            discard(self.node.successful(response).await?).await?;
+            read(self.stored(response).await?, |_| {}).await?;
         }
         Ok(FetchedBy::Download)
     }
@@ -109,7 +147,7 @@ impl Fetcher {
         }
     }
 
-    fn mirror_kind(&self, path: &str) -> Option<&str> {
+    pub(super) fn mirror_kind(&self, path: &str) -> Option<&str> {
         let (folder, _) = path.split_once('/')?;
         let is_at = |mirror: &&Mirror| mirror.name == folder || (mirror.kind == "oci" && folder == "v2");
         self.mirrors.iter().find(is_at).map(|mirror| mirror.kind.as_str())
@@ -125,19 +163,21 @@ impl Fetcher {
 /// Returns an `Accept` header for each variant of a URL that common clients request.
 fn media_types(kind: Option<&str>, path: &str) -> &'static [&'static str] {
     match kind {
-        Some("pypi") if path.contains("/simple/") => &["application/vnd.pypi.simple.v1+json, text/html; q=0.1"],
-        Some("npm") if !path.contains("/-/") => &["application/vnd.npm.install-v1+json", "application/json"],
-        _ => &["*/*"],
+        Some("pypi") if path.contains("/simple/") => &[PYPI_TYPES],
+        Some("npm") if !path.contains("/-/") => &NPM_TYPES,
+        _ => &[ANY],
     }
 }
 
-async fn discard(mut response: Response) -> anyhow::Result<()> {
-    let is_bypassed = header_text(&response, "cache-status").contains("datad-gossip; fwd=bypass");
-    ensure!(!is_bypassed, "the origin does not allow caching it; see --cache-rule");
-    let is_unstored = header_text(&response, "cache-status").ends_with("datad-gossip; fwd=miss");
-    ensure!(!is_unstored, "the cluster has no space for it");
-    while response.chunk().await.context("the download was interrupted")?.is_some() {}
+pub(super) async fn read(mut response: Response, mut consume: impl FnMut(&[u8])) -> anyhow::Result<()> {
+    while let Some(chunk) = response.chunk().await.context("the download was interrupted")? {
+        consume(&chunk);
+    }
     Ok(())
+}
+
+pub(super) fn encode(path: &str) -> String {
+    percent_encoding::utf8_percent_encode(path, IN_PATH).to_string()
 }
 
 fn retry_delay(response: &Response) -> Option<Duration> {

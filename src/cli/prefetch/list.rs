@@ -22,6 +22,12 @@ pub(super) struct Target {
     pub(super) query: Option<String>,
 }
 
+impl Target {
+    pub(super) fn of_path(path: String) -> Self {
+        Self { node: None, path, query: None }
+    }
+}
+
 /// Returns the distinct entries, including invalid ones.
 pub(super) fn parse(text: &str) -> Vec<Entry> {
     let mut seen = BTreeSet::new();
@@ -36,7 +42,7 @@ fn target(text: &str) -> Result<Target, String> {
         if text.contains('*') {
             return Err("a pattern cannot be fetched, because origins are not listed; name each key".to_owned());
         }
-        return Ok(Target { node: None, path: in_path(&parse_key(text)?), query: None });
+        return Ok(Target::of_path(in_path(&parse_key(text)?)));
     }
     let url = Url::parse(text).map_err(|error| format!("invalid URL: {error}"))?;
     let path = url.path().trim_start_matches('/');

@@ -86,6 +86,13 @@ pub(crate) struct OwnOptions {
     #[arg(skip)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) log: Option<String>,
+    /// Append one line of JSON for each data request to this file, or to standard output for `-`. SIGHUP reopens it [default: none]
+    #[arg(long, env = "DATAD_ACCESS_LOG", value_name = "FILE")]
+    pub(crate) access_log: Option<PathBuf>,
+    /// Serve only what the cluster holds: never contact an origin, and evict no last copy. Set it on all nodes; see docs/prefetch.md
+    #[arg(long, env = "DATAD_OFFLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    pub(crate) offline: Option<bool>,
     /// Maximum concurrent data requests, 1 to 1000000; further requests get 503 [default: 4096]
     #[arg(long, env = "DATAD_REQUESTS_MAX", value_name = "N")]
     pub(crate) requests_max: Option<usize>,

@@ -18,6 +18,16 @@ pub struct Pin {
     pub replicas: usize,
 }
 
+/// A rule that refuses requests; see [`Client::deny`](crate::Client::deny).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct DenyRule {
+    /// A key, a pattern or a version.
+    pub pattern: Key,
+    /// What clients are told. It may be empty.
+    pub reason: String,
+}
+
 /// The acknowledgement of a durable pin, unpin or forget.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -109,4 +119,10 @@ pub enum IntentError {
     /// The node is stopping or recovering. The intent may or may not apply; retry.
     #[error("this node is stopping or recovering")]
     Stopping,
+    /// The pattern or the reason of a deny rule is invalid. Nothing was changed.
+    #[error("invalid deny rule: {0}")]
+    Rule(String),
+    /// This member would not enforce a deny rule. Nothing was changed.
+    #[error("{0} runs a release that cannot enforce deny rules; upgrade or remove it first")]
+    Unsupported(NodeName),
 }

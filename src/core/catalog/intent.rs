@@ -1,4 +1,6 @@
-//! Pins, unpins and forgets, as nodes store and send them.
+//! Pins, forgets and deny rules, as nodes store and send them.
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
@@ -10,7 +12,7 @@ use crate::{
 };
 
 /// The kind of intent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Intent {
     /// Keep the key on `replicas` nodes, even if no client requests it.
     Pin { replicas: u8 },
@@ -18,6 +20,40 @@ pub(crate) enum Intent {
     Unpin,
     /// Drop every copy that exists by now.
     Forget,
+    /// Refuse all requests that match.
+    Deny { reason: Arc<str> },
+    /// Remove the deny rule.
+    Undeny,
+}
+
+/// The longest reason for a deny rule. It must fit into a status line.
+pub(crate) const REASON_BYTES_MAX: usize = 1_000;
+
+/// A later intent replaces only the one in the same register of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Register {
+    Pin,
+    Forget,
+    Deny,
+}
+
+impl Intent {
+    pub(crate) fn register(&self) -> Register {
+        match self {
+            Self::Pin { .. } | Self::Unpin => Register::Pin,
+            Self::Forget => Register::Forget,
+            Self::Deny { .. } | Self::Undeny => Register::Deny,
+        }
+    }
+
+    /// Returns whether an intent from a client, a peer or a disk is valid.
+    pub(crate) fn is_valid(&self) -> bool {
+        match self {
+            Self::Pin { replicas } => (1..=REPLICAS_MAX).contains(&usize::from(*replicas)),
+            Self::Deny { reason } => reason.len() <= REASON_BYTES_MAX && !reason.contains(char::is_control),
+            Self::Unpin | Self::Forget | Self::Undeny => true,
+        }
+    }
 }
 
 /// The time and the node of an intent; no two intents have the same stamp.
@@ -36,12 +72,10 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns whether a record from a peer or a disk is valid.
-    pub(crate) fn is_valid(&self) -> bool {
-        match self.intent {
-            Intent::Pin { replicas } => (1..=REPLICAS_MAX).contains(&usize::from(replicas)),
-            Intent::Unpin | Intent::Forget => true,
-        }
+    /// Returns whether a catalog with this floor, which lacks the record, has dropped it on purpose. That never holds for a deny rule:
+    /// an earlier release takes over floors without the rules.
+    pub(super) fn is_below(&self, floor: HlcTimestamp) -> bool {
+        self.stamp.time < floor && !matches!(self.intent, Intent::Deny { .. })
     }
 }
 

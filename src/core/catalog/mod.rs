@@ -15,11 +15,11 @@ mod intent;
 mod policy;
 pub(crate) mod state;
 
-pub use self::acknowledged::{IntentAck, IntentError, PendingMember, Pin};
+pub use self::acknowledged::{DenyRule, IntentAck, IntentError, PendingMember, Pin};
 pub(crate) use self::{
     frames::Entry,
     hlc::{HlcTimestamp, HybridClock},
-    intent::{Intent, KeyPattern, Record, Stamp, is_pattern},
+    intent::{Intent, KeyPattern, REASON_BYTES_MAX, Record, Register, Stamp, is_pattern},
     policy::PolicyIndex,
     state::{Catalog, Page},
 };

@@ -20,7 +20,7 @@ use crate::{
     config::{NodeConfig, of_prefix},
     core::registry::{Changes, Index, KeyHasher},
     key::Key,
-    provider::{Block, content},
+    provider::{Block, content, deny::DenyList},
 };
 
 #[derive(Debug)]
@@ -39,6 +39,7 @@ pub(crate) struct PolicyIndex {
     index: Option<Index>,
     standings: HashMap<Key, KeyPolicy, KeyHasher>,
     patterns: ArcSwap<Vec<Pattern>>,
+    pub(crate) denied: ArcSwap<DenyList>,
     prefixes: BTreeMap<String, usize>,
     replicas: usize,
     /// The listener for changes.
@@ -50,6 +51,7 @@ impl PolicyIndex {
         Self {
             standings: HashMap::with_hasher(hasher),
             patterns: ArcSwap::default(),
+            denied: ArcSwap::default(),
             prefixes: config.prefix_replicas.clone(),
             replicas: config.replicas,
             changes: None,
@@ -153,10 +155,21 @@ impl PolicyIndex {
         }
     }
 
+    /// Publishes the deny rules of `catalog` for these patterns.
+    pub(crate) fn show_denials(&self, catalog: &Catalog, patterns: &[&Key]) {
+        if !patterns.is_empty() {
+            let mut rules = DenyList::clone(&self.denied.load());
+            patterns.iter().for_each(|pattern| rules.set(pattern, catalog.denial(pattern)));
+            self.denied.store(rules.into());
+        }
+    }
+
     /// Replaces the index with `catalog`. Unchanged entries stay visible throughout.
     pub(crate) fn show_all(&self, catalog: &Catalog) {
         let before: BTreeSet<Key> = self.standings.pin().keys().cloned().collect();
         self.show(catalog, catalog.keys().chain(&before));
+        let (shown, denied) = (self.denied.load(), catalog.keys().filter(|key| catalog.denial(key).is_some()));
+        self.show_denials(catalog, &Vec::from_iter(shown.iter().map(|rule| &rule.pattern).chain(denied)));
         self.patterns.store(Self::patterns_of(catalog).into());
         self.changes.iter().for_each(|changes| changes.all_changed());
     }

@@ -1,7 +1,7 @@
 //! The catalog itself, pure: a map of last-writer-wins registers that merges in any order to the
 //! same state.
 //!
-//! A key has two registers: its *pin* (on a number of nodes, or not at all) and its *forget*. They
+//! A key has three registers: its *pin* (on a number of nodes, or not at all), its *forget* and its *deny rule*. They
 //! are apart because a later pin must not make a node that was away miss a forget. A register holds
 //! the record with the largest stamp, so merging is commutative, associative and idempotent
 //! (Shapiro et al., *Conflict-free Replicated Data Types*, 2011, section 3). A pin counts if it is
@@ -24,6 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     hash::Hasher,
     ops::Bound,
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
@@ -31,30 +32,25 @@ use siphasher::sip::SipHasher13;
 
 use super::{
     hlc::HlcTimestamp,
-    intent::{Intent, Record, Stamp, is_pattern},
+    intent::{Intent, Record, Register, Stamp, is_pattern},
 };
 use crate::key::Key;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Entry {
-    pin: Option<(Stamp, Intent)>,
-    forget: Option<Stamp>,
-}
+struct Entry([Option<(Stamp, Intent)>; 3]);
 
 impl Entry {
     fn records(&self, key: &Key) -> impl Iterator<Item = Record> {
-        let pin = self.pin.clone().map(|(stamp, intent)| Record { key: key.clone(), stamp, intent });
-        let forget = self.forget.clone().map(|stamp| Record { key: key.clone(), stamp, intent: Intent::Forget });
-        pin.into_iter().chain(forget)
+        self.0.clone().into_iter().flatten().map(|(stamp, intent)| Record { key: key.clone(), stamp, intent })
+    }
+
+    fn get(&self, register: Register) -> Option<&(Stamp, Intent)> {
+        self.0[register as usize].as_ref()
     }
 
     fn pinned(&self) -> Option<u8> {
-        match &self.pin {
-            Some((stamp, Intent::Pin { replicas })) if self.forget.as_ref().is_none_or(|forget| forget < stamp) => {
-                Some(*replicas)
-            }
-            _ => None,
-        }
+        let (stamp, Intent::Pin { replicas }) = self.get(Register::Pin)? else { return None };
+        self.get(Register::Forget).is_none_or(|(forget, _)| forget < stamp).then_some(*replicas)
     }
 }
 
@@ -101,17 +97,13 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Applies a record. Returns whether it was new.
     pub(crate) fn apply(&mut self, record: &Record) -> bool {
-        let old = self.entries.get(&record.key);
-        let pin = old.and_then(|entry| entry.pin.as_ref());
-        let superseded = match record.intent {
-            Intent::Forget => old.and_then(|entry| entry.forget.clone()).map(|stamp| (stamp, Intent::Forget)),
-            Intent::Pin { .. } | Intent::Unpin => pin.cloned(),
-        };
+        let register = record.intent.register();
+        let superseded = self.get(&record.key, register).cloned();
         let news = match &superseded {
-            Some((stamp, intent)) => (&record.stamp, record.intent) > (stamp, *intent),
-            None => record.stamp.time >= self.floor,
+            Some((stamp, intent)) => (&record.stamp, &record.intent) > (stamp, intent),
+            None => !record.is_below(self.floor),
         };
-        if !news || !record.is_valid() {
+        if !news || !record.intent.is_valid() {
             return false;
         }
         if let Some((stamp, intent)) = superseded {
@@ -119,12 +111,17 @@ impl Catalog {
         }
         self.account(record, true);
         let entry = self.entries.entry(record.key.clone()).or_default();
-        if record.intent == Intent::Forget {
-            entry.forget = Some(record.stamp.clone());
-        } else {
-            entry.pin = Some((record.stamp.clone(), record.intent));
-        }
+        entry.0[register as usize] = Some((record.stamp.clone(), record.intent.clone()));
         true
+    }
+
+    fn get(&self, key: &Key, register: Register) -> Option<&(Stamp, Intent)> {
+        self.entries.get(key)?.get(register)
+    }
+
+    /// Returns the reason for which `pattern` is denied, if it is.
+    pub(crate) fn denial(&self, pattern: &Key) -> Option<&Arc<str>> {
+        if let (_, Intent::Deny { reason }) = self.get(pattern, Register::Deny)? { Some(reason) } else { None }
     }
 
     /// Returns the records that are not among another node's records of the keys after `after`. Once those are merged,
@@ -144,10 +141,10 @@ impl Catalog {
 
     /// Merges another node's records of the keys after `after`.
     pub(crate) fn merge(&mut self, after: Option<&Key>, page: &Page) -> Merged {
-        let register = |record: &Record| (record.key.clone(), record.intent == Intent::Forget);
+        let register = |record: &Record| (record.key.clone(), record.intent.register());
         let registers: BTreeSet<_> = page.records.iter().map(register).collect();
         let mut over = self.not_in(after, page);
-        over.retain(|record| record.stamp.time < page.floor && !registers.contains(&register(record)));
+        over.retain(|record| record.is_below(page.floor) && !registers.contains(&register(record)));
         for record in &over {
             self.drop_record(record);
         }
@@ -170,7 +167,7 @@ impl Catalog {
             .entries
             .iter()
             .flat_map(|(key, entry)| entry.records(key).filter(move |record| !counts(record, entry)))
-            .filter(|record| record.stamp.time < self.floor)
+            .filter(|record| record.is_below(self.floor))
             .collect();
         over.iter().for_each(|record| self.drop_record(record));
         over.into_iter().map(|record| record.key).collect()
@@ -221,7 +218,7 @@ impl Catalog {
 
     /// Returns the record of the forget of `key`.
     pub(crate) fn forget_of(&self, key: &Key) -> Option<Record> {
-        let stamp = self.entries.get(key)?.forget.clone()?;
+        let stamp = self.get(key, Register::Forget)?.0.clone();
         Some(Record { key: key.clone(), stamp, intent: Intent::Forget })
     }
 
@@ -230,7 +227,7 @@ impl Catalog {
         let entry = self.entries.get(key);
         KeyPolicy {
             pinned: entry.filter(|_| !is_pattern(key)).and_then(Entry::pinned),
-            forgotten: entry.is_some_and(|entry| entry.forget.is_some()),
+            forgotten: self.get(key, Register::Forget).is_some(),
             pending: self.pending.contains_key(key),
         }
     }
@@ -281,21 +278,12 @@ impl Catalog {
 
     /// Returns whether this record or a later one for its register is known.
     pub(crate) fn knows(&self, record: &Record) -> bool {
-        let Some(entry) = self.entries.get(&record.key) else { return false };
-        let known = match record.intent {
-            Intent::Forget => entry.forget.as_ref(),
-            Intent::Pin { .. } | Intent::Unpin => entry.pin.as_ref().map(|(stamp, _)| stamp),
-        };
-        known.is_some_and(|stamp| *stamp >= record.stamp)
+        self.get(&record.key, record.intent.register()).is_some_and(|(stamp, _)| *stamp >= record.stamp)
     }
 
     fn drop_record(&mut self, record: &Record) {
         let Some(entry) = self.entries.get_mut(&record.key) else { return };
-        if record.intent == Intent::Forget {
-            entry.forget = None;
-        } else {
-            entry.pin = None;
-        }
+        entry.0[record.intent.register() as usize] = None;
         if *entry == Entry::default() {
             self.entries.remove(&record.key);
         }
@@ -328,6 +316,8 @@ fn hash(record: &Record) -> u64 {
         Intent::Pin { replicas } => [1, replicas],
         Intent::Unpin => [2, 0],
         Intent::Forget => [3, 0],
+        Intent::Deny { .. } => [4, 0],
+        Intent::Undeny => [5, 0],
     });
     state.finish()
 }

@@ -31,6 +31,11 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
     findings
 }
 
+pub(crate) fn ignores_deny_rules(name: &NodeName) -> Finding {
+    let (node, message) = (Some(name.clone()), format!("{name} runs a release that ignores the deny rules"));
+    Finding { severity: Severity::Error, kind: "deny_not_enforced", node, message, advice: "upgrade or stop it" }
+}
+
 struct About<'a> {
     name: &'a NodeName,
     findings: &'a mut Vec<Finding>,

@@ -11,6 +11,7 @@ mod zones;
 
 pub use self::finding::{Finding, Severity};
 pub(crate) use self::{
+    members::ignores_deny_rules,
     queues::queue_finding,
     report::{Report, Response, Responses},
     requests::WINDOW_MINUTES,

@@ -58,7 +58,20 @@ pub(super) fn diagnose(view: &View, responses: &Responses, spread: &SpreadSurvey
         message: zone.to_string(),
         advice: "its disks fill up first; add nodes to it, or give it larger disks and raise their --weight",
     });
-    incomplete(view).into_iter().chain(small).chain(single_zone(responses, spread)).collect()
+    incomplete(view).into_iter().chain(misspelled(view)).chain(small).chain(single_zone(responses, spread)).collect()
+}
+
+fn misspelled(view: &View) -> Option<Finding> {
+    let zones = BTreeSet::from_iter(view.alive().filter_map(|member| view.zone_of(&member.name)));
+    let mut pairs = zones.iter().flat_map(|one| zones.iter().map(move |other| (one, other)));
+    let (one, other) = pairs.find(|(one, other)| one < other && one.as_str().eq_ignore_ascii_case(other.as_str()))?;
+    Some(Finding {
+        severity: Severity::Warning,
+        kind: "zones_misspelled",
+        node: None,
+        message: format!("the zones {one} and {other} differ only in case, but count as two"),
+        advice: "spell --zone the same on all its members; until then, all replicas of a key may be in that zone",
+    })
 }
 
 fn incomplete(view: &View) -> Option<Finding> {

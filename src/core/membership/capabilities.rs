@@ -20,6 +20,8 @@ impl Capability<'static> {
     pub(crate) const CONTENT: Self = Self("content");
     /// Validates single git references, and understands partial mirrors.
     pub(crate) const SCOPES: Self = Self("scopes");
+    /// Stores and enforces deny rules.
+    pub(crate) const DENY: Self = Self("deny");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
@@ -35,6 +37,7 @@ impl Capability<'static> {
         Self::REVISIONS,
         Self::CONTENT,
         Self::SCOPES,
+        Self::DENY,
     ];
 }
 

@@ -237,11 +237,15 @@ impl View {
 
     /// Returns whether all storage members that are alive or expected back have `capability`.
     pub(crate) fn all_support(&self, capability: Capability<'_>) -> bool {
+        !self.members.is_empty() && self.member_without(capability).is_none()
+    }
+
+    /// Returns one of those members that lacks `capability`.
+    pub(crate) fn member_without(&self, capability: Capability<'_>) -> Option<&NodeName> {
         let is_present = |member: &Member| member.state.is_alive() || self.ring.nodes().contains(&member.name);
-        !self.members.is_empty()
-            && self
-                .members()
-                .all(|member| member.capabilities.has(capability) || member.observer || !is_present(member))
+        self.members()
+            .find(|member| !member.capabilities.has(capability) && !member.observer && is_present(member))
+            .map(|member| &member.name)
     }
 
     /// Returns whether that node is alive.

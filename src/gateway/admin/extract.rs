@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Uri, header, request::Parts};
+use percent_encoding::percent_decode_str;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -180,6 +181,23 @@ impl FromRequestParts<Arc<State>> for ToUnpin {
                 allowed(key_or_pattern(state, &parts.uri), |key| principal(parts).authorize(Right::Pin, key)).map(Self)
             }
         }
+    }
+}
+
+/// The normalized pattern of a deny rule. Requires the `deny` right.
+pub(super) struct ToDeny(pub(super) Key);
+
+impl FromRequestParts<Arc<State>> for ToDeny {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
+        let normalize = |pattern: Key| Ok(state.client.normalize_rule(&pattern)?);
+        let pattern = match Key::new(percent_decode_str(after_operation(&parts.uri)).decode_utf8_lossy()) {
+            Ok(pattern) if parts.method == http::Method::DELETE && state.client.has_deny_rule(&pattern) => Ok(pattern),
+            Ok(pattern) if is_pattern(&pattern) || state.transport.mount_of(&pattern).is_some() => normalize(pattern),
+            _ => provider_key(state, &parts.uri).and_then(normalize),
+        };
+        allowed(pattern, |pattern| principal(parts).authorize_deny(pattern)).map(Self)
     }
 }
 

@@ -7,9 +7,11 @@ use serde_json::{Map, Value, json};
 
 use super::{
     changes::{DrainParams, LogParams, PinParams, UpdateParams},
+    deny::DenyParams,
     events::EventsParams,
     plan::PlanParams,
     queries::{KeysParams, LocateParams, MirrorsParams, StatusParams},
+    space::SpaceParams,
 };
 use crate::{
     api,
@@ -156,6 +158,10 @@ fn queries(schemas: &mut Schemas) -> Vec<Operation> {
         get("/-/requests", "Stream this node's data requests").text("text/event-stream"),
         get("/-/history/{key}", "Get a key's recent events").json::<api::History>(s, 200),
         get("/-/pins", "List the pins").json::<Vec<api::Pin>>(s, 200),
+        get("/-/deny", "List the deny rules").json::<Vec<api::DenyRule>>(s, 200),
+        get("/-/space", "Measure the used space by source and package")
+            .query::<SpaceParams>(s)
+            .json::<api::Space>(s, 200),
         get("/-/plan", "Estimate the data movement of a membership change")
             .query::<PlanParams>(s)
             .json::<api::Plan>(s, 200),
@@ -177,6 +183,10 @@ fn changes(schemas: &mut Schemas) -> Vec<Operation> {
         Operation::new("put", "/-/pins/{key}", "Pin a key or a pattern")
             .query::<PinParams>(s)
             .json::<api::IntentAck>(s, 200),
+        Operation::new("put", "/-/deny/{key}", "Deny a key, a pattern or a version")
+            .query::<DenyParams>(s)
+            .json::<api::IntentAck>(s, 200),
+        Operation::new("delete", "/-/deny/{key}", "Remove a deny rule").json::<api::IntentAck>(s, 200),
         Operation::new("delete", "/-/pins/{key}", "Remove a pin").json::<api::IntentAck>(s, 200),
         Operation::new(
             "delete",

@@ -12,10 +12,10 @@ use axum::{
 use http::{Method, Uri};
 
 use super::{
-    changes, events,
+    changes, deny, events,
     extract::{self, Authenticated},
     limits::admit,
-    openapi, page, plan, queries, ready, webhook,
+    openapi, page, plan, queries, ready, space, webhook,
 };
 use crate::gateway::{problem::Problem, state::State};
 
@@ -33,6 +33,12 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/requests", read_only(get(events::requests)))
         .route("/-/history/{*key}", read_only(get(events::history)))
         .route("/-/pins", read_only(get(queries::pins)))
+        .route("/-/deny", read_only(get(deny::list)))
+        .route(
+            "/-/deny/{*key}",
+            put(deny::add).delete(deny::remove).fallback(|| async { Problem::method("PUT, DELETE") }),
+        )
+        .route("/-/space", read_only(get(space::space)))
         .route("/-/plan", read_only(get(plan::plan)))
         .route(
             "/-/pins/{*key}",

@@ -100,6 +100,18 @@ impl Principal {
         self.check(self.may(right, what), changes)
     }
 
+    /// Returns whether the principal may add and remove this deny rule.
+    pub(crate) fn may_deny(&self, pattern: &str) -> bool {
+        match (&self.identity, &self.rights) {
+            (Identity::Subject(subject), Some(policy)) => policy.rules.decide_deny(subject, pattern).is_some(),
+            (identity, _) => *identity == Identity::Operator,
+        }
+    }
+
+    pub(crate) fn authorize_deny(&self, pattern: &str) -> Result<(), Problem> {
+        self.check(self.may_deny(pattern), true)
+    }
+
     pub(crate) fn authorize_metadata(&self, key: &str) -> Result<(), Problem> {
         self.check(self.may_see(key), false)
     }

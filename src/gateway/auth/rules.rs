@@ -19,8 +19,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use wildmatch::WildMatch;
 
 pub use self::right::Right;
-use self::statement::{ANYONE, Statement};
-use crate::syntax::lines::{ParseError, Word, lines};
+use self::{
+    right::Permission,
+    statement::{ANYONE, Statement},
+};
+use crate::{
+    provider::deny::split_version,
+    syntax::lines::{ParseError, Word, lines},
+};
 
 /// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +56,7 @@ pub struct Rules {
 struct Line {
     number: usize,
     who: Grantee,
-    rights: Vec<Right>,
+    rights: Vec<Permission>,
     keys: Vec<WildMatch>,
 }
 
@@ -119,12 +125,21 @@ impl Rules {
     #[must_use]
     pub fn decide(&self, subject: Option<&Subject>, right: Right, what: &str) -> Option<usize> {
         let granted = |line: &&Line| line.keys.iter().any(|keys| covers(keys, what));
-        self.lines_for(subject, right).find(granted).map(|line| line.number)
+        self.lines_for(subject, Permission::Right(right)).find(granted).map(|line| line.number)
+    }
+
+    /// Like [`decide`](Self::decide), for the right `deny`. The right on a package covers its versions.
+    #[must_use]
+    pub fn decide_deny(&self, subject: &Subject, pattern: &str) -> Option<usize> {
+        let package = split_version(pattern).map_or(pattern, |(package, _)| package);
+        let granted = |line: &&Line| line.keys.iter().any(|keys| covers(keys, pattern) || covers(keys, package));
+        self.lines_for(Some(subject), Permission::Deny).find(granted).map(|line| line.number)
     }
 
     /// Returns sorted, disjoint prefixes that cover all keys that `subject` may read.
     pub(super) fn readable_prefixes(&self, subject: Option<&Subject>) -> Vec<String> {
-        let patterns = self.lines_for(subject, Right::Read).flat_map(|line| &line.keys).map(WildMatch::pattern);
+        let patterns =
+            self.lines_for(subject, Permission::Right(Right::Read)).flat_map(|line| &line.keys).map(WildMatch::pattern);
         let mut prefixes: Vec<String> =
             patterns.map(|text| text.split(['*', '?']).next().unwrap_or_default().to_owned()).collect();
         prefixes.sort_unstable();
@@ -132,7 +147,7 @@ impl Rules {
         prefixes
     }
 
-    fn lines_for(&self, subject: Option<&Subject>, right: Right) -> impl Iterator<Item = &Line> {
+    fn lines_for(&self, subject: Option<&Subject>, right: Permission) -> impl Iterator<Item = &Line> {
         self.lines.iter().filter(move |line| line.rights.contains(&right) && self.is_for(&line.who, subject))
     }
 

@@ -119,6 +119,7 @@ struct HttpMetrics {
     seconds: Family<CacheLabels, Histogram>,
     /// Requests that a limit rejected or slowed down.
     throttled: Family<ClientLabels, Counter>,
+    log_dropped: Counter,
 }
 
 impl HttpMetrics {
@@ -131,6 +132,11 @@ impl HttpMetrics {
         let help = "Throttled requests, by limit: the client's concurrency (requests), new keys (new_keys) or byte rate (bytes), \
                     this node's concurrency (node), or overloaded holders (holders). After 100 clients, the rest are `others`";
         registry.register("http_held", help, self.throttled.clone());
+        registry.register(
+            "access_log_dropped",
+            "Lines of the access log lost to a slow or failing disk",
+            self.log_dropped.clone(),
+        );
     }
 }
 
@@ -154,10 +160,15 @@ impl Metrics {
             seconds: cache.iter().map(|cache| seconds.get_or_create_owned(&CacheLabels { kind, cache })).collect(),
         };
         let (data, operations) = (of_kind("data", &CACHE), of_kind("operations", &CACHE[..1]));
-        let http = HttpMetrics { in_flight, ended, seconds, throttled: Family::default() };
+        let http =
+            HttpMetrics { in_flight, ended, seconds, throttled: Family::default(), log_dropped: Counter::default() };
         let mut registry = Registry::with_prefix("datad");
         http.register(&mut registry);
         Self { registry, http, named: Mutex::default(), data, operations, stuck_threads }
+    }
+
+    pub(crate) fn set_log_dropped(&self, lines: u64) {
+        self.http.log_dropped.inner().store(lines, Ordering::Relaxed);
     }
 
     /// Counts a request that `limit` rejected or slowed down.

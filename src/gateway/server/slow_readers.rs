@@ -24,7 +24,7 @@ use tracing::debug;
 
 use super::idle_connections::ActiveRequest;
 use crate::{
-    gateway::client_limits::Caller,
+    gateway::{access_log::line::LogLine, client_limits::Caller},
     util::{fair_semaphore::Permit, sharded::Sharded},
 };
 
@@ -52,6 +52,7 @@ struct Registry {
 #[derive(Default)]
 pub(crate) struct Guards {
     pub(crate) permit: Option<Permit<Caller>>,
+    pub(crate) log: Option<Box<LogLine>>,
     #[cfg(feature = "metrics")]
     pub(crate) in_flight: Option<crate::gateway::metrics::InFlight>,
 }
@@ -134,6 +135,9 @@ impl State {
         let max = if self.bytes < FAST_BYTES { CHUNK_BYTES } else { FAST_CHUNK_BYTES };
         let chunk = self.rest.split_to(max.min(self.rest.len()));
         self.bytes += chunk.len() as u64;
+        if let Some(line) = &mut self.guards.log {
+            line.bytes += chunk.len() as u64;
+        }
         chunk
     }
 

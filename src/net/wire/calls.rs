@@ -19,7 +19,7 @@ use super::{
 use crate::{
     core::{
         balancer::ReadReport,
-        catalog::{HlcTimestamp, Page, Record},
+        catalog::{HlcTimestamp, Page, Record, Register},
         health::Report,
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
@@ -250,6 +250,20 @@ pub(crate) struct Health;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreeSpace;
 
+/// Asks for the sizes of the peer's copies, from the key after `after`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Space {
+    pub(crate) prefix: String,
+    pub(crate) after: Option<Key>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SpacePage {
+    /// A package or repository, a number of bytes, and whether they are pinned.
+    pub(crate) sizes: Vec<(Key, u64, bool)>,
+    pub(crate) next: Option<Key>,
+}
+
 /// Like [`Drain`]. The reply also counts the unchecked keys, which are then not among the remaining ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrainUntil {
@@ -415,6 +429,7 @@ pub(crate) enum Call {
     DeletedKeys(DeletedKeys),
     Store(Store),
     ValidateScope(ValidateScope),
+    Space(Space),
 }
 
 impl Call {
@@ -427,6 +442,10 @@ impl Call {
             Self::EnsureFor(EnsureFor { call, is_create, .. }) if revision < self.since() => {
                 let Ensure { key, timeout_ms, hops, ring } = call.clone();
                 Some(if is_create { Self::Create(Create { key, timeout_ms, hops, ring }) } else { Self::Ensure(call) })
+            }
+            Self::Intend(Intend { mut records }) if revision < REVISION_CAUSES => {
+                records.retain(|record| record.intent.register() != Register::Deny);
+                (!records.is_empty()).then_some(Self::Intend(Intend { records }))
             }
             call => (revision >= call.since()).then_some(call),
         }
@@ -441,6 +460,7 @@ impl Call {
             Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
+            Self::Space(_) => REVISION_CAUSES,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -486,6 +506,7 @@ pub(crate) enum Reply {
     Service(ServiceReport),
     Recalled(Option<Answer>),
     Stored(bool),
+    Space(SpacePage),
 }
 
 impl Reply {
@@ -494,6 +515,10 @@ impl Reply {
         match self {
             Self::Delta(delta) if revision < REVISION_VERSIONS => {
                 Self::Delta(delta.map(|delta| Box::new(delta.without_versions())))
+            }
+            Self::Catalog(mut page) if revision < REVISION_CAUSES => {
+                page.records.retain(|record| record.intent.register() != Register::Deny);
+                Self::Catalog(page)
             }
             other => other,
         }
@@ -562,6 +587,7 @@ requests! {
     Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
+    Call::Space(Space) => Reply::Space(SpacePage),
     Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),

@@ -1,11 +1,17 @@
 //! Settings and setup errors of a mirror.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, str::FromStr, time::Duration};
 
 use url::Url;
 
-use super::rules::CacheRule;
-use crate::providers::files::{FilesConfig, FilesError};
+use super::{releases, rules::CacheRule};
+use crate::{
+    key::{Key, NodeName},
+    providers::{
+        files::{FilesConfig, FilesError},
+        origin::identity,
+    },
+};
 
 /// The protocol of a mirror's origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +53,18 @@ const KINDS: [(MirrorKind, &str); 10] = [
 ];
 
 impl MirrorKind {
+    pub(super) fn versions(self) -> Option<&'static dyn releases::Versions> {
+        match self {
+            Self::Pypi => Some(&releases::pypi::Pypi),
+            Self::Npm => Some(&releases::npm::Npm),
+            Self::Cargo => Some(&releases::cargo::Cargo),
+            Self::Oci | Self::Hf => Some(&releases::paths::Sections),
+            Self::Go => Some(&releases::paths::Go),
+            Self::Maven => Some(&releases::paths::Maven),
+            Self::Files | Self::Conda | Self::Apt => None,
+        }
+    }
+
     /// Returns the name that settings use.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -84,24 +102,43 @@ pub struct MirrorConfig {
     pub rules: Vec<CacheRule>,
     /// The cluster's URL, for links that must be absolute. The default is the host of each request.
     pub public_url: Option<Url>,
+    /// For npm and PyPI: hides and refuses releases until they are this old. The default of 0 allows all.
+    pub min_age: Duration,
+    /// The packages and versions without a minimum age, such as `@team/*` or `demo@1.0.2`.
+    pub min_age_exempt: Vec<String>,
 }
 
 impl MirrorConfig {
+    /// Names an origin by its host and a hash of its URL, whose path may contain a token.
+    #[must_use]
+    pub fn describe_origin(url: &Url) -> String {
+        identity::describe(url)
+    }
+
     /// Creates the default settings for an origin of this kind.
     #[must_use]
     pub fn new(kind: MirrorKind, files: FilesConfig) -> Self {
-        Self { kind, name: Some(kind.to_string()), files, rules: Vec::new(), public_url: None }
+        Self {
+            kind,
+            name: Some(kind.to_string()),
+            files,
+            rules: Vec::new(),
+            public_url: None,
+            min_age: Duration::ZERO,
+            min_age_exempt: Vec::new(),
+        }
     }
 
-    /// Validates the name and the URL.
+    /// Validates the name, the URL and the minimum age.
     ///
     /// # Errors
-    /// [`MirrorError::Name`] or [`MirrorError::Origin`].
+    /// See [`MirrorError`].
     pub fn check(&self) -> Result<(), MirrorError> {
-        let is_valid = |name: &str| name != "v2" && crate::key::NodeName::new(name).is_ok();
+        let is_valid = |name: &str| name != "v2" && NodeName::new(name).is_ok();
         if let Some(name) = self.name.as_ref().filter(|name| !is_valid(name)) {
             return Err(MirrorError::Name(name.clone()));
         }
+        self.exemptions()?;
         if self.is_store() { Ok(()) } else { self.url().map(drop) }
     }
 
@@ -114,6 +151,25 @@ impl MirrorConfig {
             && !source.is_empty()
             && !source.starts_with("http:")
             && !source.starts_with("https:")
+    }
+
+    /// Checks the minimum age, and returns the exempt patterns as keys spell them.
+    pub(super) fn exemptions(&self) -> Result<Vec<Key>, MirrorError> {
+        const MIN_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+        if self.min_age > MIN_AGE_MAX {
+            return Err(MirrorError::MinAge("the limit is 100 years".to_owned()));
+        }
+        if (!self.min_age.is_zero() || !self.min_age_exempt.is_empty())
+            && !matches!(self.kind, MirrorKind::Npm | MirrorKind::Pypi)
+        {
+            return Err(MirrorError::MinAge(format!("only npm and pypi mirrors can have one, not {}", self.kind)));
+        }
+        let prefix = self.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default();
+        let parse = |text: &String| {
+            let path = releases::normalize_rule(self.kind.versions(), text.strip_prefix(&prefix).unwrap_or(text))?;
+            Key::new(format!("{prefix}{path}")).map_err(|error| error.to_string())
+        };
+        self.min_age_exempt.iter().map(parse).collect::<Result<_, _>>().map_err(MirrorError::MinAge)
     }
 
     pub(super) fn url(&self) -> Result<Url, MirrorError> {
@@ -138,4 +194,7 @@ pub enum MirrorError {
     /// The cache cannot be opened.
     #[error(transparent)]
     Files(#[from] FilesError),
+    /// This kind has no publication times, or an exempt pattern is invalid.
+    #[error("invalid min-age: {0}")]
+    MinAge(String),
 }

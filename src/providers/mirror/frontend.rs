@@ -1,6 +1,9 @@
 //! What all kinds do with a client's request: refuse writes, choose the variant and complete the headers.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,24 +14,30 @@ use super::{
     config::MirrorKind,
     engine::{Engine, UNMIRRORED},
     exchange::{Exchange, Policy, Reply},
+    gate::Gate,
     gzip::{self, Compressor},
     site::{LONG_QUERY, TOO_LONG, base_name},
 };
 use crate::{
     key::Key,
-    provider::{Answer, Body, CacheOutcome, Cluster, Frontend, MountError, ServedBy, VALIDATION, expiry::Lifetime},
+    provider::{
+        Answer, Body, CacheOutcome, Cluster, Frontend, MountError, ServedBy, VALIDATION,
+        deny::{DenyList, RefusalReason, Rule},
+        expiry::Lifetime,
+    },
     providers::parts::plain,
     route_error::RouteError,
 };
 
 pub(super) struct MirrorFrontend {
     engine: Arc<Engine>,
+    gate: Gate,
     compressor: Compressor,
 }
 
 impl MirrorFrontend {
-    pub(super) fn new(engine: Arc<Engine>) -> Self {
-        Self { engine, compressor: Compressor::default() }
+    pub(super) fn new(engine: Arc<Engine>, gate: Gate) -> Self {
+        Self { engine, gate, compressor: Compressor::default() }
     }
 
     async fn read(&self, key: &Key, mut request: Parts, body: &[u8]) -> Reply {
@@ -50,7 +59,7 @@ impl MirrorFrontend {
             path,
             stale: &OnceLock::new(),
         };
-        let mut response = match exchange.respond_as(engine.preset, &key).await {
+        let mut response = match self.gate.respond(&exchange).await {
             Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
             Ok(response) if is_gzip => {
                 let compressed = Box::pin(self.compressor.apply(&key, has_compressed, response)).await;
@@ -112,6 +121,9 @@ impl MirrorFrontend {
                 None => plain(status, format!("{error}\n")),
             };
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if matches!(error, RouteError::Denied { .. } | RouteError::Offline { .. }) {
+            response.extensions_mut().insert(RefusalReason(error.to_string()));
+        }
         if let RouteError::Failed { retry_after, .. } = error {
             response.headers_mut().insert(header::RETRY_AFTER, retry_after.as_secs().max(1).into());
         }
@@ -146,6 +158,19 @@ impl Frontend for MirrorFrontend {
         self.engine.family(key)
     }
 
+    fn release<'k>(&self, key: &'k Key) -> (&'k str, Option<Cow<'k, str>>) {
+        let name = self.gate.name(key);
+        (name.owner, name.version())
+    }
+
+    fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
+        self.gate.denial(rules, key)
+    }
+
+    fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
+        self.gate.normalize_rule(pattern)
+    }
+
     fn recall(&self, key: &Key) -> Option<Answer> {
         self.engine.site.recall_here(key)
     }
@@ -162,11 +187,12 @@ impl Frontend for MirrorFrontend {
         self.engine.site.was_corrupt(key).await
     }
 
-    fn verbatim_lifetime(&self, key: &Key) -> Option<Lifetime> {
+    fn verbatim_lifetime(&self, key: &Key, rules: &DenyList) -> Option<Lifetime> {
         let engine = &self.engine;
         let has_variants =
             engine.rules(key).any(|rule| !rule.media_types.is_empty() || !rule.forwarded_headers.is_empty());
-        (!has_variants && engine.preset.is_verbatim(engine.site.resource(key).path)).then(|| engine.lifetime(key))
+        (!has_variants && engine.preset.is_verbatim(engine.site.resource(key).path) && self.gate.is_clear(rules, key))
+            .then(|| engine.lifetime(key))
     }
 
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {

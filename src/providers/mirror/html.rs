@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 
 pub(super) struct Tag<'a> {
+    /// All from `<` to `>`.
+    pub(super) source: &'a str,
     pub(super) name: &'a str,
     attributes: Vec<Attribute<'a>>,
 }
@@ -32,11 +34,12 @@ impl Attribute<'_> {
 /// Calls `visit` with each start tag outside comments and scripts.
 pub(super) fn visit_tags<'a>(mut text: &'a str, mut visit: impl FnMut(Tag<'a>)) -> Result<(), &'static str> {
     while let Some((_, rest)) = text.split_once('<') {
+        let start = &text[text.len() - rest.len() - 1..];
         text = rest;
         if let Some(comment) = rest.strip_prefix("!--") {
             text = comment.split_once("-->").ok_or("the page ends inside a comment")?.1;
         } else if rest.starts_with(|first: char| first.is_ascii_alphabetic()) {
-            let (tag, rest) = tag(rest).ok_or("the page ends inside a tag")?;
+            let (tag, rest) = tag(start).ok_or("the page ends inside a tag")?;
             let script_end = if tag.name == "script" { rest.find("</script").unwrap_or(rest.len()) } else { 0 };
             text = &rest[script_end..];
             visit(tag);
@@ -46,12 +49,12 @@ pub(super) fn visit_tags<'a>(mut text: &'a str, mut visit: impl FnMut(Tag<'a>)) 
 }
 
 fn tag(text: &str) -> Option<(Tag<'_>, &str)> {
-    let (name, mut rest) = word(text, "/>")?;
+    let (name, mut rest) = word(&text[1..], "/>")?;
     let mut attributes = Vec::new();
     loop {
         rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '/');
         if let Some(after) = rest.strip_prefix('>') {
-            return Some((Tag { name, attributes }, after));
+            return Some((Tag { source: &text[..text.len() - after.len()], name, attributes }, after));
         }
         let attribute = attribute(rest)?;
         rest = &rest[attribute.source.len()..];

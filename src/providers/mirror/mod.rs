@@ -22,6 +22,7 @@
 //! | `refusals`, `answers`, `outage` | absences and refusals: recognizing, storing and repeating them |
 //! | `heads` | headers of immutable content without a copy |
 //! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
+//! | `gate`, `releases` | deny rules and the minimum age; how each kind names and lists versions (pure) |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
@@ -43,6 +44,7 @@ mod format;
 mod frontend;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz_targets;
+mod gate;
 mod gzip;
 mod heads;
 mod held;
@@ -56,6 +58,7 @@ mod presets;
 mod provider;
 mod refusals;
 mod registries;
+mod releases;
 mod removal;
 mod replaced;
 mod repodata;

@@ -51,9 +51,7 @@ impl Exchange<'_> {
             },
         };
         match &reply {
-            Err(MountError::Route(error)) if error.status().is_server_error() => {
-                fall_back(UNAVAILABLE).await.unwrap_or(reply)
-            }
+            _ if is_failure(&reply) => fall_back(UNAVAILABLE).await.unwrap_or(reply),
             // The held variant finds out whether this is a removal or an outage.
             Err(MountError::Route(RouteError::NotFound { .. })) => {
                 let other = Box::pin(self.stand_in(key, method, conditions)).await;
@@ -133,7 +131,7 @@ impl Exchange<'_> {
 }
 
 pub(super) fn is_failure<T>(result: &Result<T, MountError>) -> bool {
-    matches!(result, Err(MountError::Route(error)) if error.status().is_server_error())
+    matches!(result, Err(MountError::Route(error)) if error.status().is_server_error() || matches!(error, RouteError::Offline { .. }))
 }
 
 fn is_stale(reply: &Reply) -> bool {

@@ -21,7 +21,8 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, FRESH, ServedBy, VALIDATION, expiry, header_names::EARLIER},
+    provider::{Body, FRESH, MountError, ServedBy, VALIDATION, expiry, header_names::EARLIER},
+    route_error::RouteError,
 };
 
 /// Beyond this many earlier targets, only the best and the latest are kept.
@@ -70,6 +71,7 @@ async fn best(preset: &dyn Preset, site: &Site, path: &str, targets: &str) -> St
 impl Exchange<'_> {
     /// Responds as if the client had requested `key`.
     pub(super) async fn respond_as(&self, preset: &dyn Preset, key: &Key) -> Reply {
+        self.cluster.check_denied(key)?;
         let path = self.site.resource(key).path;
         let reply = preset.respond(&Exchange { key, path, ..self.clone() }).await;
         if is_failure(&reply) && preset.lifetime(path) == Lifetime::Forever {
@@ -110,7 +112,8 @@ impl Exchange<'_> {
                     self.probe_origin(preset, key).await?
                 }
             };
-            let mut reply = Some(serve(other(true).await?).await).filter(|reply| !is_failure(reply))?;
+            let mut reply =
+                Some(serve(other(true).await?).await).filter(|reply| !is_failure(reply) && !is_denied(reply))?;
             let _ = self.stale.set(cause);
             reply.iter_mut().for_each(|response| expiry::set_max_age(response.headers_mut(), Duration::ZERO));
             Some(reply)
@@ -125,7 +128,7 @@ impl Exchange<'_> {
         let from_current = async {
             let reply = serve(current.clone()).await;
             let served_by = reply.as_ref().ok().and_then(|response| response.extensions().get::<ServedBy>());
-            if served_by.is_some_and(|by| by.outcome.is_from_origin()) {
+            if served_by.is_some_and(|by| by.outcome.is_from_origin()) || is_denied(&reply) {
                 return reply;
             }
             Box::pin(from_earlier(is_failure(&reply).then_some(UNAVAILABLE))).await.unwrap_or(reply)
@@ -161,6 +164,10 @@ impl Exchange<'_> {
         self.site.failures.remove(package);
         None
     }
+}
+
+fn is_denied(reply: &Reply) -> bool {
+    matches!(reply, Err(MountError::Route(RouteError::Denied { .. })))
 }
 
 fn staleness(pointer: &Response<String>) -> Option<HeaderValue> {

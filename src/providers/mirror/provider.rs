@@ -16,6 +16,7 @@ use super::{
     exchange::Policy,
     format::Format,
     frontend::MirrorFrontend,
+    gate::Gate,
     registries::Registries,
     removal::Removals,
     replaced,
@@ -53,6 +54,7 @@ pub struct Mirror {
     files: Files,
     mount: Mount,
     removals: Removals,
+    min_age: Duration,
 }
 
 impl Mirror {
@@ -75,14 +77,16 @@ impl Mirror {
     ) -> Result<Self, MirrorError> {
         config.check()?;
         let engine = Arc::new(Engine::new(&config, transport, Durable::on(disk.clone()))?);
+        let frontend = MirrorFrontend::new(engine.clone(), Gate::new(engine.clone(), &config)?);
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
         let files = Files::through(storage, engine.site.client.http.clone(), engine.clone(), disk)?;
         Ok(Self {
-            mount: Mount(Arc::new(MirrorFrontend::new(engine.clone()))),
+            mount: Mount(Arc::new(frontend)),
             engine,
             files,
             removals: Removals::default(),
+            min_age: config.min_age,
         })
     }
 
@@ -188,7 +192,12 @@ impl Provider for Mirror {
     fn origin_settings(&self) -> BTreeMap<String, String> {
         let (Engine { site, kind, .. }, name) = (&*self.engine, self.engine.site.name());
         let setting = if name.is_empty() { "files".to_owned() } else { format!("mirror.{name}") };
-        [(setting, format!("{kind} at {}", identity::describe(&site.client.http.origin)))].into()
+        let min_age = if self.min_age.is_zero() {
+            String::new()
+        } else {
+            format!(", min-age {}", humantime::format_duration(self.min_age))
+        };
+        [(setting, format!("{kind} at {}{min_age}", identity::describe(&site.client.http.origin)))].into()
     }
 
     fn kind(&self) -> Option<String> {

@@ -120,7 +120,7 @@ impl Router {
     }
 
     fn allow_stale(&self, node: &NodeName, reason: StaleReason) -> Result<ValidationState, RouteError> {
-        if !matches!(self.policy.max_age, Some((_, ServeStale::Never))) {
+        if self.shared.context.is_offline || !matches!(self.policy.max_age, Some((_, ServeStale::Never))) {
             return Ok(ValidationState::Stale(reason));
         }
         let reason = format!("refusing to serve a copy that may be stale: {reason}");

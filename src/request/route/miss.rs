@@ -90,6 +90,9 @@ impl Router {
             match ensured {
                 Ok(Ensured::Ready(nodes)) => return Ok(self.attempts.ensured(nodes)),
                 Ok(Ensured::NotFound) => return Err(RouteError::NotFound { key }),
+                Ok(Ensured::Forbidden(..)) if self.shared.context.is_offline => {
+                    return Err(RouteError::Offline { key });
+                }
                 Ok(Ensured::Forbidden(reason, FailureKind::Other)) => {
                     return Err(RouteError::Forbidden { key, reason });
                 }
@@ -126,7 +129,9 @@ impl Router {
 
     /// Asks a holder to fetch from the origin what the fallback response lacks.
     pub(super) async fn fetch_missing(&mut self) -> Result<Renewed, RouteError> {
-        let Some(missing) = self.selection.missing().cloned() else { return Ok(Renewed::Lacking) };
+        let Some(missing) = self.selection.missing().filter(|_| !self.shared.context.is_offline).cloned() else {
+            return Ok(Renewed::Lacking);
+        };
         if matches!(missing, AtLeast::Part(_)) {
             self.charge_client()?;
         }

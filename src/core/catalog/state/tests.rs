@@ -177,3 +177,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_deny_rule_outlasts_pins_forgets_and_the_floor_of_a_member_that_never_had_it() {
+    let (mut new, mut upgraded) = (Catalog::default(), Catalog::default());
+    for (ms, intent) in (1..).zip([Intent::Deny { reason: "bad".into() }, Intent::Pin { replicas: 2 }, Intent::Forget])
+    {
+        assert!(new.apply(&record(1, ms, intent)));
+    }
+    new.collect(stamp(10, 1).time);
+    upgraded.collect(stamp(10, 1).time);
+    new.merge(None, &upgraded.page(None, 10));
+    upgraded.merge(None, &new.page(None, 10));
+    assert_eq!((upgraded.denial(&key(1)), upgraded.digest()), (Some(&"bad".into()), new.digest()));
+    assert!(new.apply(&record(1, 11, Intent::Undeny)));
+    assert_eq!(new.denial(&key(1)), None);
+}

@@ -30,8 +30,26 @@ impl Right {
             Self::Monitor => "monitor",
         }
     }
+}
+
+/// All that a rules file can grant. [`Right`] cannot grow, because programs match it exhaustively.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permission {
+    Right(Right),
+    /// Add and remove deny rules.
+    Deny,
+}
+
+impl Permission {
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        Right::ALL.map(Self::Right).into_iter().chain([Self::Deny])
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        if let Self::Right(right) = self { right.name() } else { "deny" }
+    }
 
     pub(super) fn is_about_the_cluster(self) -> bool {
-        matches!(self, Self::Drain | Self::Monitor)
+        matches!(self, Self::Right(Right::Drain | Right::Monitor))
     }
 }

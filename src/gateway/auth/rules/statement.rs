@@ -3,7 +3,7 @@
 //! Names and keys may contain almost any character, so a typo is often valid syntax that grants nothing. Such text keeps
 //! its literal meaning and gets a warning, because a guess could grant too much. Quotes suppress the warning.
 
-use super::right::Right;
+use super::right::Permission;
 use crate::{
     key::Key,
     syntax::lines::{ParseError, Word},
@@ -17,7 +17,7 @@ const EXPECTED: &str = "expected WHO RIGHTS KEYS, such as `alice read docs/*`, o
 
 pub(super) enum Statement<'w> {
     Group { name: &'w str, members: &'w [Word] },
-    Grant { who: &'w [Word], rights: Vec<Right>, keys: Vec<&'w Word> },
+    Grant { who: &'w [Word], rights: Vec<Permission>, keys: Vec<&'w Word> },
 }
 
 /// Parses the words of a line. Returns `None` if it has no effect.
@@ -44,6 +44,11 @@ pub(super) fn parse<'w>(
                 return Err(last.error(EXPECTED));
             }
             let rights = rights.iter().map(rights_of).collect::<Result<Vec<_>, _>>()?.concat();
+            if let Some(anyone) = who.iter().find(|word| word.text == ANYONE && rights.contains(&Permission::Deny)) {
+                return Err(anyone.error(
+                    "`deny` is the right to run `datad-gossip deny`, and needs a login; rules only grant rights",
+                ));
+            }
             warnings.extend(who.iter().filter_map(lint_subject));
             let keys = valid_keys(keys, &rights, warnings)?;
             Ok(Some(Statement::Grant { who, rights, keys }))
@@ -57,10 +62,13 @@ fn split_list(words: &[Word], is_item: impl Fn(&Word) -> bool) -> (&[Word], &[Wo
     words.split_at(words.len().min(1 + more))
 }
 
-fn rights_of(word: &Word) -> Result<Vec<Right>, ParseError> {
+fn rights_of(word: &Word) -> Result<Vec<Permission>, ParseError> {
     let parse = |name: &str| {
-        Right::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(name.trim())).ok_or_else(|| {
-            word.error(format!("`{name}` is not a right; expected one of: {}", Right::ALL.map(Right::name).join(", ")))
+        Permission::all().find(|right| right.name().eq_ignore_ascii_case(name.trim())).ok_or_else(|| {
+            word.error(format!(
+                "`{name}` is not a right; expected one of: {}",
+                Vec::from_iter(Permission::all().map(Permission::name)).join(", ")
+            ))
         })
     };
     word.text.split(',').map(parse).collect()
@@ -68,7 +76,7 @@ fn rights_of(word: &Word) -> Result<Vec<Right>, ParseError> {
 
 fn valid_keys<'w>(
     keys: &'w [Word],
-    rights: &[Right],
+    rights: &[Permission],
     warnings: &mut Vec<ParseError>,
 ) -> Result<Vec<&'w Word>, ParseError> {
     let mut valid = Vec::new();

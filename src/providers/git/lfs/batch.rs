@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     key::{Key, NodeName},
-    provider::{Body, ServeError, UpdateContext, UpdateError, empty, full},
+    provider::{Body, Offline, ServeError, UpdateContext, UpdateError, empty, full},
     providers::git::{origin::client::OriginClient, path::node_url},
     util::{body::buffer_prefix, single_flight::SingleFlight},
 };
@@ -79,7 +79,10 @@ impl Batches {
         let mut sorted = objects.clone();
         sorted.sort();
         self.cache().insert_batch(repository, &sorted, Instant::now());
-        let missing = timeout(ORIGIN_TIMEOUT, self.missing(repository, &sorted)).await.unwrap_or_default();
+        let missing = match head.extensions.get() {
+            Some(Offline) => BTreeMap::new(),
+            None => timeout(ORIGIN_TIMEOUT, self.missing(repository, &sorted)).await.unwrap_or_default(),
+        };
         Ok(messages::response(&format!("{node}{}", head.uri.path().trim_end_matches("batch")), objects, &missing))
     }
 

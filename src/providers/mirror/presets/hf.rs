@@ -218,6 +218,9 @@ impl Preset for Hf {
         let reply = match section {
             "" if repository == WHOAMI => Ok(whoami(exchange)),
             "" | "resolve" | "revision" | "tree" | PATHS_INFO if names_branch => Box::pin(serve_branch(exchange)).await,
+            "resolve" | "tree" => {
+                exchange.or_in_outage(Box::pin(serve_named(exchange)), Box::pin(serve_unlisted(exchange))).await
+            }
             _ => serve_named(exchange).await,
         };
         if let Err(MountError::Route(RouteError::NotFound { key })) = &reply {
@@ -319,7 +322,10 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
     let query = &exchange.key.as_str()[base_name(exchange.key).len()..];
     let through_pointer = async {
         let pointer = match exchange.text(&key, exchange.policy.lifetime(exchange.key)).await {
-            Err(error @ (MountError::Quota(_) | MountError::Route(RouteError::Pending { .. }))) => return Err(error),
+            Err(
+                error @ (MountError::Quota(_)
+                | MountError::Route(RouteError::Pending { .. } | RouteError::Denied { .. })),
+            ) => return Err(error),
             Err(_) => return Box::pin(serve_named(exchange)).await,
             Ok(pointer) => pointer,
         };
@@ -344,6 +350,13 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
         Some(serve_named(exchange).await)
     };
     exchange.or_in_outage(Box::pin(through_pointer), Box::pin(by_name)).await
+}
+
+/// Answers a probe for an optional file or folder that the held metadata of its commit does not list.
+async fn serve_unlisted(exchange: &Exchange<'_>) -> Option<Reply> {
+    let Location { repository, revision, file, .. } = Location::of(exchange.path);
+    let is_absent = !file.is_empty() && commits::lacks(exchange.site, repository, revision, file).await;
+    is_absent.then(|| Ok(Hf.repeat(StatusCode::NOT_FOUND, &format!("EntryNotFound {revision}"))))
 }
 
 /// Serves the requested key itself.

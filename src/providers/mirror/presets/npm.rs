@@ -29,6 +29,7 @@ use crate::{
             fetch::{Fetch, Fetched, Index},
             format::Format,
             preset::{INDEX, Preset, file_name, json_response, segments},
+            releases::npm::{self, DIST_TAGS},
             rewrite::{Parser, json},
             rules::Lifetime,
         },
@@ -47,7 +48,6 @@ const AUDITS: [&str; 3] =
     ["%2D/npm/v1/security/advisories/bulk", "%2D/npm/v1/security/audits", "%2D/npm/v1/security/audits/quick"];
 /// An install waits for its audit, and succeeds without it.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(20);
-const DIST_TAGS: &str = "@dist-tags";
 const ATTESTATIONS: &str = "@attestations@";
 
 pub(super) struct Npm;
@@ -255,7 +255,7 @@ pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, package: &s
     let mut aliases = Vec::new();
     for (version, Version { dist }) in versions {
         let Some(Dist { tarball: Some(tarball), integrity, shasum }) = dist else { continue };
-        let file = format!("{}-{}.tgz", file_name(package), escape(&version));
+        let file = npm::tarball(package, &version);
         editor.replace_with_url(tarball.get(), &to_url(&format!("{package}/{DASH}/{file}")));
         let digest = integrity.as_deref().and_then(Digest::from_integrity).or_else(|| Digest::new("sha1", &shasum?));
         if let Ok(target) = url.join(&json::<String>(tarball.get())?) {

@@ -32,6 +32,7 @@ use crate::{
             fetch::{Fetch, Fetched, Index},
             html::{Tag, visit_tags},
             preset::{INDEX, Preset, file_name, is_name, segments},
+            releases::pypi::{API, DISTRIBUTIONS, JSON, PROJECTS, fold},
             resource::with_header,
             rewrite::{Parser, json},
             rules::Lifetime,
@@ -40,14 +41,10 @@ use crate::{
     },
 };
 
-const JSON: &str = "application/vnd.pypi.simple.v1+json";
 const PREFER_JSON: &str =
     "application/vnd.pypi.simple.v1+json, application/vnd.pypi.simple.v1+html; q=0.1, text/html; q=0.01";
-const API: &str = "@json";
-const PROJECTS: &str = "@projects";
 /// The names of the field with the hash of a metadata file.
 const METADATA: [&str; 3] = ["core-metadata", "dist-info-metadata", "data-dist-info-metadata"];
-const DISTRIBUTIONS: [&str; 8] = [".whl", ".tar.gz", ".zip", ".egg", ".tar.bz2", ".tar.xz", ".tgz", ".tar"];
 
 pub(super) struct Pypi;
 
@@ -215,9 +212,8 @@ fn artifact_name(url: &Url, digest: Option<&Digest>) -> Option<String> {
 }
 
 fn normalize(project: &str) -> Option<String> {
-    let words: Vec<_> = project.split(['-', '_', '.']).filter(|word| !word.is_empty()).collect();
     let ends_well = project.trim_matches(['-', '_', '.']) == project;
-    (is_name(project, "-_.") && ends_well).then(|| words.join("-").to_ascii_lowercase())
+    (is_name(project, "-_.") && ends_well).then(|| fold(project))
 }
 
 pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, project: &str, url: &Url) -> Result<(), String> {

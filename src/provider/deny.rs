@@ -1,0 +1,155 @@
+//! The operator's deny rules, indexed for a lookup on every request. Pure.
+//!
+//! Rules ignore case, because forges, hubs and some registries do.
+
+use std::{borrow::Cow, sync::Arc};
+
+use wildmatch::WildMatch;
+
+use crate::key::Key;
+
+/// A response extension: the cluster itself refuses the request, for this reason.
+#[cfg(any(feature = "files", feature = "gateway"))]
+#[derive(Debug, Clone)]
+pub(crate) struct RefusalReason(pub(crate) String);
+
+/// A key pattern, or `PACKAGE@VERSION`.
+#[derive(Debug)]
+pub(crate) struct Rule {
+    pub(crate) pattern: Key,
+    pub(crate) reason: Arc<str>,
+    /// The text before the first wildcard, in lower case.
+    prefix: Box<[u8]>,
+    whole: WildMatch,
+    /// The package and the version.
+    parts: Option<[WildMatch; 2]>,
+}
+
+impl Rule {
+    pub(crate) fn new(pattern: Key, reason: Arc<str>) -> Self {
+        let (text, compile) = (pattern.as_str(), WildMatch::new_case_insensitive);
+        Self {
+            prefix: lowercase(text.split(['*', '?']).next().unwrap_or_default()).as_bytes().into(),
+            whole: compile(text),
+            parts: split_version(text).map(|(package, version)| [package, version].map(compile)),
+            pattern,
+            reason,
+        }
+    }
+
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        self.whole.matches(name)
+    }
+
+    /// Returns whether the rule names this release. `is_same` decides about other spellings of the rule's version.
+    pub(crate) fn matches_release(&self, package: &str, version: &str, is_same: impl Fn(&str) -> bool) -> bool {
+        let parts = self.parts.as_ref().zip(split_version(self.pattern.as_str()));
+        parts.is_some_and(|([packages, versions], (_, text))| {
+            packages.matches(package) && (versions.matches(version) || is_same(text))
+        })
+    }
+
+    /// Returns the message for clients.
+    pub(crate) fn explain(&self) -> String {
+        let colon = if self.reason.is_empty() { "" } else { ": " };
+        format!("{} is denied by the operator of this cache{colon}{}", self.pattern, self.reason)
+    }
+
+    fn order(&self) -> (&[u8], &Key) {
+        (&self.prefix, &self.pattern)
+    }
+}
+
+/// Splits `PACKAGE@VERSION` or `IMAGE:TAG`.
+pub(crate) fn split_version(pattern: &str) -> Option<(&str, &str)> {
+    let last = pattern.rfind('/').map_or(0, |slash| slash + 1);
+    let at = last + pattern[last..].find('@').or_else(|| pattern[last..].find(':')).filter(|at| *at > 0)?;
+    Some((&pattern[..at], &pattern[at + 1..]))
+}
+
+fn lowercase(text: &str) -> Cow<'_, str> {
+    if text.bytes().any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii()) {
+        text.to_lowercase().into()
+    } else {
+        text.into()
+    }
+}
+
+/// Rules in the order of their prefixes, so that a few binary searches find all that may apply.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DenyList(Vec<Arc<Rule>>);
+
+impl DenyList {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Rule> {
+        self.0.iter().map(|rule| &**rule)
+    }
+
+    /// Adds or replaces a rule, or without a reason removes it.
+    pub(crate) fn set(&mut self, pattern: &Key, reason: Option<&Arc<str>>) {
+        let rule = Rule::new(pattern.clone(), reason.cloned().unwrap_or_default());
+        let found = self.0.binary_search_by(|other| other.order().cmp(&rule.order()));
+        self.0.splice(found.map_or_else(|at| at..at, |at| at..at + 1), reason.map(|_| Arc::new(rule)));
+    }
+
+    pub(crate) fn find(&self, key: &Key) -> Option<&Rule> {
+        self.concerning(key.as_str()).into_iter().find(|rule| rule.matches(key.as_str()))
+    }
+
+    /// Returns the rules that may match `name`, one of its versions, or a key below it.
+    pub(crate) fn concerning(&self, name: &str) -> Vec<&Rule> {
+        let name = lowercase(name);
+        let name = name.as_bytes();
+        let (mut earlier, mut later) = self.0.split_at(self.0.partition_point(|rule| *rule.prefix <= *name));
+        let mut found = Vec::new();
+        while let Some(next) = later.first().filter(|rule| rule.prefix.starts_with(name)) {
+            let start = &next.prefix[..=name.len()];
+            let (group, rest) = later.split_at(later.partition_point(|rule| rule.prefix.starts_with(start)));
+            if b"/@:".contains(&start[name.len()]) {
+                found.extend(group.iter().map(|rule| &**rule));
+            }
+            later = rest;
+        }
+        while let Some((last, rest)) = earlier.split_last() {
+            let common = last.prefix.iter().zip(name).take_while(|(one, other)| one == other).count();
+            earlier = rest;
+            if common < last.prefix.len() {
+                earlier = &rest[..rest.partition_point(|rule| *rule.prefix <= name[..common])];
+            } else if common == name.len() || last.pattern.as_str().contains(['*', '?']) {
+                found.push(last);
+            }
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_index_finds_every_rule_that_a_scan_finds(
+            patterns in proptest::collection::vec("[abA/@*?]{1,5}", 0..40),
+            package in "[abA]{1,3}",
+            rest in "([/@][ab])?",
+        ) {
+            let mut list = DenyList::default();
+            patterns.iter().flat_map(Key::new).for_each(|pattern| list.set(&pattern, Some(&"".into())));
+            let matches = |rule: &&Rule| rule.matches(&format!("{package}{rest}"));
+            assert_eq!(list.concerning(&package).into_iter().filter(matches).count(), list.iter().filter(matches).count());
+            patterns.iter().flat_map(Key::new).for_each(|pattern| list.set(&pattern, None));
+            assert!(list.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_scope_is_not_a_version() {
+        assert_eq!(split_version("npm/@team/demo@1.0.1"), Some(("npm/@team/demo", "1.0.1")));
+        assert_eq!(split_version("oci/app@sha256:ab"), Some(("oci/app", "sha256:ab")));
+        assert_eq!([split_version("npm/@team/demo"), split_version("npm/@team")], [None; 2]);
+    }
+}

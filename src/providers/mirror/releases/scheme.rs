@@ -1,0 +1,107 @@
+//! What deny rules and the minimum age need to know about an ecosystem.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use crate::{provider::deny::split_version, providers::mirror::document::Editor};
+
+/// A file that an index lists.
+#[derive(Debug, Clone)]
+pub(in crate::providers::mirror) struct Release {
+    /// Its key below the package.
+    pub(in crate::providers::mirror) file: String,
+    pub(in crate::providers::mirror) version: String,
+    pub(in crate::providers::mirror) published: Option<SystemTime>,
+}
+
+/// Why a release is not served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::providers::mirror) enum Refusal {
+    /// With the message for clients.
+    Denied(String),
+    /// With the time at which it will be allowed.
+    TooYoung(SystemTime),
+    Undated,
+}
+
+/// The refused releases of one package, by file.
+pub(in crate::providers::mirror) type Refused = BTreeMap<String, Refusal>;
+
+/// An ecosystem's names for packages and versions.
+pub(in crate::providers::mirror) trait Versions: Sync {
+    /// Returns the version in the key that is `file` below `package`.
+    fn version<'f>(&self, package: &str, file: &'f str) -> Option<&'f str>;
+
+    /// Spells a package, or a pattern for packages, as keys do.
+    fn package(&self, typed: &str) -> String {
+        typed.to_owned()
+    }
+
+    /// Returns whether `text` is one exact version.
+    fn is_version(&self, text: &str) -> bool {
+        !text.is_empty()
+    }
+
+    /// Returns whether a rule for `ruled` applies to `version`, although their texts differ.
+    fn covers(&self, _ruled: &str, _version: &str) -> bool {
+        false
+    }
+
+    fn index(&self) -> Option<&dyn IndexFormat> {
+        None
+    }
+}
+
+/// An index from which releases can be withdrawn.
+pub(in crate::providers::mirror) trait IndexFormat: Sync {
+    /// Returns whether `file` below `package` lists releases. It is empty for the package's own key.
+    fn is_index(&self, package: &str, file: &str) -> bool;
+
+    /// Returns the media type of the variant with publication times, unless that is the default form.
+    fn dated_variant(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn list(&self, text: &str, package: &str) -> Result<Vec<Release>, String>;
+
+    /// Omits or yanks releases.
+    fn filter(&self, editor: &mut Editor<'_>, package: &str, refused: &Refused) -> Result<(), String>;
+}
+
+/// Normalizes the package of a rule below its mirror, and checks its version.
+pub(in crate::providers::mirror) fn normalize_rule(
+    versions: Option<&dyn Versions>,
+    rule: &str,
+) -> Result<String, String> {
+    const EXPECTED: &str = "expected PACKAGE@VERSION with an exact version, or a pattern such as 1.2.*";
+    let Some(versions) = versions else { return Ok(rule.to_owned()) };
+    match split_version(rule) {
+        _ if rule.contains(['<', '>', '^']) || rule.contains("==") || rule.contains("~=") => {
+            Err(format!("`{rule}` is a requirement; {EXPECTED}"))
+        }
+        None => Ok(versions.package(rule)),
+        Some((package, version)) if version.contains(['*', '?']) || versions.is_version(version) => {
+            // In `IMAGE:TAG@DIGEST`, only the digest counts.
+            Ok(versions.package(split_version(package).map_or(package, |(image, _)| image)) + &rule[package.len()..])
+        }
+        Some((_, version)) => Err(format!("`{version}` is not a version; {EXPECTED}")),
+    }
+}
+
+/// Parses a publication time. One without an offset is in UTC.
+pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
+    let parse = chrono::DateTime::parse_from_rfc3339;
+    let seconds = parse(text).or_else(|_| parse(&format!("{text}Z"))).ok()?.timestamp();
+    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.try_into().ok()?))
+}
+
+pub(super) fn parse_semver(text: &str) -> Option<semver::Version> {
+    text.trim_start_matches(['v', '=']).parse().ok()
+}
+
+/// Compares semantic versions without their build metadata.
+pub(super) fn is_same_semver(one: &str, other: &str) -> bool {
+    parse_semver(one).zip(parse_semver(other)).is_some_and(|(one, other)| one.cmp_precedence(&other).is_eq())
+}
