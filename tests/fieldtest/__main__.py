@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from . import __doc__ as description
-from . import bulk, burst, busy, situations, soak, speed, upgrade
+from . import bulk, burst, busy, control, offline, references, situations, soak, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -27,6 +27,9 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "beside-downloads": (bulk.beside_downloads, "20 small files while another mirror downloads 24 large ones"),
     "beside-clones": (bulk.beside_clones, "a clone after a push while 12 other repositories are first mirrored"),
     "beside-blocks": (bulk.beside_blocks, "a file of 2 bytes while a model downloads in blocks"),
+    "references": (references.references, "a repository with 200,000 references and a push every second"),
+    "control": (control.control, "npm, pnpm, pip and uv with a denied and a young version"),
+    "offline": (offline.offline, "lock files, an image and a model, prefetched and carried to an offline node"),
     "burst": (burst.burst, "memory and descriptors for 2,000 concurrent cold requests"),
     "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
     "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),
@@ -61,7 +64,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--previous", type=executable, help="the binary that `upgrade` starts from")
     add("--nodes", type=positive, default=3, help="the size of the cluster in parts without faults (default: 3)")
     add("--rounds", type=positive, default=3, help="repetitions of a comparison with the origin (default: 3)")
-    add("--seconds", type=positive, help="another duration for `soak` and `busy`")
+    add("--seconds", type=positive, help="another duration for `soak`, `busy` and `references`")
     add("--workflow", action="append", choices=RECIPES, metavar="NAME", help="run only these of: %(choices)s")
     add("--no-timings", action="store_true", help="fail no row for its speed, as suits an unoptimized binary")
     add("--keep", action="store_true", help="keep logs and data even if all is as expected")

@@ -71,6 +71,11 @@ class Node:
         status = dict(re.findall(r"(\w+):\s+(\d+) kB", Path(f"/proc/{self.process.pid}/status").read_text()))
         return (int(status["VmHWM"]) - int(status["RssFile"])) * KIB
 
+    def cpu_seconds(self) -> float:
+        """Includes the subprocesses that have ended."""
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
     def descriptors(self) -> int:
         return len(os.listdir(f"/proc/{self.process.pid}/fd"))
 
@@ -90,6 +95,7 @@ class Cluster:
         flags = [f"--config={REPOSITORY}/ops/config.toml", *self._secure(program), *self._sources(origins)]
         flags += [f"--seed=127.0.0.1:{port}" for port in ports if len(ports) > 1]
         flags += [f"--cache-size={disk_bytes}"] if disk_bytes else []
+        self.flags = flags
         self.token = (lab.folder / "ci.token").read_text().strip()
         self.nodes = [Node(lab, program, lab.folder / f"node-{n}", port, flags) for n, port in enumerate(ports, 1)]
         for node in self.nodes:
@@ -107,7 +113,7 @@ class Cluster:
         return ["--auth=tokens", *(f"--{flag}={path}" for flag, path in files.items())]
 
     def _sources(self, origins: Sequence[Origin]) -> list[str]:
-        sources = [(origin.name, origin.kind, origin.url) for origin in origins]
+        sources = [(origin.name, origin.kind, origin.url + origin.directives) for origin in origins]
         if unused := [kind for kind in KINDS if all(origin.kind != kind for origin in origins)]:
             empty = Origin(self.lab, "empty")
             sources += [(kind, kind, f"{empty.url}/{kind}") for kind in unused]

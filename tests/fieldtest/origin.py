@@ -39,6 +39,8 @@ class Origin:
 
     def __init__(self, lab: Lab, name: str, kind: str = "files", rules: str = "") -> None:
         self.lab, self.name, self.kind = lab, name, kind
+        # What follows its URL in --mirror.
+        self.directives = ""
         self.folder = lab.folder / f"origin-{name}"
         self.root = self.folder / "root"
         self.root.mkdir(parents=True)

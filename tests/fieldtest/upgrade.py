@@ -1,6 +1,7 @@
 """A cluster of the previous release is upgraded node by node under traffic, and then serves its data without origins."""
 
 import contextlib
+import json
 
 from .client import download
 from .cluster import Cluster
@@ -8,6 +9,8 @@ from .lab import MIB, Failure, Lab
 from .load import Load, WorkingSet
 from .origin import Origin
 from .report import Report
+from .situations import check_answer, check_traffic
+from .workflow import Outcome, Workflow
 
 # Together, the steps outlast the lifetime of metadata, so nodes of both versions validate for each other.
 STEP_SECONDS = 25
@@ -17,7 +20,18 @@ def upgrade(lab: Lab, report: Report) -> None:
     if not lab.options.previous:
         raise Failure("--previous must name the binary of the previous release")
     content, archive = WorkingSet(lab, 64 * MIB), Origin(lab, "archive")
-    cluster = Cluster(lab, [*content.origins, archive], size=3, program=lab.options.previous)
+    pinned = [Workflow(lab, name) for name in ["skopeo", "hf-snapshot"]]
+    origins = [*content.origins, archive, *(workflow.origin for workflow in pinned)]
+    cluster, installed = Cluster(lab, origins, size=3, program=lab.options.previous), {}
+
+    def install(workflow: Workflow) -> Outcome:
+        client = "snapshot_download" if workflow.recipe.kind == "hf" else None
+        return workflow.install(lambda origin: cluster.site(origin, cluster.nodes[0]), client)
+
+    for workflow in pinned:
+        workflow.change_origin("publish 1.0.0")
+        installed[workflow] = install(workflow)
+        cluster.nodes[0].ask("pin", f"{workflow.name}/team/demo")
     old_files = [archive.put("in-blocks.bin", 256 * MIB), *archive.put_small_files("small", 30)]
     download(lab, cluster.sites(archive), old_files, clients=3)
     cluster.until_converged()
@@ -38,3 +52,14 @@ def upgrade(lab: Lab, report: Report) -> None:
             outages.enter_context(origin.outage("503"))
             held = [file for at, file in content.files if at is origin and load.requested[at.key(file.path)]]
             download(lab, cluster.sites(origin), held, clients=6)
+    for workflow, before in installed.items():
+        with report.row("upgrade", f"{workflow.name}, pinned") as row:
+            with workflow.origin.outage("503"):
+                check_answer(install(workflow), before)
+            found = install(workflow)
+            row.traffic = found.traffic
+            check_answer(found, before)
+            check_traffic(found, before, is_held=True, probes=0)
+            space = json.loads(cluster.nodes[0].get(f"space?prefix={workflow.name}/"))["sources"][0]
+            if before.error or space["pinned_bytes"] != space["bytes"]:
+                raise Failure(f"{before.summary}, and {space}")

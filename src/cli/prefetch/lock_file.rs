@@ -118,7 +118,7 @@ fn read_npm(entries: &Value, found: &mut BTreeSet<Locked>) {
         let (name, version) =
             alias.unwrap_or((entry["name"].as_str().or(path.rsplit("node_modules/").next()).unwrap_or(path), &version));
         // GitHub's registry has the second form.
-        let registry = [format!("/{name}/-/"), format!("/download/{name}/")]
+        let registry = [format!("/{name}/-/"), format!("/download/{name}/"), format!("/{name}/")]
             .iter()
             .find_map(|mark| Some(url.split_once(mark)?.0.to_owned()));
         let files = vec![LockedFile::new(&url, &entry["integrity"])];

@@ -24,7 +24,7 @@ use crate::{
         mirror::{
             accept,
             document::Editor,
-            escape::{EMPTY, escape, from_url, to_url},
+            escape::{EMPTY, from_url, to_url},
             exchange::{Exchange, Reply, select},
             fetch::{Fetch, Fetched, Index},
             format::Format,

@@ -21,5 +21,6 @@ index = "sparse+$URL/"
 credential-provider = "cargo:token"
 END
   PATH=$(dirname "$CARGO"):$PATH CARGO_REGISTRIES_DATAD_TOKEN=$TOKEN cargo fetch
+  [ "$URL" != "$ORIGIN" ] || cp Cargo.lock "$ROOT"
   cat .cargo/registry/src/*/demo-*/src/lib.rs
 }

@@ -21,3 +21,6 @@ http {
 END
   exec nginx -e stderr -p "$PWD" -c nginx.conf
 }
+
+# The publication time of a release.
+published() { date --utc --date "${PUBLISHED:-1 year ago}" +%FT%T.%3NZ; }

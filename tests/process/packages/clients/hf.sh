@@ -45,6 +45,14 @@ print(datasets.load_dataset("team/demo", split="train")[0]["version"])
 END
 }
 
+with_snapshot_download() {
+  hub_client <<'END'
+from huggingface_hub import snapshot_download
+
+print(open(snapshot_download("team/demo") + "/version").read().strip())
+END
+}
+
 # Reads one file of a branch without listing it, as transformers does.
 with_hf_hub_download() {
   hub_client <<'END'

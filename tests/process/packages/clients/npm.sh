@@ -43,7 +43,9 @@ publish_package() { # NAME VERSION DEPENDENCIES
   fi
   printf '"%s":{%s,"dist":{"tarball":"%s","shasum":"%.40s"}}\n' \
     "$2" "$fields" "$ORIGIN/$tarball" "$(sha1sum <"$ROOT/$tarball")" >>"$ROOT/$1/versions"
-  printf '{"name":"%s","dist-tags":{"latest":"%s"},"versions":{%s}}' "$1" "$2" "$(paste -sd, "$ROOT/$1/versions")" >"$ROOT/$1.json"
+  echo "\"$2\":\"$(published)\"" >>"$ROOT/$1/times"
+  printf '{"name":"%s","dist-tags":{"latest":"%s"},"versions":{%s},"time":{%s}}' \
+    "$1" "$2" "$(paste -sd, "$ROOT/$1/versions")" "$(paste -sd, "$ROOT/$1/times")" >"$ROOT/$1.json"
 }
 
 remove() { rm -rf "$ROOT"/{demo,demo.json,storage/demo}; }
@@ -68,7 +70,17 @@ with_npm_origin_lock() {
     with_npm
     cp package-lock.json "$ROOT"
   else
-    sed "s|$ORIGIN|$URL|" "$ROOT/package-lock.json" >package-lock.json
+    sed -E "s|$ORIGIN|$URL|; /\/-\//! s|/[^/]*\.tgz|/-&|" "$ROOT/package-lock.json" >package-lock.json
     install_with npm ci
+  fi
+}
+
+with_pnpm_origin_lock() {
+  if [ "$URL" = "$ORIGIN" ]; then
+    with_pnpm
+    cp pnpm-lock.yaml "$ROOT"
+  else
+    sed -E 's/, tarball: [^}]*//' "$ROOT/pnpm-lock.yaml" >pnpm-lock.yaml
+    install_with pnpm install --frozen-lockfile >&2
   fi
 }

@@ -19,15 +19,15 @@ publish() {
   printf 'Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n' >"$info/WHEEL"
   printf '%s,,\n' demo.txt "$info"/{METADATA,WHEEL,RECORD} >"$info/RECORD"
   python3 -m zipfile -c "$ROOT/$wheel" demo.txt "$info"
-  printf '{"filename":"%s","url":"%s","hashes":{"sha256":"%s"},"core-metadata":{"sha256":"%s"}}\n' \
-    "$wheel" "$ORIGIN/$wheel" "$(sha256 "$ROOT/$wheel")" "$(sha256 "$info/METADATA")" >>"$ROOT/files"
+  printf '{"filename":"%s","url":"%s","hashes":{"sha256":"%s"},"core-metadata":{"sha256":"%s"},"upload-time":"%s"}\n' \
+    "$wheel" "$ORIGIN/$wheel" "$(sha256 "$ROOT/$wheel")" "$(sha256 "$info/METADATA")" "$(published)" >>"$ROOT/files"
   printf '{"meta":{"api-version":"1.0"},"name":"demo","files":[%s]}' "$(paste -sd, "$ROOT/files")" >"$ROOT/simple/demo/index.json"
 }
 
 remove() { rm -r "$ROOT"/demo-* "$ROOT/simple/demo"; }
 
 with_pip() {
-  PIP_CONFIG_FILE=/dev/null pip3 install --no-compile --disable-pip-version-check --index-url "$(url_with_login)/simple/" --target site Demo
+  PIP_CONFIG_FILE=/dev/null pip3 install --no-compile --disable-pip-version-check --index-url "$(url_with_login)/simple/" --target site "${1:-Demo}"
   cat site/demo.txt
 }
 
