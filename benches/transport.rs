@@ -191,6 +191,7 @@ where
 }
 
 fn transport(criterion: &mut Criterion) {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (key, large) = (Key::new("k").unwrap(), Key::new("large").unwrap());

@@ -202,6 +202,7 @@ pub(crate) fn main() -> ExitCode {
         return init::main();
     }
     // TLS clients that are created later use this process-wide default.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     limits::raise();
     let Cli { log, command } = parse();

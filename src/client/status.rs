@@ -158,7 +158,8 @@ impl Client {
             );
             waiting_for.push((Obstacle::DiskSpace, what));
         }
-        if max_replicas > takers {
+        // Data is often carried to a single offline node.
+        if max_replicas > takers && !self.shared.context.is_offline {
             waiting_for.push((
                 Obstacle::Replicas,
                 format!("more members: replicas is {max_replicas}, but {}", accepting_text(takers)),

@@ -103,7 +103,7 @@ impl Identity {
     }
 
     fn from_material(material: Material, cluster: Option<&str>) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::util::crypto::provider());
         let roots = Arc::new(material.roots);
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()

@@ -19,6 +19,7 @@
 
 pub(crate) mod body;
 pub(crate) mod codec;
+pub(crate) mod crypto;
 pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
 pub(crate) mod keyed_window;

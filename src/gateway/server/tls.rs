@@ -24,7 +24,6 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{
     ContentType, RootCertStore, ServerConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
@@ -106,7 +105,7 @@ fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Res
     let chain = certificates(chain_file)?;
     let pem = read_pem(key).map_err(|error| file_error(key, error))?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| file_error(key, error))?;
-    let crypto = Arc::new(ring::default_provider());
+    let crypto = Arc::new(crate::util::crypto::provider());
     let config = ServerConfig::builder_with_provider(crypto.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?;
     let clients = match clients.authorities() {
@@ -316,7 +315,7 @@ mod tests {
         }
         let mut known = RootCertStore::empty();
         known.add(own.cert.der().clone()).unwrap();
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(Arc::new(crate::util::crypto::provider()));
         let config = config.with_safe_default_protocol_versions().unwrap();
         let connector = TlsConnector::from(Arc::new(config.with_root_certificates(known).with_no_client_auth()));
         let client = TcpStream::connect(address).await.unwrap();

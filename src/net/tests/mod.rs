@@ -154,7 +154,7 @@ fn node_of(cluster: Option<&str>, text: &str, secret: &ClusterKey, inbound: Echo
 
 /// A client without a certificate.
 fn without_certificate() -> quinn::Endpoint {
-    let mut crypto = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut crypto = rustls::ClientConfig::builder_with_provider(Arc::new(crate::util::crypto::provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()

@@ -22,7 +22,7 @@ pub(crate) static SYSTEM_CAS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock:
 
 /// Installs ring as the process's rustls provider, unless it has one. Building a client requires it.
 pub(crate) fn install_crypto_provider() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crate::util::crypto::provider().install_default();
 }
 
 /// Validated CA certificates. Empty by default.

@@ -58,6 +58,7 @@ impl Peers {
 fn config(trust: &std::path::Path, shown: Option<&Credentials>) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(trust).unwrap()).unwrap();
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().with_root_certificates(roots);

@@ -53,6 +53,7 @@ impl Tls {
         let own_key = KeyPair::generate().unwrap();
         let own = CertificateParams::new(HOSTS.map(str::to_owned)).unwrap();
         let own = own.signed_by(&own_key, &Issuer::from_params(&params, &key)).unwrap();
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
         let crypto = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions().unwrap();
         let private = rustls::pki_types::PrivateKeyDer::try_from(own_key.serialize_der()).unwrap();

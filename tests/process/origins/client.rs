@@ -52,6 +52,7 @@ async fn observe(protocols: &[&str]) -> Observed {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (ca, key) = (tempfile::NamedTempFile::new().unwrap(), identity.signing_key.serialize_der().try_into().unwrap());
     std::fs::write(&ca, identity.cert.pem()).unwrap();
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
     let tls = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut tls = tls.with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
