@@ -53,7 +53,7 @@ spec:
     metadata:
       labels: { app: datad-gossip }
     spec:
-      # Must cover --drain-timeout plus twice --shutdown-timeout.
+      # Must cover preStop, --drain-timeout and twice --shutdown-timeout.
       terminationGracePeriodSeconds: 300
       # Preferences, so that pods also start where nodes have no zone. A zonal volume ties a pod to its first zone, so
       # use DoNotSchedule if you have zones, and a storage class with `volumeBindingMode: WaitForFirstConsumer`.
@@ -110,6 +110,10 @@ spec:
           ports:
             - { name: http, containerPort: 8400 }
             # UDP 8400 works without an entry; `kubectl apply` would merge two entries with the same number.
+          # Services and ingresses still send clients to a deleted pod for a few seconds.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "10"] }
           readinessProbe:
             httpGet: { path: /-/readyz, port: http }
             periodSeconds: 5

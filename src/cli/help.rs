@@ -13,7 +13,7 @@ const COMMANDS: [(&str, &str); 4] = [
 
 /// Patterns for the flags of a node, in display order. A flag belongs to the first pattern that matches it.
 const SETTINGS: [(&str, &str); 13] = [
-    ("Node", "config name data http advertise-http shutdown-timeout drain-timeout"),
+    ("Node", "config name data http advertise-http shutdown-* drain-timeout"),
     ("Joining a cluster", "seed listen advertise cluster* tls-* zone expect-members profile"),
     ("Origins", "git files mirror exec allow origin-* private-origins offline upstream* data-url key-depth"),
     ("Git", "git-*"),

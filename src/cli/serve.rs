@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   lock the data folder -> bind HTTP -> open the provider -> launch the node -> serve HTTP -> ready
-//!   SIGTERM -> report not ready -> hand off last replicas -> stop accepting -> finish requests -> exit 0
+//!   SIGTERM -> report not ready -> hand off last replicas, and let load balancers notice -> stop accepting -> finish requests -> exit 0
 //! ```
 
 mod data_folder;
@@ -13,6 +13,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     pin::pin,
+    time::Duration,
 };
 
 use anyhow::{Context, anyhow};
@@ -188,9 +189,10 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     };
     service::stopping();
     drop(reloads);
+    let delay = if signals.is_terminated && !plan.is_child { plan.shutdown_delay } else { Duration::ZERO };
     let finish = async {
         if ended.is_ok() {
-            node.retire(plan.config.drain_timeout).await;
+            tokio::join!(node.retire(plan.config.drain_timeout), tokio::time::sleep(delay));
         }
         info!(node = %plan.name, "finishing requests");
         stop.cancel();

@@ -27,6 +27,8 @@ use super::{
     settings::{PORT, Settings},
 };
 
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(2);
+
 /// The validated settings.
 pub(super) struct Plan {
     pub(super) name: NodeName,
@@ -59,6 +61,7 @@ pub(super) struct Plan {
     /// The log filter of the settings file.
     pub(super) log: Option<String>,
     pub(super) shutdown_timeout: Duration,
+    pub(super) shutdown_delay: Duration,
     pub(super) is_child: bool,
     pub(super) is_offline: bool,
     pub(super) access_log: Option<PathBuf>,
@@ -127,6 +130,7 @@ impl Plan {
             client_bytes_per_second: own.client_bytes_per_second,
             log: own.log,
             shutdown_timeout: own.shutdown_timeout.unwrap_or(Node::SHUTDOWN_TIMEOUT),
+            shutdown_delay: own.shutdown_delay.unwrap_or(SHUTDOWN_DELAY),
             is_child: false,
             is_offline,
             access_log: own.access_log,

@@ -19,6 +19,8 @@ pub(crate) struct Signals {
     hangup: Signal,
     user1: Signal,
     user2: Signal,
+    /// Whether SIGTERM has arrived, which service managers send, unlike people at a terminal.
+    pub(crate) is_terminated: bool,
     /// Notified at each SIGHUP.
     pub(crate) hangups: Arc<Notify>,
 }
@@ -31,6 +33,7 @@ impl Signals {
             hangup: signal(SignalKind::hangup())?,
             user1: signal(SignalKind::user_defined1())?,
             user2: signal(SignalKind::user_defined2())?,
+            is_terminated: false,
             hangups: Arc::default(),
         })
     }
@@ -39,7 +42,10 @@ impl Signals {
     pub(crate) async fn next(&mut self) {
         loop {
             let ignored = tokio::select! {
-                _ = self.terminate.recv() => return,
+                _ = self.terminate.recv() => {
+                    self.is_terminated = true;
+                    return;
+                }
                 _ = self.interrupt.recv() => return,
                 _ = self.hangup.recv() => {
                     self.hangups.notify_one();

@@ -246,3 +246,14 @@ fn manual_pages_and_completions_are_made_from_the_same_source_as_help() {
     assert!(page.contains("members"), "{page}");
     assert!(run(&["completions", "bash"]).contains("--members"));
 }
+
+#[tokio::test]
+async fn after_sigterm_a_node_reports_that_it_is_not_ready_and_still_serves() {
+    let upstream = Upstream::start().await;
+    upstream.put_file("cold", "content", "text/plain");
+    let cluster = Cluster::start(2, QUICK, &["--files", &upstream.files_url(), "--shutdown-delay", "1h"]).await;
+    let node = &cluster.nodes[0];
+    node.signal(Signal::TERM);
+    eventually("it is not ready", || async { get(node.http, "/-/readyz").await.unwrap().status == 503 }).await;
+    assert_eq!(get(node.http, "/cold").await.unwrap().text(), "content");
+}

@@ -114,6 +114,11 @@ pub(crate) struct OwnOptions {
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
     pub(crate) shutdown_timeout: Option<Duration>,
+    /// How long a node still accepts clients after SIGTERM, while /-/readyz tells load balancers to avoid it. At most 1day [default: 2s]
+    #[arg(long, env = "DATAD_SHUTDOWN_DELAY", value_name = "TIME")]
+    #[arg(value_parser = parse_duration)]
+    #[serde(with = "humantime_serde::option")]
+    pub(crate) shutdown_delay: Option<Duration>,
     /// File containing the admin token, which authorizes changes (as a bearer token or password). Requests over
     /// admin.sock in the data folder need no token [default: admin.token in the data folder, generated at first start]
     #[arg(long, env = "DATAD_ADMIN_TOKEN_FILE", value_name = "FILE")]
@@ -154,8 +159,10 @@ impl OwnOptions {
         let rate = self.client_bytes_per_second;
         let text_of_rate = rate.map(|rate| rate.to_string());
         within(rate != Some(0), "client_bytes_per_second", text_of_rate, "1 or more")?;
-        let timeout = self.shutdown_timeout.unwrap_or_default();
-        within(timeout <= SHUTDOWN_TIMEOUT_MAX, "shutdown_timeout", Some(format!("{timeout:?}")), "at most a day")?;
+        for (name, time) in [("shutdown_timeout", self.shutdown_timeout), ("shutdown_delay", self.shutdown_delay)] {
+            let time = time.unwrap_or_default();
+            within(time <= SHUTDOWN_TIMEOUT_MAX, name, Some(format!("{time:?}")), "at most a day")?;
+        }
         let depth = self.provider.key_depth;
         within(depth != Some(0), "key_depth", text(depth.map(usize::from)), "1 to 65535")?;
         // The URL is visible to all members, and to clients that list them.
