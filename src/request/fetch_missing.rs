@@ -161,10 +161,13 @@ async fn search(
             return Ok(if matches!(wanted, AtLeast::Version(_)) { ready() } else { Ensured::NotFound });
         }
         // The registration limits how many of these run, because it is kept during the full search after a miss.
-        if let (AtLeast::Part(part), Some(_), None) = (wanted, &registered, routing.origins.rate_limit(key))
+        if let (AtLeast::Part(part), Some((Some(want), _)), None) =
+            (wanted, &registered, routing.origins.rate_limit(key))
             && std::mem::take(&mut tries_by_name)
         {
-            let _ = scoped_update::run(shared, key, KeyPart::Named(part.clone())).await;
+            if scoped_update::run(shared, key, KeyPart::Named(part.clone())).await.is_ok() {
+                want.mark_tried();
+            }
             continue;
         }
         let now = shared.context.uptime();

@@ -15,8 +15,14 @@ use crate::{
 /// Parts for each key. Each may cost an update one request to the origin, while other clients wait for that update.
 const PARTS_MAX: usize = 32;
 
-/// The number of waiting requests, by key and part.
-type Waiters = BTreeMap<Key, BTreeMap<String, usize>>;
+type Waiters = BTreeMap<Key, BTreeMap<String, Part>>;
+
+#[derive(Debug, Default)]
+struct Part {
+    requests: usize,
+    /// Whether the origin has been asked for it by name.
+    was_tried: bool,
+}
 
 /// The wanted parts of all keys.
 #[derive(Debug, Default)]
@@ -39,13 +45,19 @@ impl WantedParts {
         let mut waiters = self.lock();
         let parts = waiters.entry(key.clone()).or_default();
         (parts.len() < PARTS_MAX || parts.contains_key(part)).then(|| {
-            *parts.entry(part.to_owned()).or_default() += 1;
+            parts.entry(part.to_owned()).or_default().requests += 1;
             Want { all: self, key, part }
         })
     }
 
     pub(crate) fn of(&self, key: &Key) -> Vec<String> {
-        self.lock().get(key).into_iter().flat_map(BTreeMap::keys).cloned().collect()
+        self.lock()
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter(|(_, part)| !part.was_tried)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiters> {
@@ -53,12 +65,24 @@ impl WantedParts {
     }
 }
 
+impl Want<'_> {
+    /// Keeps updates from asking the origin for this part again.
+    pub(crate) fn mark_tried(&self) {
+        self.all
+            .lock()
+            .get_mut(self.key)
+            .and_then(|parts| parts.get_mut(self.part))
+            .expect("it is registered")
+            .was_tried = true;
+    }
+}
+
 impl Drop for Want<'_> {
     fn drop(&mut self) {
         let mut waiters = self.all.lock();
         let parts = waiters.get_mut(self.key).expect("the key is registered");
-        *parts.get_mut(self.part).expect("the part is registered") -= 1;
-        parts.retain(|_, count| *count > 0);
+        parts.get_mut(self.part).expect("the part is registered").requests -= 1;
+        parts.retain(|_, part| part.requests > 0);
         if parts.is_empty() {
             waiters.remove(self.key);
         }

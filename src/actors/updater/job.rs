@@ -136,6 +136,18 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
         // Many copies for the balancer may wait here, while the disk fills up.
         measure(&parts.context, &parts.disk, &parts.membership, false).await;
     }
+    fetch(parts, provider, task, origin, unreadable).await
+}
+
+/// Gets a key that is not here, from peers or from the origin.
+async fn fetch(
+    parts: &Parts,
+    provider: &Arc<dyn Provider>,
+    task: &Task,
+    origin: OriginAccess,
+    unreadable: bool,
+) -> Outcome {
+    let (key, reason) = (&task.key, task.reason);
     let wish = FetchRequest { from_origin: origin != OriginAccess::PeersOnly, reason };
     let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
     loop {

@@ -7,6 +7,7 @@ mod forge;
 mod freshness;
 mod mercurial;
 mod origin_errors;
+mod references;
 
 use std::path::Path;
 

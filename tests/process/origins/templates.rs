@@ -32,7 +32,8 @@ impl Host {
         // With another home, the shell does not run the startup files of the user, which can take seconds.
         let server = format!(
             "HostKey {show}/host\nAuthorizedKeysFile {show}/client.pub\nStrictModes no\nUsePAM no\nPidFile none\n\
-             PasswordAuthentication no\nPermitRootLogin prohibit-password\nSetEnv HOME={show}\n"
+             PasswordAuthentication no\nPermitRootLogin prohibit-password\nAcceptEnv GIT_PROTOCOL\n\
+             SetEnv HOME={show} PATH={show}:/usr/bin:/bin\n"
         );
         fs::write(path.join("server"), server).unwrap();
         let user = String::from_utf8(Command::new("id").arg("-un").output().await.unwrap().stdout).unwrap();
@@ -163,4 +164,21 @@ async fn one_cluster_has_repositories_and_below_some_folders_files() {
             assert_eq!(get(node.http, "/artifacts/tool").await.unwrap().text(), "a file");
         }
     }
+}
+
+#[tokio::test]
+async fn an_ssh_origin_names_its_lfs_server() {
+    let (upstream, host) = (Upstream::start().await, Host::start().await);
+    upstream.create(REPO, &[("README", b"one")]).await;
+    upstream.commit_large(REPO, &[("large.bin", b"large")]).await;
+    let (script, url) =
+        (host.folder.path().join("git-lfs-authenticate"), upstream.git_template().replace("{key}", REPO));
+    fs::write(&script, format!("#!/bin/sh\necho '{{\"href\": \"{url}/info/lfs\"}}'\n")).unwrap();
+    fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let options = ["--git", &host.template(&upstream.bare("{key}")), "--git-ssh-config", &host.config()];
+    let cluster = Cluster::start(1, QUICK, &options).await;
+    assert_eq!(
+        Checkout::clone_large(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap().read("large.bin"),
+        "large"
+    );
 }

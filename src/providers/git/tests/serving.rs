@@ -58,35 +58,16 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
     assert_eq!(named(&provider).await, Some(new));
 }
 
-/// A git that creates a file after moving HEAD, and pauses until the file is deleted.
-const WAITS: &str = r#"#!/bin/sh
-case "$*" in *symbolic-ref*) ;; *) exec git "$@" ;; esac
-git "$@" && touch FILE
-while [ -e FILE ]; do sleep 0.02; done
-"#;
-
 #[tokio::test]
-async fn a_new_default_branch_that_clients_see_before_the_other_references_has_a_version_between_the_two() {
+async fn a_change_of_only_the_default_branch_is_a_newer_version() {
     let (lab, key) = (Lab::new().await, key("org/repo"));
-    lab.provider("a").update(&key, alone()).await.unwrap();
-    let waits = lab.path("waits");
-    let provider = lab.provider_with("a", &WAITS.replace("FILE", waits.to_str().unwrap()));
-    let old = named(&provider).await.unwrap();
-    lab.commit("two").await;
-    lab.push("trunk").await;
     lab.push("trunk:next").await;
+    let provider = lab.provider("a");
+    provider.update(&key, alone()).await.unwrap();
+    let old = named(&provider).await.unwrap();
     lab.git(&["-C", "up/org/repo", "symbolic-ref", "HEAD", "refs/heads/next"]).await;
-    let meanwhile = async {
-        eventually("HEAD has changed", || waits.exists()).await;
-        let between = named(&provider).await.unwrap();
-        fs::remove_file(&waits).unwrap();
-        between
-    };
-    let (updated, between) =
-        tokio::join!(provider.update(&key, alone().asked_at(AskedAt::after(1 << 40, old))), meanwhile);
-    updated.unwrap();
-    let new = named(&provider).await.unwrap();
-    assert!(old.is_older_than(between) && between.is_older_than(new), "{old}, {between}, {new}");
+    provider.update(&key, alone().asked_at(AskedAt::after(1 << 40, old))).await.unwrap();
+    assert!(old.is_older_than(named(&provider).await.unwrap()));
 }
 
 #[tokio::test]

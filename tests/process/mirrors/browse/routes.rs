@@ -168,12 +168,7 @@ async fn bad_requests_and_exceeded_limits_get_clear_errors() {
         &["raw/trunk/../config", "raw/trunk/%2e%2e/config", "raw/trunk//a", "raw/trunk/a%00", "tree"],
     )
     .await;
-    fail(
-        400,
-        "bad-request",
-        &["archive/trunk.rar", "archive/trunk.zip?path=/src", "diff/trunk", "diff/..trunk", "grep/trunk"],
-    )
-    .await;
+    fail(400, "bad-request", &["archive/trunk.rar", "archive/trunk.zip?path=/src", "diff/..trunk", "grep/trunk"]).await;
     fail(400, "bad-request", &["refs?limit=0", "tree/trunk?recursiv", "blame/trunk/run?start=3&end=2"]).await;
     fail(404, "unknown-operation", &["blob/trunk/run", "info/refs?service=git-receive-pack"]).await;
     let post = Request::post(format!("/{REPO}/-/raw/trunk/git-upload-pack")).body(String::new()).unwrap();
@@ -228,4 +223,33 @@ async fn a_search_that_exhausts_memory_or_the_stack_says_so() {
     let records = lab.get("grep/trunk?q=fifty").await.text();
     let end = serde_json::from_str(records.lines().last().unwrap()).unwrap();
     assert_eq!(fields(&end, "type matches truncated next"), "end 1 memory -");
+}
+
+#[tokio::test]
+async fn the_urls_of_forges_unicode_searches_root_diffs_and_renames_work() {
+    let lab = Lab::start(1, "git_export_subst = true").await;
+    lab.run(
+        r"git switch -q --orphan new; echo 'id export-subst' >.gitattributes; echo '$Format:%H$' >id
+        (seq 3000; printf '12\0x\ngröße\n') >old; git add .gitattributes id old; git commit -m root; git tag root
+        git mv old text; git commit -m rename; git push origin new root",
+    )
+    .await;
+    let id = lab.text("git rev-parse new").await;
+    for route in ["archive/new/x.tar.gz", "-/archive/new/x.tar.gz", "tarball/new"] {
+        assert_eq!(
+            lab.text(&format!("curl -sSf {}/{route} | tar xzO --wildcards '*/id'", crate::mirrors::url(lab.node())))
+                .await,
+            id
+        );
+    }
+    for (route, start) in [("zipball/new", "PK"), ("raw/branch/new/text", "1\n2")] {
+        assert!(
+            get(lab.node().http, &format!("/{REPO}/{route}")).await.unwrap().body.starts_with(start.as_bytes()),
+            "{route}"
+        );
+    }
+    let found = lab.get("grep/new?regex&context=1&q=gr%5B%C3%B6o%5D%C3%9Fe").await.text();
+    assert!(found.contains("größe") && found.contains(r#""12\u0000x""#), "{found}");
+    assert!(lab.get("diff/root").await.text().contains(".gitattributes"));
+    assert_eq!(lab.list("log/new?path=text&follow", "commits").await.len(), 2);
 }
