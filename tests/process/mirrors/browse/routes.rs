@@ -251,5 +251,5 @@ async fn the_urls_of_forges_unicode_searches_root_diffs_and_renames_work() {
     let found = lab.get("grep/new?regex&context=1&q=gr%5B%C3%B6o%5D%C3%9Fe").await.text();
     assert!(found.contains("größe") && found.contains(r#""12\u0000x""#), "{found}");
     assert!(lab.get("diff/root").await.text().contains(".gitattributes"));
-    assert_eq!(lab.list("log/new?path=text&follow", "commits").await.len(), 2);
+    assert_eq!(lab.list("commits/new?path=text&follow", "commits").await.len(), 2);
 }
