@@ -10,7 +10,8 @@
 //! **1. Choose a provider.** A [`Provider`](provider::Provider) stores one node's data. It fetches a [`Key`](key::Key)
 //! from its origin or copies it from peers ([`update`](provider::Provider::update)), and serves requests for it
 //! ([`serve`](provider::Provider::serve)). The node decides which keys to hold and when to fetch them. See
-//! [`providers`] for the built-in ones; [`providers::Memory`] is the simplest.
+//! [`providers`] for the built-in ones; [`providers::Memory`] is the simplest, and `providers::mirror` serves
+//! packages, images and models.
 //!
 //! - If the provider reports its disk usage ([`capacity`](provider::Provider::capacity)), the node evicts the least
 //!   read copies as its disk fills up.
@@ -22,7 +23,13 @@
 //! other members, [`Credentials`] and the provider. [`NodeBuilder::start`] returns a running [`Node`] or a
 //! [`StartError`]. [`Node::shutdown`] stops it gracefully; dropping it stops it immediately.
 //!
-//! ```text
+//! ```no_run
+//! # use std::sync::Arc;
+//! # use datad_gossip::{ClusterKey, Credentials, Node, config::NodeConfig, key::{Key, NodeName}, provider::{Body, Provider}};
+//! # use tower::ServiceExt;
+//! # async fn tour(
+//! #     name: NodeName, secret: ClusterKey, config: NodeConfig, my_provider: impl Provider, key: Key, request: http::Request<Body>,
+//! # ) -> anyhow::Result<()> {
 //! let node = Node::builder(name)
 //!     .credentials(Credentials::ClusterKey(secret))
 //!     .config(config)
@@ -31,6 +38,8 @@
 //!     .await?;
 //! let transport = node.client().transport_for_key(key);   // a tower::Service<http::Request<_>>
 //! let response = transport.oneshot(request).await?;
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! **3. Get a client.** [`Node::client`] returns a [`Client`], which is cheap to clone. It looks up the members
@@ -99,7 +108,7 @@
 //! | `gateway` | yes | the HTTP server |
 //! | `metrics` | yes | Prometheus metrics at `/-/metrics` |
 //! | `git` | yes | the provider for git repositories |
-//! | `files` | yes | the provider for directories, web servers and object stores |
+//! | `files` | yes | the providers for directories, web servers, object stores and package mirrors |
 //! | `exec` | yes | the provider that runs an external program |
 //! | `cli` | yes | the `datad-gossip` program, which also needs `exec`, `files`, `gateway` and `git` |
 //! | `otlp` | no | export of OpenTelemetry traces by the program |
@@ -215,3 +224,7 @@ pub type Recorded = IntentAck;
 /// The former name of [`Unanswered`].
 #[deprecated(note = "renamed to `Unanswered`")]
 pub type Silent = Unanswered;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -8,6 +8,9 @@
 //! One round is not enough: a member that has dropped the key could copy it back from one that has not. After the first
 //! round an old value can only be in transit, and the second one discards those. A round counts only if all members
 //! agree on who takes part, so each of them knows who was skipped.
+//!
+//! **An invalidation takes two rounds**, or a node could copy the old value back. Members count invalidations instead
+//! of recording them, so one that missed any has to empty its cache.
 
 use std::sync::Arc;
 

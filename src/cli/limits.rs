@@ -2,6 +2,9 @@
 //!
 //! Client connections, served files and subprocesses all use descriptors. A node that runs out cannot write anything,
 //! so clients and subprocesses are limited to leave a reserve for sockets, the catalog log and fetches.
+//!
+//! **The binary budgets file descriptors**, since the library does not own the process. Idle connections yield to new
+//! ones, or they could lock out the operator.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

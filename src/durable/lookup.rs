@@ -2,6 +2,9 @@
 //!
 //! A round trip to the pool costs more than reading a small file. So a lookup first runs on the calling thread, with system
 //! calls that fail instead of waiting for the disk, and is repeated on the pool only if one does.
+//!
+//! **Reads first try the calling thread**, with system calls that fail rather than wait for the disk. That replaces a
+//! cache of open files, which would use descriptors and hide deleted data.
 
 use std::{io, ops::Range, path::Path};
 

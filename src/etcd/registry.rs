@@ -6,6 +6,14 @@
 //! to etcd. Invariants: those of [`Claims`]; what a node found on its disk is a fact, recorded as
 //! soon as etcd is there; what it is about to do (fetch a key, give one up) is an intent, and is
 //! carried out only once etcd has it.
+//!
+//! - **etcd replaces two actors** (`wiring/coordination.rs`). A node compares its claims with what it watches, and
+//!   writes the difference. That one rule covers registration, lost replies, foreign writes and data loss.
+//! - **`ready` has no incarnation**, because it describes a disk, so a restart writes nothing. Clocks are reported only
+//!   once a minute, because all members receive each write.
+//! - **Fetches and removals wait for etcd**, so that no key is fetched that nobody can find. Pins do not: etcd only
+//!   mirrors them, and only while all catalogs agree, or a lagging member would remove some.
+//! - **A record in etcd proves nothing.** It becomes a member after a connection with certificates.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

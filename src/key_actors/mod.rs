@@ -20,6 +20,9 @@
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
 //! | `instance` | one running actor and the queue of its callers |
 //! | `legacy`, `surrendered` | handoffs with members of release 0.3.0 |
+//!
+//! **Requests wait outside an actor's mailbox**, and mostly on the caller's node. So a move waits for one request, and
+//! a busy actor takes few streams.
 
 mod actor;
 mod driver;

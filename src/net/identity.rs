@@ -3,6 +3,12 @@
 //! A seed is dialled before its name is known. So the chain is verified during the handshake and
 //! the name after it, from the certificate itself ([`names_of`]); the name that a peer claims later
 //! is checked against those names.
+//!
+//! - **Node names are checked after the handshake**, because a seed's name is unknown when it is dialled. The cluster
+//!   name is checked during it, so outsiders learn nothing. `doctor` connects with the node's identity, so it sees the
+//!   same errors.
+//! - **Handshakes are rate-limited by address**, as the most expensive work an outsider can cause. Spoofing can use
+//!   only half the rate.
 
 use std::{
     net::Ipv4Addr,

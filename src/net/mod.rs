@@ -14,6 +14,16 @@
 //! name; everything that arrives on a connection is attributed to that name. At most one dial to an
 //! address runs at a time, and a failed one is not repeated before its back-off. Every wait on a
 //! peer has a deadline.
+//!
+//! - **Data, copies and calls have separate limits**, and the connection window covers all stream windows, so slow
+//!   clients cannot stall gossip. Up to 512 MiB from one peer may be buffered. Gossip uses streams, because large
+//!   messages exceed a QUIC datagram.
+//! - **Recovery does not wait for QUIC's backoff:** see `request/stall_probe.rs` and `net/congestion.rs`. After a long
+//!   process pause, nodes reconnect, because QUIC would take the pause for a round trip.
+//! - **Stateless resets work across restarts**, at up to 10,000 a second, because hundreds of peers need one after a
+//!   partition.
+//! - **Writes also watch for a stopped stream.** quinn does not wake a writer that waits for the connection, which
+//!   would leak its task.
 
 mod certificates;
 mod congestion;

@@ -2,6 +2,14 @@
 //!
 //! A damaged copy is claimed as failed, so that other holders serve the key. It is replaced from them or, if it was the
 //! last copy, from the origin.
+//!
+//! **Files have a CRC-32 per 128 KiB**, because their SHA-256 shows damage only after all is sent. Packs are checked by
+//! their trailing hash, much faster than `git fsck`. A git failure alone does not mark damage, or any client could
+//! force a new clone.
+//!
+//! A repository is also checked after git has made a pack from it, at most once a minute. A damaged last copy stays
+//! until the origin supplies a new one. For 15 seconds after its start, a node waits for peers that may hold the key,
+//! unless a client asks for it.
 
 use std::{
     collections::VecDeque,

@@ -1,6 +1,10 @@
 //! Lets the conditional GET that finds a change be the download of the update that follows.
 //!
 //! The open response travels in a task-local slot, so wrappers need not pass it on.
+//!
+//! **A check that finds a change hands its response to the update**. The update is backdated to the check. Requests
+//! that arrive later wait for the next check, and an explicit update discards the response, because both must see later
+//! changes.
 
 use std::{
     any::Any,

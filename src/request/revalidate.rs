@@ -9,6 +9,9 @@
 //! ```
 //!
 //! All nodes order the holders alike, so one of them validates for the whole cluster. If it fails, the next one does.
+//!
+//! **Responses name their version**, so the entry node can detect an outdated one and try another holder. For a missing
+//! part, such as a commit, it tries the other holders, and then one of them asks the origin.
 
 use std::{sync::Arc, time::Duration};
 

@@ -5,6 +5,9 @@
 //! Invariants: a client never gets a response that was requested both before its own request arrived and before the last change
 //! of the key that this node knows of. A client waits only briefly for another client's request. Large or slow responses are
 //! streamed and not shared.
+//!
+//! **Only non-holders cache responses**, for one second or until they learn of a change. This shields holders from
+//! bursts, but the cache can briefly lag behind an update. A holder calls its provider directly.
 
 use std::{
     pin::pin,

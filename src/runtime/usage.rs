@@ -2,6 +2,9 @@
 //!
 //! Sources are fixed at startup, so a request only compares prefixes and increments atomics. The
 //! counters are sampled into the history once a minute, and for each report.
+//!
+//! **Usage is counted with atomics and summed on demand**, so it costs a request no lock and adds no gossip. The price
+//! is that a member's history is missing while it is down.
 
 use std::{
     cmp::Reverse,

@@ -8,6 +8,9 @@
 //! | `calls` | typed calls between the participants, on the request path |
 //! | `deadlock` | finds actors and loaders that wait for each other |
 //! | `retry` | the pause between two attempts |
+//!
+//! **Deadlocks are found by following waits between nodes.** A call chain in each request would miss two independent
+//! calls that block each other.
 
 pub(crate) mod calls;
 pub(crate) mod deadlock;

@@ -7,6 +7,9 @@
 //! | `peer_server`, `split_files` | the answers of a node to its peers |
 //! | `advertise`, `incarnation` | the address and the number of this start of the node |
 //! | `launch` | all of these in their order |
+//!
+//! **The router, balancer and updater restart alone.** Actors stop in a fixed order, because ractor's order depends on
+//! process-wide ids and would make simulations unrepeatable.
 
 mod advertise;
 mod coordination;

@@ -8,6 +8,14 @@
 //! Machines run one after the other, each up to the moment at which an action of another could
 //! first reach it. Everything runs on one separate thread, whose clock and randomness come from the
 //! seed.
+//!
+//! - **Each machine has a runtime**, which runs until another could first affect it. A crash drops it, and a pause
+//!   skips it.
+//! - **Some runs have lasting faults**, because checks after healing pass even if nodes never work around a fault.
+//!   Others have only absences, so that the cost of a restart can be judged. Some properties apply only when calm: a
+//!   partition may fetch twice.
+//! - **The oracle trusts no node.** It wraps the provider.
+//! - **Planted bugs are patches, and coverage comes from the log**, so production code needs no hooks.
 
 mod asked;
 pub mod blame;

@@ -1,4 +1,10 @@
 //! Decides whether a job may bring a new key to this node, and gets it the space.
+//!
+//! **Large keys.** If a key does not fit, the node evicts until it does, and spares last copies if one of the next two
+//! nodes has space. If that cannot free enough, it evicts nothing. For a key of unknown size, such as a git clone, it
+//! stops once half of the disk is free. A repository, a pin and an explicit update wait for that. A requested file
+//! streams from the origin at once, and is downloaded again when there is space. An unpinned key that exceeds the gap
+//! between the watermarks gets no second copy in a full cache.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 

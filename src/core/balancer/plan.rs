@@ -12,6 +12,9 @@
 //! 5. An owner with little disk space copies only keys with too few replicas, and not keys that
 //!    merely belong here. Without disk space, it copies nothing; soon it is not an owner of the
 //!    keys that it lacks.
+//!
+//! **Crashes.** If all holders of an unpinned key are down, a request fetches it again. Without a request, that happens
+//! only after `--repair-delay`, only if there is space, and never for a mirror of a web origin.
 
 use super::watermarks::DiskPressure;
 use crate::{core::registry::HolderState, key::NodeName};

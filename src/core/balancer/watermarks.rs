@@ -10,6 +10,10 @@
 //!   eviction fails to keep it below `high`.
 //! - **Another node has space.** No key has to leave the cache. A node is full from `high` until it is below `low`, so new
 //!   keys and the replicas that it evicts go to the others.
+//!
+//! **Unequal disks.** While another node is below `--disk-low`, no key leaves the cache. A node above `--disk-high`
+//! leaves new keys to the others, and evicts replicas down to `--disk-low`, which they take over. If it fills up again,
+//! it stays full.
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //! | `what` | what can happen, and what a change of a member or of this node's claims tells |
 //! | `log` | the last events of this node, and which of them caused a new one |
 //! | `feed` | the last events of all nodes, for those who watch |
+//!
+//! **Events have one text form**, so nodes can forward unknown kinds. Claim events come from the registry, which knows
+//! their order.
 
 mod event;
 mod feed;

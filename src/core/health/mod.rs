@@ -1,5 +1,8 @@
 //! Turns the members' reports about themselves into findings (pure). `doctor`, `wait`, `status` and the page all show
 //! these, so they agree with each other, and on every node.
+//!
+//! **Health is queried, not gossiped.** Only a key's leader knows that the origin lacks it, and only an owner that it
+//! has no space.
 
 mod finding;
 mod members;

@@ -3,6 +3,9 @@
 //! Invariants: a key is due once at a time; after an update it is not due before its interval is
 //! over; the interval stays between the policy's `min` and `max`. A key that is no longer held is
 //! removed when it is due.
+//!
+//! After a restart, keys are idle until used, and due at a random time within their interval. A key with an unreachable
+//! holder, or one of an older release, counts as used.
 
 use std::{collections::BTreeMap, time::Duration};
 

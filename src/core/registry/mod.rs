@@ -11,6 +11,15 @@
 //! how they travel, `writer` is the only way to change it, `replica` is a copy on another node across restarts,
 //! `replicas` are all copies here, `index` is the sum over all nodes, inverted to key -> holders, `follow` decides
 //! whose ledgers to follow or pull, and `freshness` which copies are old. `log` and `hash` are their building blocks.
+//!
+//! - **Followers open the feeds**, and send their position. A delta from version 0 is a snapshot, so one message covers
+//!   all cases.
+//! - **Ledger tombstones are bounded by count**, which needs no acknowledgements. A follower that is too far behind
+//!   starts over, and keeps its old claims as *presumed* meanwhile.
+//! - **The ledgers of dead nodes are relayed**, presumed claims included, or a new owner would not know what to fetch.
+//!   Feeds repeat claims whose data version an older relay dropped, which is cheaper than a snapshot.
+//! - **Tables are sharded and grow incrementally**, so a join with millions of claims never blocks a thread for long.
+//!   Claims omit sizes to save memory; `plan` samples 64 keys instead.
 
 mod claim;
 #[cfg(test)]

@@ -12,6 +12,14 @@
 //! | `origin_health` | whether an origin fails for this node or for all |
 //! | `fetch_plan` | whether a key comes from a peer or from the origin |
 //! | `failing_keys` | which errors need an operator's attention |
+//!
+//! - **The node that failed drives the failover**, because only it knows the cause. The result tells it whether it or
+//!   the origin is at fault (`core/updater/origin_health.rs`).
+//! - **Limits and backoff are per node**, because a shared count would need coordination.
+//! - **Slots are shared fairly among origins.** A rate-limited or stalled job yields. One that makes progress never
+//!   does, or a large clone might never finish. For git, CPU time counts as progress, because resolving deltas writes
+//!   nothing for minutes.
+//! - **A stalled fetch ends with its last waiter**, or the queue of a hanging origin would take days to empty.
 
 mod ceiling;
 mod demand;

@@ -8,6 +8,10 @@
 //! | failed, too | unavailable | this node stops failing over |
 //!
 //! Any response from the origin resets its state.
+//!
+//! After a failed failover, a node stops failing over for 10 s: for that key, or after two such keys for the whole
+//! origin. After two successful ones it lets the others go first, and probes the origin every 10 s. Where packets are
+//! dropped silently, the first keys wait for the connect timeout.
 
 use std::{collections::BTreeSet, time::Duration};
 

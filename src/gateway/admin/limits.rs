@@ -7,6 +7,9 @@
 //! | [`ConcurrencyLimit`] | requests that scan all keys, build rings or run programs on other nodes |
 //!
 //! The liveness and readiness probes are exempt.
+//!
+//! **Expensive admin queries have their own limit**, and rings for plans are built on the blocking pool, so a node
+//! never looks dead.
 
 use std::{sync::Arc, time::Duration};
 

@@ -15,6 +15,9 @@
 //! | `rules` | the rules file (pure) |
 //! | `rights`, `jwks` | load the files and the issuer's keys, and keep them current |
 //! | `origin` | delegates authorization to a key's origin |
+//!
+//! **A client's address proves nothing**, because a local proxy makes every client loopback. Changes and loopback
+//! listeners check `Host` against DNS rebinding.
 
 pub(super) mod access;
 pub(super) mod authenticator;

@@ -7,6 +7,9 @@
 //! | `embedded` | the gateway as a `tower` service in the program's own server |
 //! | `idle_connections` | evicts idle connections at the connection limit |
 //! | `slow_readers`, `slow_senders` | idle timeouts for response and request bodies |
+//!
+//! **A sweep finds stalled clients**, because their responses are not polled. jemalloc returns their memory; glibc
+//! keeps it, and mimalloc returns less.
 
 pub(super) mod embedded;
 pub(super) mod idle_connections;

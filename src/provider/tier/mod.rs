@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Every origin gets the request headers, so a node need not be told that its origin is a cluster.
+//!
+//! **A copy from an upstream tier is backdated** by its age there. The version carries that to replicas and across
+//! restarts, so ages do not add up. Loop ids are per node, because clusters have no unique name, and a deadlock needs
+//! the node that fetches.
 
 mod chain;
 mod lower;

@@ -1,4 +1,13 @@
 //! The `Provider` interface of git repositories.
+//!
+//! - **The pack cache stores whole responses.** Unlike with a `pack-objects` hook, a hit starts no process, and a slow
+//!   client holds none.
+//! - **A client's additional git processes run at low priority**, so that CPU time is shared as well as permits.
+//! - **Bitmaps come from a multi-pack index**, because `git repack` rewrites all packs. The first pack doubles as the
+//!   bundle, which costs no space. Old packs are deleted when there are no readers, because git fails if an object
+//!   disappears.
+//! - **Each LFS object is a key**, so it is fetched on demand and replicated. Forks share none, which would leak across
+//!   repositories.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -5,6 +5,9 @@
 //!
 //! The file `answers` is a log with one line of JSON for each change. It is not synced: after a power loss, the other replicas
 //! still have its last entries.
+//!
+//! **Absences are not keys**. In the registry, requests for random names would take memory on every node and evict
+//! data. They go to the three nodes that would fetch the name, and are used only if that fetch fails or hangs.
 
 use std::{
     io,

@@ -1,4 +1,13 @@
 //! Combines a preset with the operator's rules: which key a request has, how long it is fresh, and how it is fetched.
+//!
+//! - **The entry node applies expiry** (`request/entry.rs`). Only a stored response tells its lifetime, so a request
+//!   takes the fast path first, and is repeated with a maximum age if the copy has expired.
+//! - **Metadata is rewritten when it is fetched**, and stored with its original links. Only the host is inserted for
+//!   each response. Links contain no URL or signature, so they are stable, and a client cannot forge one.
+//! - **Resolving a link never causes a fetch of another key**, because that would pass no quota or check of the entry
+//!   node. Without a cached index, the node reads the origin's directly.
+//! - **Mutable names point to immutable keys:** tags to digests, branches to commits, apt's indexes to their hashes. So
+//!   content is verified, and headers never disagree with it.
 
 use std::sync::Arc;
 

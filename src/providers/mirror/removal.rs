@@ -2,6 +2,9 @@
 //!
 //! A removal is a new version of the held index, with the header [`REMOVED`]. So it is replicated, and lasts exactly as long as the
 //! content that it hides.
+//!
+//! **A removal is a version of the index**, so no flood of absences can bring a package back. A 304 with new headers is
+//! a version too. Both wait until all members understand them.
 
 use std::time::Duration;
 

@@ -9,6 +9,9 @@
 //!
 //! Only "not found" means that the origin has deleted a key. Messages reach anonymous clients, so they name the host and the
 //! status but never quote a response body.
+//!
+//! **An error has one of four classes:** not found, denied, rate limited or unavailable. Only the first is a deletion.
+//! Forges also return 404 when a token loses access, so nothing is dropped if most keys vanish together.
 
 use std::{
     error::Error,

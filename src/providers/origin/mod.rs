@@ -4,6 +4,15 @@
 //!   tokens --> client: redirects, credentials, tiers --> transport --> pool: retries --> connections: HTTP/1.1, HTTP/2
 //!              (egress, upstreams, wrong_content)        (replaceable)                   (tls)
 //! ```
+//!
+//! - **One client talks to HTTP origins** (`providers/origin/client.rs`), over a transport that the simulator replaces.
+//!   `object_store` serves only S3 and parses WebDAV listings, because it requires a length, invents dates and hides
+//!   error responses. The client installs ring as the process's rustls provider if there is none, and reads the
+//!   system's CAs once.
+//! - **HTTP/2 is for small responses.** Its streams share one TCP window, so bulk requests use HTTP/1.1, and a shared
+//!   connection that carries a large response takes no new requests.
+//! - **Hosts from keys and redirects are untrusted:** their addresses are checked and pinned. The node follows
+//!   redirects in git's place, because git would forward credentials.
 
 pub(super) mod client;
 pub(super) mod connections;

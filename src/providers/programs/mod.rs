@@ -6,6 +6,10 @@
 //! | `limits` | resource limits |
 //! | `bridge` | a loopback HTTP proxy to a peer |
 //! | `fair_queue` | a concurrency limit that is fair among clients |
+//!
+//! **git runs under a wrapper that watches a pipe**, because the parent-death signal is tied to one thread and misses
+//! grandchildren. Limits use `prlimit`, which avoids unsafe code. Fetch sizes are monitored, since git does not
+//! announce them.
 
 mod bridge;
 mod fair_queue;

@@ -18,6 +18,10 @@
 //! | `segment` | one part of the body, from the cluster or the origin |
 //! | `verify`, `checksums` | checking a file against its digest once, and each of its blocks from then on |
 //! | `admission` | whether a file is cached at all |
+//!
+//! **A block's key contains its file's ETag**, so blocks are immutable, any node can fetch one by name, and versions
+//! cannot mix. The entry node assembles the file, so each byte crosses the cluster once. A holder does it for observers
+//! and older members.
 
 mod admission;
 mod assemble;

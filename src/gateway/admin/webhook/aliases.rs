@@ -3,6 +3,10 @@
 //! Forges ignore case and redirect former names, so clients may use names that no webhook mentions. A wrong guess only
 //! costs a request, because each key is updated from its own URL. Renames are learned from this node's webhooks and
 //! kept in memory.
+//!
+//! Up to 32 spellings that differ in ASCII case and 8 former names are updated too. The receiving node learns former
+//! names from renames, transfers and repository ids, in memory only. After a restart, old names rely on validation and
+//! refreshes.
 
 use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 

@@ -16,6 +16,11 @@
 //! | `draft` | the blobs of a running update |
 //! | `write`, `key_locks` | commits, removals, and the conversion of directories to records |
 //! | `journal`, `segment` | group commit, checkpoints and recovery |
+//!
+//! **A small key is one file, behind a write-ahead log** (`providers/files/cache/`). Concurrent commits share one sync,
+//! and the file system is the index, so eviction frees space at once and needs none. redb and fjall reclaim space by
+//! compaction, which suits a cache that is always nearly full poorly, and fjall's background threads would escape the
+//! simulator. The price is an inode per key, and two writes of each small file.
 
 mod directory;
 mod draft;

@@ -17,6 +17,12 @@
 //! | `repo` | one request's access to a mirror |
 //! | `command` | running git in isolation, within limits |
 //! | `raw`, `tree`, `log`, `diff`, `blame`, `grep`, `archive` | the routes |
+//!
+//! - **The node resolves revisions itself** (`providers/git/browse/`). Log, diff, blame, grep and archive run in an
+//!   empty repository that borrows the mirror's objects, so no reference can change the response for a commit id.
+//! - **Archives are compressed in the node**, because git's compressed bytes vary with its version. They use the pack
+//!   cache, since rebuilding gives the same bytes. The gateway follows a raw file's redirect to its LFS object, which
+//!   other nodes may hold.
 
 mod archive;
 mod blame;

@@ -28,14 +28,19 @@ write_indexes() { # VERSION
 }
 
 with_apt() {
-  mkdir -p etc/apt/{apt.conf.d,preferences.d} var/lib/apt/lists/partial var/cache/apt/archives/partial
-  touch status
-  echo "Dir \"$PWD\"; Dir::State::status \"$PWD/status\"; APT::Architecture amd64; APT::Sandbox::User \"$(id -un)\";" >apt.conf
-  echo "Acquire::https::CaInfo \"$CA\";" >>apt.conf
+  confine_apt
   echo "deb [signed-by=$ROOT/key.gpg] $URL stable main" >etc/apt/sources.list
   echo "machine $URL login ci password $TOKEN" >etc/apt/auth.conf
-  export APT_CONFIG=$PWD/apt.conf
   apt-get update --error-on=any
   apt-get install --yes --download-only demo
   dpkg-deb --fsys-tarfile var/cache/apt/archives/*.deb | tar xO ./version
+}
+
+# Makes the current folder the root for apt.
+confine_apt() {
+  mkdir -p etc/apt/{apt.conf.d,preferences.d,sources.list.d,keyrings} var/lib/apt/lists/partial var/cache/apt/archives/partial
+  touch status
+  echo "Dir \"$PWD\"; Dir::State::status \"$PWD/status\"; APT::Architecture amd64; APT::Sandbox::User \"$(id -un)\";" >apt.conf
+  echo "Acquire::https::CaInfo \"$CA\";" >>apt.conf
+  export APT_CONFIG=$PWD/apt.conf
 }

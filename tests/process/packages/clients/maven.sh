@@ -37,12 +37,7 @@ with_mvn() {
   <servers><server><id>maven</id><username>ci</username><password>$TOKEN</password></server></servers>
 </settings>
 END
-  cat >pom.xml <<END
-<project>
-  <modelVersion>4.0.0</modelVersion>$(coordinates test app 1)
-  <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
-</project>
-END
+  write_pom
   MAVEN_OPTS=$(java_options) mvn --batch-mode --strict-checksums -gs settings.xml -s settings.xml validate >&2
   unzip -p repository/test/demo/*/*.jar version
 }
@@ -61,4 +56,13 @@ task install(type: Copy) { from configurations.app; into 'lib' }
 END
   GRADLE_OPTS=$(java_options) gradle --no-daemon --gradle-user-home "$PWD/gradle" install >&2
   unzip -p lib/*.jar version
+}
+
+write_pom() {
+  cat >pom.xml <<END
+<project>
+  <modelVersion>4.0.0</modelVersion>$(coordinates test app 1)
+  <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
+</project>
+END
 }

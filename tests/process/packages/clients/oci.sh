@@ -29,15 +29,19 @@ with_skopeo() {
 }
 
 # Runs a daemon of its own, which needs root.
+start_containerd() {
+  printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >config.toml
+  containerd --config config.toml --root "$PWD/root" --state "$PWD/state" --address "$PWD/socket" >log 2>&1 &
+  trap 'kill $!; wait' EXIT
+  until [ -S socket ]; do kill -0 $!; sleep 0.1; done
+}
+
 with_containerd() {
   # The image has its original name, which containerd sends as `?ns=`.
   local registry=${ORIGIN#*//}
   mkdir -p "hosts/$registry"
   printf 'server = "%s"\n[host]\n' "$(registry_url)" >"hosts/$registry/hosts.toml"
-  printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n' >config.toml
-  containerd --config config.toml --root "$PWD/root" --state "$PWD/state" --address "$PWD/socket" >log 2>&1 &
-  trap 'kill $!; wait' EXIT
-  until [ -S socket ]; do kill -0 $!; sleep 0.1; done
+  start_containerd
   ctr --address "$PWD/socket" content fetch --hosts-dir hosts --user "ci:$TOKEN" "$registry/team/demo:latest"
   print_version root/io.containerd.content.v1.content
 }
