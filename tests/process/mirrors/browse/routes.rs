@@ -227,7 +227,7 @@ async fn a_search_that_exhausts_memory_or_the_stack_says_so() {
 
 #[tokio::test]
 async fn the_urls_of_forges_unicode_searches_root_diffs_and_renames_work() {
-    let lab = Lab::start(1, "git_export_subst = true").await;
+    let lab = Lab::start(1, "git_export_subst = true\ngit_repo_depth = 2").await;
     lab.run(
         r"git switch -q --orphan new; echo 'id export-subst' >.gitattributes; echo '$Format:%H$' >id
         (seq 3000; printf '12\0x\ngröße\n') >old; git add .gitattributes id old; git commit -m root; git tag root
