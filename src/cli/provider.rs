@@ -454,7 +454,9 @@ pub(crate) fn has_user(text: &str) -> bool {
 /// Removes the user information from a URL, except a plain ssh user name.
 pub(crate) fn without_user(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    // The `@` in an exempt pattern of --mirror does not end a user name.
+    let (host, path) =
+        rest.split_at(["/", " exempt="].iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len()));
     if scheme.ends_with("ssh") && host.rsplit_once('@').is_some_and(|(user, _)| !user.contains(':')) {
         return text.to_owned();
     }

@@ -197,6 +197,7 @@ async fn an_orderly_end_logs_no_warning_and_lines_about_connections_name_the_pee
     upstream.put_file("f", "content", "text/plain");
     let mut cluster = Cluster::start_with(3, QUICK, &["--files", &upstream.files_url()], |node| {
         node.with_variable("DATAD_LOG", "info,datad_gossip::access=debug");
+        node.with("--repair-delay", "5m");
     })
     .await;
     get(cluster.nodes[0].http, "/f?").await.unwrap();

@@ -94,7 +94,7 @@ async fn files_trees_references_and_commits_share_long_lived_processes() {
 #[tokio::test]
 async fn a_slow_git_still_fetches_a_new_commit_by_id() {
     let mut lab = Lab::start(1, "").await;
-    lab.run(&format!("git clone {} clone", crate::mirrors::url(lab.node()))).await;
+    lab.run(&format!("git clone {} clone", super::super::url(lab.node()))).await;
     lab.wrap_git(r#"case "$*" in *upload-pack*|*http-backend*) sleep 2;; esac"#).await;
     lab.run("git commit --allow-empty -m new; git push origin HEAD:refs/pull/9/head; git -C clone fetch --no-tags origin $(git rev-parse HEAD)").await;
 }

@@ -237,7 +237,7 @@ async fn the_urls_of_forges_unicode_searches_root_diffs_and_renames_work() {
     let id = lab.text("git rev-parse new").await;
     for route in ["archive/new/x.tar.gz", "-/archive/new/x.tar.gz", "tarball/new"] {
         assert_eq!(
-            lab.text(&format!("curl -sSf {}/{route} | tar xzO --wildcards '*/id'", crate::mirrors::url(lab.node())))
+            lab.text(&format!("curl -sSf {}/{route} | tar xzO --wildcards '*/id'", super::super::url(lab.node())))
                 .await,
             id
         );

@@ -1,4 +1,4 @@
-nginx_rules='types { application/vnd.pypi.simple.v1+json json; text/html html; } index index.json index.html;'
+nginx_rules='types { application/vnd.pypi.simple.v1+json json; text/html html; } index index.json index.html; rewrite ^/packages(/.*) $1 break;'
 
 serve_pypiserver() { exec pypi-server run --host 127.0.0.1 --port "$PORT" --disable-fallback "$ROOT"; }
 
@@ -7,7 +7,7 @@ publish_dependency() {
   local wheels=(/usr/share/python-wheels/setuptools-*.whl)
   mkdir -p "$ROOT/simple/setuptools"
   cp -p "${wheels[0]}" "$ROOT"
-  echo "<a href='$ORIGIN/${wheels[0]##*/}#sha256=$(sha256 "${wheels[0]}")'>${wheels[0]##*/}</a>" >"$ROOT/simple/setuptools/index.html"
+  echo "<a href='$ORIGIN/packages/${wheels[0]##*/}#sha256=$(sha256 "${wheels[0]}")'>${wheels[0]##*/}</a>" >"$ROOT/simple/setuptools/index.html"
 }
 
 publish() {
@@ -20,7 +20,7 @@ publish() {
   printf '%s,,\n' demo.txt "$info"/{METADATA,WHEEL,RECORD} >"$info/RECORD"
   python3 -m zipfile -c "$ROOT/$wheel" demo.txt "$info"
   printf '{"filename":"%s","url":"%s","hashes":{"sha256":"%s"},"core-metadata":{"sha256":"%s"},"upload-time":"%s"}\n' \
-    "$wheel" "$ORIGIN/$wheel" "$(sha256 "$ROOT/$wheel")" "$(sha256 "$info/METADATA")" "$(published)" >>"$ROOT/files"
+    "$wheel" "$ORIGIN/packages/$wheel" "$(sha256 "$ROOT/$wheel")" "$(sha256 "$info/METADATA")" "$(published)" >>"$ROOT/files"
   printf '{"meta":{"api-version":"1.0"},"name":"demo","files":[%s]}' "$(paste -sd, "$ROOT/files")" >"$ROOT/simple/demo/index.json"
 }
 
