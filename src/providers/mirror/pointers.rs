@@ -3,7 +3,7 @@
 //! A pointer is stored with its earlier targets. While the origin fails, clients get the best of them by [`Holdings`].
 //!
 //! A fresh pointer does not show that the origin still works. So while its current target is not the best one, a response from the
-//! cache also validates the pointer, and retries the last download of the package that has failed.
+//! cache also validates the pointer, and tries one download: the last that has failed, or a missing part of an image.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -108,8 +108,8 @@ impl Exchange<'_> {
             let cause = match cause {
                 Some(cause) => cause,
                 None => {
-                    other(false).await?;
-                    self.probe_origin(preset, key).await?
+                    let missing = preset.missing_part(self.site, self.path, current, &other(false).await?).await;
+                    self.probe_origin(preset, key, missing).await?
                 }
             };
             let mut reply =
@@ -128,7 +128,9 @@ impl Exchange<'_> {
         let from_current = async {
             let reply = serve(current.clone()).await;
             let served_by = reply.as_ref().ok().and_then(|response| response.extensions().get::<ServedBy>());
-            if served_by.is_some_and(|by| by.outcome.is_from_origin()) || is_denied(&reply) {
+            // A registry may limit GET but not HEAD, and containerd does not ask for the tag again.
+            let is_head_of_tag = self.request.method == Method::HEAD && self.key == key;
+            if served_by.is_some_and(|by| by.outcome.is_from_origin()) && !is_head_of_tag || is_denied(&reply) {
                 return reply;
             }
             Box::pin(from_earlier(is_failure(&reply).then_some(UNAVAILABLE))).await.unwrap_or(reply)
@@ -149,12 +151,13 @@ impl Exchange<'_> {
     }
 
     /// Returns why the origin cannot supply the rest of the current target of `pointer`, if so.
-    async fn probe_origin(&self, preset: &dyn Preset, pointer: &Key) -> Option<HeaderValue> {
+    async fn probe_origin(&self, preset: &dyn Preset, pointer: &Key, missing: Option<String>) -> Option<HeaderValue> {
         if let Some(cause) = staleness(&self.text(pointer, ALWAYS_VALIDATE).await.ok()?) {
             return Some(cause);
         }
         let package = preset.family(self.path);
-        let (key, _) = self.site.failures.get(package).filter(|(_, at)| at.elapsed() < FAILURE_TTL)?;
+        let failed = self.site.failures.get(package).filter(|(_, at)| at.elapsed() < FAILURE_TTL);
+        let key = failed.map(|(key, _)| key).or_else(|| self.site.key(&missing?).ok())?;
         let mut request = self.request.clone();
         request.method = Method::GET;
         let retry = Exchange { request: &request, key: &key, path: self.site.resource(&key).path, ..self.clone() };

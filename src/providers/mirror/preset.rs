@@ -140,6 +140,11 @@ pub(super) trait Preset: Send + Sync {
         Holdings::default()
     }
 
+    /// Returns the path of something that clients of the `older` target will request of this one, and that is not held.
+    async fn missing_part(&self, _site: &Site, _path: &str, _target: &str, _older: &str) -> Option<String> {
+        None
+    }
+
     /// Returns the targets that release 0.3.0 has stored elsewhere for the pointer at `path`.
     async fn former_targets(&self, _site: &Site, _path: &str) -> Vec<String> {
         Vec::new()

@@ -30,12 +30,13 @@ async fn a_tag_that_moved_falls_back_to_the_complete_image() {
         hub.state().is_down = !limits_gets;
         hub.state().limits_gets = limits_gets;
         for node in &cluster.nodes {
-            assert_eq!(pull(node.http, "app", "latest").await, complete);
+            // containerd begins with this HEAD, and then pulls its digest.
             let head = request(node.http, "HEAD", TAG, &[]).await;
             assert!(
                 head.header("docker-content-digest") == complete && head.header("cache-status").contains("stale"),
                 "{head:?}"
             );
+            assert_eq!(pull(node.http, "app", "latest").await, complete);
         }
         hub.state().is_down = false;
         hub.state().limits_gets = false;

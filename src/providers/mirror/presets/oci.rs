@@ -143,6 +143,10 @@ impl Preset for Oci {
         manifests::holdings(site, split(path).0, target, older).await.unwrap_or_default()
     }
 
+    async fn missing_part(&self, site: &Site, path: &str, target: &str, older: &str) -> Option<String> {
+        manifests::missing_part(site, split(path).0, target, older).await
+    }
+
     async fn fetch(&self, mut fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (repository, section, reference) = split(fetch.path);
         fetch.is_bulk = section == "blobs";

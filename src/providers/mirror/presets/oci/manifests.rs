@@ -64,24 +64,48 @@ pub(super) async fn lists(site: &Site, repository: &str, digest: &str) -> bool {
     false
 }
 
-/// Returns the platforms of an image that can be pulled without the origin.
-pub(super) async fn holdings(site: &Site, repository: &str, target: &str, older: &Holdings) -> Option<Holdings> {
-    let read = |digest: String| async move {
-        Manifest::parse(&site.read_held(&format!("{repository}/@manifests/{digest}")).await?)
-    };
+async fn read(site: &Site, repository: &str, digest: &str) -> Option<Manifest> {
+    Manifest::parse(&site.read_held(&format!("{repository}/@manifests/{digest}")).await?)
+}
+
+/// Returns the platforms and digests of a held index, or the only image of a plain manifest.
+async fn images(site: &Site, repository: &str, target: &str) -> Option<Vec<(String, String)>> {
     let named = |image: Descriptor| {
         let Platform { os, architecture, variant } = image.platform.unwrap_or_default();
         // That is an attestation.
         (os != "unknown").then(|| (format!("{os}/{architecture}/{variant}"), image.digest))
     };
-    let images = match read(target.to_owned()).await?.manifests {
+    Some(match read(site, repository, target).await?.manifests {
         Some(images) => images.into_iter().filter_map(named).collect(),
         None => vec![(String::new(), target.to_owned())],
+    })
+}
+
+/// Returns the path of a manifest or a config that is not held, for a platform that `older` has. Layers are too large for a probe.
+pub(super) async fn missing_part(site: &Site, repository: &str, target: &str, older: &str) -> Option<String> {
+    let used = holdings(site, repository, older, &Holdings::default()).await?.complete;
+    let Some(images) = images(site, repository, target).await else {
+        return Some(format!("{repository}/@manifests/{target}"));
     };
+    for (_, digest) in images.iter().filter(|(platform, _)| used.contains_key(platform)) {
+        let Some(manifest) = read(site, repository, digest).await else {
+            return Some(format!("{repository}/@manifests/{digest}"));
+        };
+        let config = format!("{repository}/@blobs/{}", manifest.blobs().next()?);
+        if site.held_size(&config).await.is_none() {
+            return Some(config);
+        }
+    }
+    None
+}
+
+/// Returns the platforms of an image that can be pulled without the origin.
+pub(super) async fn holdings(site: &Site, repository: &str, target: &str, older: &Holdings) -> Option<Holdings> {
+    let images = images(site, repository, target).await?;
     let mut holdings = Holdings { absent: older.complete.keys().cloned().collect(), ..Holdings::default() };
     for (platform, digest) in images {
         holdings.absent.remove(&platform);
-        let Some(manifest) = read(digest).await else { continue };
+        let Some(manifest) = read(site, repository, &digest).await else { continue };
         let paths = Vec::from_iter(manifest.blobs().map(|blob| format!("{repository}/@blobs/{blob}")));
         if join_all(paths.iter().map(|path| site.held_size(path))).await.iter().all(Option::is_some) {
             holdings.complete.insert(platform, 1);
