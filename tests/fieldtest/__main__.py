@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from . import __doc__ as description
-from . import bulk, burst, busy, control, guides, offline, references, situations, soak, speed, upgrade
+from . import bulk, burst, busy, control, guides, offline, overhead, references, situations, soak, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -31,6 +31,9 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "control": (control.control, "npm, pnpm, pip and uv with a denied and a young version"),
     "offline": (offline.offline, "lock files, an image and a model, prefetched and carried to an offline node"),
     "guides": (guides.guides, "the commands of the client guides in docs"),
+    "rules": (overhead.rules_and_log, "the cost of 10,000 deny rules and the access log; needs wrk"),
+    "verification": (overhead.verification, "the cost of verifying a layer in blocks"),
+    "refreshes": (overhead.refreshes, "the CPU time for refreshing idle repositories"),
     "burst": (burst.burst, "memory and descriptors for 2,000 concurrent cold requests"),
     "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
     "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),

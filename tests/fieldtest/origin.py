@@ -45,7 +45,7 @@ class Origin:
         self.root = self.folder / "root"
         self.root.mkdir(parents=True)
         near, far, self._hang_port = lab.port(), lab.port(), lab.port()
-        self.url = f"https://127.0.0.1:{far}"
+        self.url, self.near_url = f"https://127.0.0.1:{far}", f"https://127.0.0.1:{near}"
         (self.folder / "nginx.conf").write_text(self._configuration(near, rules))
         until_listening(lab.spawn(["nginx", "-e", "stderr", "-p", self.folder, "-c", "nginx.conf"], self.folder), near)
         link = Path(__file__).with_name("link.py")
