@@ -41,6 +41,11 @@ async fn check_content(node: &Serve, release: &str, name: &str) {
         assert!(get(node.http, "/pypi/simple/demo/").await.unwrap().text().contains(file));
         assert_eq!(get(node.http, &format!("/pypi/{file}")).await.unwrap().text(), "package");
     }
+    if name == "mirrors" && release != "0.3.0" {
+        let layer = "/v2/app/blobs/sha256:bc4a71180870f7945155fbb02f4b0a2e3faa2a62d6d31b7039013055ed19869a";
+        assert_eq!(get(node.http, layer).await.unwrap().text(), "package");
+        assert!(get(node.http, "/pypi/simple/bad/").await.unwrap().text().contains("malware"));
+    }
     let keys = document(node, "/-/keys").await.to_string();
     assert!(keys.contains(&format!("\"{pinned}\"")) && !keys.contains("forgotten"), "{name}: {keys}");
 }
@@ -65,7 +70,11 @@ async fn check_data_folders(release: &str) {
     check("files", &["--files", &origin.files_url()]).await;
     check("depth", &["--files", empty.path().to_str().unwrap(), "--key-depth=1"]).await;
     if !["0.2.0", "a1892a8"].contains(&release) {
-        check("mirrors", &["--files", &origin.files_url(), "--mirror", &format!("pypi={}", origin.files_url())]).await;
+        check(
+            "mirrors",
+            &["--files", &origin.files_url(), "--mirror", &format!("pypi={0},oci={0}", origin.files_url())],
+        )
+        .await;
     }
 }
 
@@ -82,6 +91,11 @@ async fn data_folders_of_a1892a8_open_without_the_origin() {
 #[tokio::test]
 async fn data_folders_of_0_3_0_open_without_the_origin() {
     check_data_folders("0.3.0").await;
+}
+
+#[tokio::test]
+async fn data_folders_of_0_4_0_open_without_the_origin() {
+    check_data_folders("0.4.0").await;
 }
 
 fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
