@@ -601,7 +601,7 @@ mod tests {
             git_push: Some(PushMode::Refuse),
             mirrors: toml::from_str(
                 "git_max_age = '1s'\ngit_stale = 'refuse'\ngit_exclude_refs = ['refs/a']\ngit_fetch_by_id = false\n\
-                 git_repo_depth = 2",
+                 git_repo_depth = 2\ngit_export_subst = true",
             )
             .unwrap(),
             store: toml::from_str("files_memory_bytes = 1\nfiles_commit_wait = '1s'").unwrap(),

@@ -75,6 +75,7 @@ impl PeerService for PeerServer {
 
     async fn call(&self, from: &Peer, call: Call) -> Reply {
         let (shared, ports) = (&self.0, &self.0.ports);
+        let whole = |call, may_fail_over| calls::ValidateScope { call, scope: Scope::all(), may_fail_over };
         match call {
             Call::Ensure(calls::Ensure { key, timeout_ms, hops, ring }) => {
                 let wanted = Wanted { hops, ..Wanted::for_request(&key, timeout_ms) };
@@ -93,12 +94,8 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
                 calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
-            Call::Validate(call) => {
-                validate(shared, calls::ValidateScope { call, scope: Scope::all(), may_fail_over: true }).await
-            }
-            Call::ValidateInstead(calls::ValidateInstead(call)) => {
-                validate(shared, calls::ValidateScope { call, scope: Scope::all(), may_fail_over: false }).await
-            }
+            Call::Validate(call) => validate(shared, whole(call, true)).await,
+            Call::ValidateInstead(call) => validate(shared, whole(call.0, false)).await,
             Call::ValidateScope(call) => validate(shared, call).await,
             Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
             Call::LoopCheck(call) => Reply::IsLoop(!shared.routing.tiers.admit(&call.key, &call.chain)),

@@ -189,7 +189,7 @@ fn a_right_is_explained_by_the_line_of_its_rule() {
     let explained = || run(&["check", "--rules", file, "--as", "alice", "org/x"]);
     fs::write(&path, "# ours\nalice read,pin org/*\n").unwrap();
     let by = format!("yes, by {file}:2");
-    let expected = format!("read     {by}\nupdate   no\npin      {by}\ndrain    no\nmonitor  no\n");
+    let expected = format!("read     {by}\nupdate   no\npin      {by}\ndrain    no\nmonitor  no\ndeny     no\n");
     assert_eq!(text(&explained().stdout), expected);
     fs::write(&path, "alice raed org/*\n").unwrap();
     let refused = explained();

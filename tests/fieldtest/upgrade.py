@@ -4,7 +4,7 @@ import contextlib
 import json
 
 from .client import download
-from .cluster import Cluster
+from .cluster import Cluster, Node
 from .lab import MIB, Failure, Lab
 from .load import Load, WorkingSet
 from .origin import Origin
@@ -47,6 +47,8 @@ def upgrade(lab: Lab, report: Report) -> None:
                 node.program = lab.options.program
                 load.restart(node)
                 download(lab, cluster.sites(archive), old_files, clients=3)
+                if can_deny(node) != (node is cluster.nodes[-1]):
+                    raise Failure("`deny` must work exactly when all members can enforce it")
     with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
         for origin in content.origins:
             outages.enter_context(origin.outage("503"))
@@ -63,3 +65,11 @@ def upgrade(lab: Lab, report: Report) -> None:
             space = json.loads(cluster.nodes[0].get(f"space?prefix={workflow.name}/"))["sources"][0]
             if before.error or space["pinned_bytes"] != space["bytes"]:
                 raise Failure(f"{before.summary}, and {space}")
+
+
+def can_deny(node: Node) -> bool:
+    try:
+        node.ask("deny", "archive/bad")
+    except Failure:
+        return False
+    return True

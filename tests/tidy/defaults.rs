@@ -14,6 +14,7 @@ fn default_of(option: &str) -> Option<f64> {
         "auth_offline" => Some(constant("src/cli/auth.rs", "KEPT_OFFLINE")),
         "git_cache_bytes" => Some(constant("src/providers/git/config.rs", "CACHE_BYTES")),
         "shutdown_timeout" => Some(datad_gossip::Node::SHUTDOWN_TIMEOUT.as_secs_f64()),
+        "shutdown_delay" => Some(constant("src/cli/setup.rs", "SHUTDOWN_DELAY")),
         "etcd_ttl" => Some(constant("src/etcd/config.rs", "LEASE_TTL")),
         field => {
             let default = serde_json::to_value(NodeConfig::default()).unwrap()[field].clone();

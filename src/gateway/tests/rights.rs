@@ -14,6 +14,7 @@ anyone    read             public/*
 watcher   monitor          *
 drainer   drain            *
 carol     read             *2
+carol     deny             a/*
 ";
 
 /// Starts a gateway with [`RULES`]. Each subject's token is its name.
@@ -101,8 +102,8 @@ async fn every_endpoint_checks_rights() {
             let (method, path) = (method.to_uppercase(), path.replace("{key}", "x/held").replace("{name}", "n1"));
             let open = ["/-/healthz", "/-/readyz", "/-/openapi.json"].contains(&path.as_str());
             for (who, refused) in [("bob", 403), ("", 401), ("stranger", 401)] {
-                let partly =
-                    (who == "bob" && path == "/-/") || ["/-/keys", "/-/mirrors", "/-/pins"].contains(&path.as_str());
+                let partly = (who == "bob" && path == "/-/")
+                    || ["/-/keys", "/-/mirrors", "/-/pins", "/-/deny"].contains(&path.as_str());
                 // Forges sign their requests instead.
                 let expected = if path == "/-/webhook" {
                     403
@@ -228,6 +229,24 @@ async fn a_signed_token_counts_until_it_expires() {
         let signed = format!("{}.{}", encode(br#"{"alg":"EdDSA"}"#), encode(claims.as_bytes()));
         let token = format!("{signed}.{}", encode(key.sign(signed.as_bytes()).as_ref()));
         assert_eq!(front.ask(request("GET", "/a/x", &token)).await.status(), status);
+    }
+    front.stop().await;
+}
+
+#[tokio::test]
+async fn a_deny_rule_needs_its_own_right_on_all_that_it_matches() {
+    let folder = tempfile::tempdir().unwrap();
+    let front = ruled(folder.path()).await;
+    for (who, method, path, status) in [
+        ("alice", "PUT", "/-/deny/a/1", 403),
+        ("carol", "PUT", "/-/deny/%2A", 403),
+        ("carol", "PUT", "/-/deny/a/1", 200),
+        ("alice", "DELETE", "/-/deny/a/1", 403),
+        ("alice", "GET", "/a/1", 403),
+        ("carol", "DELETE", "/-/deny/a/1", 200),
+        ("alice", "GET", "/a/1", 200),
+    ] {
+        assert_eq!(front.ask(request(method, path, who)).await.status(), status, "{who} {method} {path}");
     }
     front.stop().await;
 }

@@ -88,6 +88,9 @@ impl Gate {
             None if matches!(kind, MirrorKind::Conda | MirrorKind::Apt) && file_name(typed).contains('@') => {
                 return Err(format!("{kind} mirrors take a pattern for files, such as {}*/NAME?VERSION*", site.prefix));
             }
+            None if *kind == MirrorKind::Maven && typed.contains(':') => {
+                return Err(format!("write coordinates as a path, such as {}org/example/demo@1.0", site.prefix));
+            }
             None => normalize_rule(kind.versions(), typed)?,
         };
         site.key(&path).map_err(|error| error.to_string())

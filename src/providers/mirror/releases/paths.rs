@@ -54,9 +54,4 @@ impl Versions for Maven {
     fn version<'f>(&self, _package: &str, file: &'f str) -> Option<&'f str> {
         Some(file.split_once('/')?.0)
     }
-
-    /// Rejects coordinates, in which the artifact would be taken for a part of the version.
-    fn is_version(&self, text: &str) -> bool {
-        !text.is_empty() && !text.contains(':')
-    }
 }
