@@ -122,7 +122,7 @@ impl Git {
             private_origins: config.private_origins,
             program: program.clone(),
             upstreams: Arc::default(),
-            legacy: TtlMap::new(ORIGINS_MAX).into(),
+            has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
         let indexing = Indexing::new(&program, &store, &readers);

@@ -21,6 +21,7 @@ pub(super) struct Forge {
 #[derive(Default)]
 struct State {
     connections: usize,
+    is_legacy: bool,
     anonymous_response: Option<Response<Full<Bytes>>>,
 }
 
@@ -46,6 +47,11 @@ impl Forge {
         format!("http://127.0.0.1:{}/git/{{key}}.git", self.port)
     }
 
+    /// Speaks only protocol version 0, and drops the connection at a command of version 2.
+    pub(super) fn downgrade(&self) {
+        self.state.lock().unwrap().is_legacy = true;
+    }
+
     pub(super) fn connections(&self) -> usize {
         self.state.lock().unwrap().connections
     }
@@ -62,7 +68,10 @@ async fn respond(
     origin: u16,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, String> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    if state.lock().unwrap().is_legacy && head.headers.remove("git-protocol").is_some() && head.method == "POST" {
+        return Err("unknown command".to_owned());
+    }
     if head.uri.path() == "/welcome" {
         return Ok(Response::new("<html>Welcome</html>\n".into()));
     }

@@ -105,3 +105,12 @@ async fn a_partial_clone_gets_all_blobs_of_a_deleted_branch() {
     work.git(&["checkout", "gone"]).await.unwrap();
     assert!(work.path.join("f11").exists());
 }
+
+#[tokio::test]
+async fn an_origin_that_crashes_on_ls_refs_gets_the_full_listing() {
+    let mut lab = Mirrored::start(1, "").await;
+    lab.forge.downgrade();
+    lab.cluster.nodes[0].kill9();
+    lab.cluster.nodes[0].restart().await;
+    lab.assert_clones_are_current().await;
+}

@@ -44,8 +44,8 @@ pub(crate) struct OriginClient {
     pub(crate) private_origins: bool,
     pub(crate) program: Program,
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
-    /// The origins that have recently lacked protocol version 2.
-    pub(crate) legacy: Mutex<TtlMap<String, (), Instant>>,
+    /// Whether each recently listed origin supports protocol version 2.
+    pub(crate) has_ls_refs: Mutex<TtlMap<String, bool, Instant>>,
 }
 
 impl OriginClient {

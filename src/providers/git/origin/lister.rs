@@ -42,8 +42,8 @@ use crate::{
 
 /// How long a listing may pause once it has started.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long an origin without protocol version 2 gets a handshake first, which saves it a failing request.
-const LEGACY_TTL: Duration = Duration::from_secs(600);
+/// How long the protocol version of an origin is remembered.
+const PROTOCOL_TTL: Duration = Duration::from_secs(600);
 const REQUEST_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-request");
 const RESULT_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 
@@ -83,11 +83,17 @@ impl Lister<'_> {
     pub(crate) async fn over_http(&self) -> Result<Option<References>, UpdateError> {
         let Self { origin, remote, .. } = self;
         // HTTP is stateless, so the handshake can be skipped. Without it, an empty response proves nothing.
-        let is_legacy = self.legacy().get(&remote.origin, Instant::now()).is_some();
-        if !is_legacy
-            && let Some(listed) = self.ls_refs(&remote.url, self.format).await?.filter(|it| it.format().is_some())
-        {
-            return Ok(Some(listed));
+        let has_ls_refs = self.protocols().get(&remote.origin, Instant::now()).copied();
+        if has_ls_refs != Some(false) {
+            match self.ls_refs(&remote.url, self.format).await {
+                Ok(Some(listed)) if listed.format().is_some() => {
+                    self.protocols().insert(remote.origin.clone(), true, Instant::now(), PROTOCOL_TTL);
+                    return Ok(Some(listed));
+                }
+                // The request may have crashed an older server.
+                Err(UpdateError::Unavailable(_)) if has_ls_refs.is_none() => {}
+                result => _ = result?,
+            }
         }
         self.advertised(origin.handshake(remote).await?).await
     }
@@ -100,7 +106,7 @@ impl Lister<'_> {
             return self.ls_refs(url, format).await;
         }
         if listed.is_some() && !self.scope.is_all() {
-            self.legacy().insert(self.remote.origin.clone(), (), Instant::now(), LEGACY_TTL);
+            self.protocols().insert(self.remote.origin.clone(), false, Instant::now(), PROTOCOL_TTL);
         }
         Ok(listed)
     }
@@ -165,8 +171,8 @@ impl Lister<'_> {
         ListingBuilder::new(self.scope, Some(self.filter))
     }
 
-    fn legacy(&self) -> MutexGuard<'_, TtlMap<String, (), Instant>> {
-        self.origin.legacy.lock().expect("no panic under this lock")
+    fn protocols(&self) -> MutexGuard<'_, TtlMap<String, bool, Instant>> {
+        self.origin.has_ls_refs.lock().expect("no panic under this lock")
     }
 }
 
