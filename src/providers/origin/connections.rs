@@ -98,10 +98,9 @@ impl Connections {
             share.grow_to(REQUEST_BYTES);
             match send(client).await {
                 Err(error) if causes(&error).any(|cause| cause.is::<NoHttp2>()) => {}
-                Ok(large) if large.content_length() >= Some(BUSY_BYTES) && in_flight.load(Relaxed) >= FULL_BYTES => {}
+                Ok(response) if !share.admit(response.content_length().unwrap_or(0)) => {}
                 result => {
                     let response = result?;
-                    share.grow_to(response.content_length().unwrap_or(0));
                     let count = move |frame: Frame<Bytes>| {
                         received += frame.data_ref().map_or(0, Bytes::len) as u64;
                         share.grow_to(received);
@@ -129,10 +128,16 @@ struct Share {
 }
 
 impl Share {
-    fn grow_to(&mut self, bytes: u64) {
+    /// Counts a response, and returns whether it may stay on this connection.
+    fn admit(&mut self, bytes: u64) -> bool {
+        self.grow_to(bytes) < FULL_BYTES || bytes < BUSY_BYTES
+    }
+
+    /// Returns the bytes that were in flight before.
+    fn grow_to(&mut self, bytes: u64) -> u64 {
         let more = bytes.min(FULL_BYTES).saturating_sub(self.bytes);
         self.bytes += more;
-        self.in_flight.fetch_add(more, Relaxed);
+        self.in_flight.fetch_add(more, Relaxed)
     }
 }
 
