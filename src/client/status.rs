@@ -158,8 +158,7 @@ impl Client {
             );
             waiting_for.push((Obstacle::DiskSpace, what));
         }
-        // Data is often carried to a single offline node.
-        if max_replicas > takers && !self.shared.context.is_offline {
+        if max_replicas > takers {
             waiting_for.push((
                 Obstacle::Replicas,
                 format!("more members: replicas is {max_replicas}, but {}", accepting_text(takers)),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::{pages::pages, usage::collect_service};
 use crate::{
     core::{
-        balancer::{DiskPressure, Need},
+        balancer::{DiskPressure, Need, Outlook},
         health::{self, Finding, Report, Response, SpreadSurvey},
         membership::{Capability, Member, MemberState, OriginProblem},
     },
@@ -85,7 +85,8 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Response {
 /// Returns this node's report.
 pub(crate) async fn report(shared: &Shared) -> Report {
     let unreachable = unreachable(shared, DIAL_TIMEOUT).await;
-    let Summary { tally: shortages, saves_space, .. } = shared.ports.balancer.summarize().await.unwrap_or_default();
+    let Summary { tally: mut shortages, saves_space, .. } = shared.ports.balancer.summarize().await.unwrap_or_default();
+    shortages.retain(|outlook, _| !(shared.context.is_offline && *outlook == Outlook::NotAtOrigin));
     let (now, disk) = (shared.context.uptime(), &shared.disk);
     let error = |key: &Key| shared.routing.origins.backoff().last_failure(now, key)?.reply.error_text();
     let (too_large, (damaged, _)) = (too_large(shared), disk.integrity.counts());

@@ -93,6 +93,10 @@ impl KeyObservation {
         let (me, view) = (&parts.context.name, parts.lookup.view.load());
         let is_pinned = parts.lookup.policy.pinned(key).is_some();
         let is_held = self.live.iter().any(|(_, state)| state.has_it());
+        // Offline, nobody can fetch a missing key, and data is often carried to a single node.
+        if parts.context.is_offline && !self.dead_have_it && (!is_held || view.ring().nodes().len() == 1) {
+            return Outlook::NotAtOrigin;
+        }
         if !is_held && !self.dead_have_it {
             let backoff = parts.routing.origins.backoff();
             let failure = backoff.last_failure(parts.context.uptime(), key);

@@ -18,7 +18,7 @@ pub(crate) enum Outlook {
     Pinned,
     /// This node has to copy it, or a member is missing.
     Repairable,
-    /// It is pinned, but the origin has told this node, its leader, that it does not exist.
+    /// It is pinned, but the origin has told this node, its leader, that it does not exist. Offline: it cannot be repaired.
     NotAtOrigin,
     /// It is pinned and has no claims. Only its leader knows whether it exists.
     Unfetched,

@@ -79,6 +79,7 @@ async fn an_offline_node_serves_what_was_prefetched_and_asks_no_origin() {
     assert!(Checkout::clone(node.http, "/org/other", &[]).await.err().unwrap().contains("offline"));
     request(node.http, "POST", "/npm/-/npm/v1/security/advisories/bulk", &[]).await;
     assert!(node.ask(&["update", "org/repo", "--wait"]).await.unwrap_err().contains("offline"));
-    node.ask(&["doctor"]).await.unwrap();
+    node.ask(&["wait"]).await.unwrap();
+    assert_eq!(node.ask(&["doctor"]).await.unwrap().trim(), "no problems found");
     assert_eq!((origin.take_log(), upstream.requests()), (Vec::new(), requests));
 }
