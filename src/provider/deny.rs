@@ -2,8 +2,11 @@
 //!
 //! Rules ignore case, because forges, hubs and some registries do.
 
+mod filter;
+
 use std::{borrow::Cow, sync::Arc};
 
+use self::filter::{PrefixFilter, SEPARATORS};
 use wildmatch::WildMatch;
 
 use crate::key::Key;
@@ -77,22 +80,26 @@ fn lowercase(text: &str) -> Cow<'_, str> {
 
 /// Rules in the order of their prefixes, so that a few binary searches find all that may apply.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DenyList(Vec<Arc<Rule>>);
+pub(crate) struct DenyList {
+    rules: Vec<Arc<Rule>>,
+    filter: PrefixFilter,
+}
 
 impl DenyList {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rules.is_empty()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Rule> {
-        self.0.iter().map(|rule| &**rule)
+        self.rules.iter().map(|rule| &**rule)
     }
 
     /// Adds or replaces a rule, or without a reason removes it.
     pub(crate) fn set(&mut self, pattern: &Key, reason: Option<&Arc<str>>) {
         let rule = Rule::new(pattern.clone(), reason.cloned().unwrap_or_default());
-        let found = self.0.binary_search_by(|other| other.order().cmp(&rule.order()));
-        self.0.splice(found.map_or_else(|at| at..at, |at| at..at + 1), reason.map(|_| Arc::new(rule)));
+        self.filter.insert(&rule.prefix, pattern.as_str().contains(['*', '?']));
+        let found = self.rules.binary_search_by(|other| other.order().cmp(&rule.order()));
+        self.rules.splice(found.map_or_else(|at| at..at, |at| at..at + 1), reason.map(|_| Arc::new(rule)));
     }
 
     pub(crate) fn find(&self, key: &Key) -> Option<&Rule> {
@@ -103,12 +110,15 @@ impl DenyList {
     pub(crate) fn concerning(&self, name: &str) -> Vec<&Rule> {
         let name = lowercase(name);
         let name = name.as_bytes();
-        let (mut earlier, mut later) = self.0.split_at(self.0.partition_point(|rule| *rule.prefix <= *name));
+        if !self.filter.may_concern(name) {
+            return Vec::new();
+        }
+        let (mut earlier, mut later) = self.rules.split_at(self.rules.partition_point(|rule| *rule.prefix <= *name));
         let mut found = Vec::new();
         while let Some(next) = later.first().filter(|rule| rule.prefix.starts_with(name)) {
             let start = &next.prefix[..=name.len()];
             let (group, rest) = later.split_at(later.partition_point(|rule| rule.prefix.starts_with(start)));
-            if b"/@:".contains(&start[name.len()]) {
+            if SEPARATORS.contains(&start[name.len()]) {
                 found.extend(group.iter().map(|rule| &**rule));
             }
             later = rest;
