@@ -26,7 +26,8 @@ PRELUDES = {
 
 
 def guides(lab: Lab, report: Report) -> None:
-    workflows, env = side_by_side(lambda name: Workflow(lab, name), WORKFLOWS, CORES), {}
+    workflows = side_by_side(lambda name: Workflow(lab, name), WORKFLOWS, CORES)
+    env: dict[str, str] = {}
     for workflow in workflows:
         workflow.origin.name = workflow.recipe.kind
         workflow.change_origin("publish 1.0.0")

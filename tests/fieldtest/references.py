@@ -66,7 +66,8 @@ def references(lab: Lab, report: Report) -> None:
         row.speed = timed(lambda: repository.clone(Site(repository.forge.url))) / row.seconds
     cluster.nodes[0].ask("update", "large", "--wait")
     one_branch(report, repository, cluster)
-    for situation, load in [("a push every second", contextlib.nullcontext()), (BESIDE_BUSY, busy_processes(lab))]:
+    for situation in ["a push every second", BESIDE_BUSY]:
+        load = busy_processes(lab) if situation == BESIDE_BUSY else contextlib.nullcontext()
         with report.row(NAME, situation) as row, load:
             row.note = f"{under_pushes(repository, cluster, lab.options.seconds or 90)} fetches and clones"
 
