@@ -18,7 +18,7 @@ use tracing::debug;
 use self::state::{Message, STALL_CHECK_INTERVAL, State};
 use super::{
     Parts, failures,
-    job::{Outcome, Updated},
+    job::{Outcome, Updated, claim_unfinished},
 };
 use crate::{
     core::{
@@ -42,8 +42,6 @@ impl Actor for Updater {
     type Arguments = Parts;
 
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
-        parts.routing.running_updates.clear();
-        parts.registry.withdraw_fetching();
         let flights = Flights::new(parts.context.config.update_queue);
         let rng = parts.context.rng();
         let limits = OriginLimits::new(&parts.context.present.borrow().upstreams);
@@ -52,6 +50,15 @@ impl Actor for Updater {
         myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
         let (running, tickets) = (BTreeMap::new(), BTreeMap::new());
         Ok(State { parts, flights, lanes, running, tickets, dispatch_at: None, myself, rng })
+    }
+
+    async fn post_start(&self, _myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        let parts = &state.parts;
+        let aborted = parts.routing.running_updates.all();
+        parts.routing.running_updates.clear();
+        parts.registry.withdraw_fetching();
+        futures::future::join_all(aborted.iter().map(|(key, _)| claim_unfinished(parts, key))).await;
+        Ok(())
     }
 
     async fn handle(

@@ -381,13 +381,31 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
             Outcome::GivenUp
         }
         Err(error) => {
-            // All but the skipped parts have been updated.
-            if claimed == Some(HolderState::Ready) && provider.scoped(key).is_some_and(|it| it.skipped(key).is_some()) {
-                publish(parts, provider, key, None, Why::Refreshed).await;
+            if provider.scoped(key).is_some() {
+                claim_unfinished(parts, key).await;
             }
             Outcome::Failed(error)
         }
     }
+}
+
+/// Claims what a failed or aborted refresh has stored, so that the other holders copy it.
+pub(super) async fn claim_unfinished(parts: &Parts, key: &Key) {
+    let Some(provider) = &parts.context.provider else { return };
+    let is_held =
+        || parts.lookup.own_claim(key).is_some_and(HolderState::is_there) && !parts.lookup.policy.standing(key).pending;
+    let correct = async {
+        if is_held()
+            && let Ok(Some(stored)) = provider.version(key).await
+            && let Ok(claims) = parts.registry.versions(key.clone(), vec![parts.context.name.clone()]).await
+            && stored.asked_at() > claims.copied.asked_at()
+            && !stored.is_same_data(claims.copied)
+            && is_held()
+        {
+            let _ = claim(parts, key, ClaimState::Ready(stored), Why::Refreshed).await;
+        }
+    };
+    let _ = tokio::time::timeout(CANCEL_TIMEOUT, correct).await;
 }
 
 async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outcome {

@@ -63,8 +63,10 @@ impl Mirrors {
         }
     }
 
-    /// Returns the version of the mirror of `key`.
+    /// Returns the version of the mirror of `key`, after any running write of references, which outlives a cancelled update.
     pub(crate) async fn data_version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
+        let activity = self.activities.of(key);
+        drop(activity.references.lock().await);
         self.store.version(key, self.digest(key)).await
     }
 
