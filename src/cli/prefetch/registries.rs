@@ -64,7 +64,9 @@ pub(super) fn mirror_for<'f>(
     let mut mirrors = fetcher.mirrors.iter().filter(|mirror| mirror.kind == kind);
     let found = mirrors.find(|mirror| mapped.map_or_else(|| serves(mirror), |mapping| mapping.mirror == mirror.name));
     found.ok_or_else(|| {
-        format!("no {kind} mirror has its registry at {}; see --mirror", registry.origin().ascii_serialization())
+        // The path may hold a token.
+        let host = registry.origin().ascii_serialization();
+        format!("no {kind} mirror serves its registry on {host}; pass --mirror MIRROR=URL with the registry's full URL")
     })
 }
 
