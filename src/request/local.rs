@@ -27,7 +27,7 @@ use crate::{
     net::wire::{Ensured, Purpose, Rejection},
     provider::{self, AT_LEAST, AtLeast, Block, Body, Offline, Provider, ServeError, version_in},
     runtime::{Shared, ports::updater::Interest, uses_of},
-    util::{body::GuardedBody, trace},
+    util::{body::guarded, trace},
 };
 
 /// The most clients that one coalesced request can stand for.
@@ -64,7 +64,7 @@ pub(crate) async fn serve_local(
     }
     let span = trace::span!("provider", %key);
     trace::pass_on(&span, request.headers_mut());
-    let (request, reading) = watched(request);
+    let (request, has_body_failed) = watched(request);
     let answer = async {
         match purpose {
             Purpose::Part | Purpose::RelayExport { .. } => Err(ServeError::NotHeld),
@@ -86,7 +86,7 @@ pub(crate) async fn serve_local(
             Err(Rejection::Busy { retry_after_ms: SUSPECT_PAUSE_MS })
         }
         // A failed request body is not the provider's fault.
-        Ok(Err(failed)) if reading.has_broken() => Err(Rejection::Malformed(failed.to_string())),
+        Ok(Err(failed)) if has_body_failed.load(Ordering::Acquire) => Err(Rejection::Malformed(failed.to_string())),
         Ok(Err(failed)) => Err(Rejection::Failed(failed.to_string())),
         Err(_) => {
             error!(%key, "the provider panicked while serving a request");
@@ -203,7 +203,7 @@ pub(crate) async fn serve_part(
     match asked {
         Ok(Ok(response)) => {
             let waiter = (!ended.is_cancelled()).then(|| wait_for(shared, key));
-            Ok(response.map(|body| provider::body(GuardedBody::new(body, waiter))))
+            Ok(response.map(|body| guarded(body, waiter)))
         }
         Ok(Err(error)) => Err(Rejection::Failed(error.to_string())),
         Err(_) => {
@@ -218,26 +218,11 @@ fn wait_for(shared: &Shared, key: &Key) -> oneshot::Receiver<Ensured> {
     shared.ports.updater.join(key.clone(), Interest::bypassing())
 }
 
-/// Wraps the request body to detect its failure, which must not count against the provider.
-fn watched(request: Request<Body>) -> (Request<Body>, Reading) {
-    let reading = Reading(Arc::new(AtomicBool::new(false)));
-    let noted = reading.0.clone();
-    let watched = request.map(|body| {
-        provider::body(body.map_err(move |error| {
-            noted.store(true, Ordering::Release);
-            error
-        }))
-    });
-    (watched, reading)
-}
-
-/// Records whether a request body has failed.
-struct Reading(Arc<AtomicBool>);
-
-impl Reading {
-    fn has_broken(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
+/// Also returns a flag that is set if the request body fails.
+fn watched(request: Request<Body>) -> (Request<Body>, Arc<AtomicBool>) {
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let flag = has_failed.clone();
+    (request.map(|body| provider::body(body.inspect_err(move |_| flag.store(true, Ordering::Release)))), has_failed)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::{
     },
     route_error::{FailureKind, RouteError},
     runtime::Shared,
-    util::body::GuardedBody,
+    util::body::guarded,
 };
 
 /// Returns whether `request` is for a file, which need not be stored to be served.
@@ -65,7 +65,7 @@ async fn read(shared: &Shared, key: &Key, mut request: Parts) -> Result<Option<R
         (Ok(mut response), upstream) if response.extensions().get::<PassThrough>().is_some() => {
             origins.record(key, None);
             upstream.mark(response.headers_mut());
-            Ok(Some(response.map(|body| provider::body(GuardedBody::new(call.scope_body(body), permit)))))
+            Ok(Some(response.map(|body| guarded(call.scope_body(body), permit))))
         }
         (Err(ServeError::Failed(error)), _) => {
             let Ok(error) = error.downcast::<UpdateError>() else { return Ok(None) };

@@ -1,15 +1,14 @@
 //! Watches a local response body, to record its use and to detect damage.
 
 use std::{
-    pin::Pin,
     sync::{Arc, atomic::Ordering},
-    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use bytes::Bytes;
 use http::Response;
-use http_body::{Frame, SizeHint};
+use http_body::Frame;
+use http_body_util::BodyExt;
 
 use super::correct_claim::correct_claim;
 use crate::{
@@ -23,65 +22,42 @@ use crate::{
 /// How often a long response is recorded as a use of its key.
 const USE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A body that keeps its key recently used while a client reads it. If it fails, the key is checked for damage.
-struct ServedBody {
-    body: Body,
+/// Keeps `key` recently used while a client reads `response`. `is_use` is false for a peer that copies.
+pub(super) fn observed(shared: &Arc<Shared>, key: &Key, response: Response<Body>, is_use: bool) -> Response<Body> {
+    let is_unchecked = response.extensions().get::<Unchecked>().is_some();
+    let damage = DamageCheck { shared: shared.clone(), key: key.clone(), is_unchecked };
+    let (shared, key, mut noted) = (shared.clone(), key.clone(), shared.context.uptime());
+    let note_use = move |frame: &Frame<Bytes>| {
+        let now = shared.context.uptime();
+        if !is_use {
+            shared.traffic.copied.fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Ordering::Relaxed);
+        } else if now >= noted + USE_INTERVAL {
+            noted = now;
+            shared.traffic.last_access.renew(&key, now);
+        }
+    };
+    response.map(|body| provider::body(body.inspect_frame(note_use).inspect_err(move |error| damage.failed(error))))
+}
+
+/// Has a key verified if its response fails, or was read without checksums.
+struct DamageCheck {
     shared: Arc<Shared>,
     key: Key,
-    noted: Option<Duration>,
     is_unchecked: bool,
 }
 
-/// Wraps the body of `response`. `is_use` is true for a client, and false for a peer that copies.
-pub(super) fn observed(shared: &Arc<Shared>, key: &Key, response: Response<Body>, is_use: bool) -> Response<Body> {
-    let is_unchecked = response.extensions().get::<Unchecked>().is_some();
-    let noted = is_use.then(|| shared.context.uptime());
-    let (shared, key) = (shared.clone(), key.clone());
-    response.map(|body| provider::body(ServedBody { body, shared, key, noted, is_unchecked }))
-}
-
-impl http_body::Body for ServedBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = &mut *self;
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        let now = this.shared.context.uptime();
-        match &frame {
-            Some(Err(error)) if error.0.is::<Damaged>() => {
-                let (shared, key, why) = (this.shared.clone(), this.key.clone(), error.to_string());
-                this.shared.context.spawn(async move {
-                    correct_claim(&shared, &key, &Rejection::Failed(why)).await;
-                });
-            }
-            Some(Err(_)) => this.shared.disk.integrity.suspect(now, &this.key, Why::Failed),
-            Some(Ok(frame)) if this.noted.is_none() => {
-                let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
-                this.shared.traffic.copied.fetch_add(bytes, Ordering::Relaxed);
-            }
-            Some(Ok(_)) if this.noted.is_some_and(|noted| now >= noted + USE_INTERVAL) => {
-                this.noted = Some(now);
-                this.shared.traffic.last_access.renew(&this.key, now);
-            }
-            _ => {}
+impl DamageCheck {
+    fn failed(&self, error: &BodyError) {
+        if error.0.is::<Damaged>() {
+            let (shared, key, why) = (self.shared.clone(), self.key.clone(), Rejection::Failed(error.to_string()));
+            self.shared.context.spawn(async move { correct_claim(&shared, &key, &why).await });
+        } else {
+            self.shared.disk.integrity.suspect(self.shared.context.uptime(), &self.key, Why::Failed);
         }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
-impl Drop for ServedBody {
+impl Drop for DamageCheck {
     fn drop(&mut self) {
         if self.is_unchecked {
             self.shared.disk.integrity.suspect(self.shared.context.uptime(), &self.key, Why::Read);

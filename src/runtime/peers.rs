@@ -2,12 +2,15 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::BodyExt;
 
 use super::{context::Context, lookup::Lookup, zone_bytes::ZoneBytes};
 use crate::{
@@ -18,7 +21,7 @@ use crate::{
         wire::{Purpose, calls::Reaches},
     },
     provider::{self, Body},
-    util::{body::CountedBody, single_flight::SingleFlight, ttl_map::TtlMap},
+    util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// How long the result of a search for a relay is reused. A search costs one call to each member.
@@ -79,7 +82,10 @@ impl Peers {
             .map(|own| self.zone_bytes.counter(self.lookup.view.load().zone_of(&peer.name), own, &purpose));
         let response = peer.exchange(key, purpose, request).await?;
         let Some(counter) = counter else { return Ok(response) };
-        Ok(response.map(|body| provider::body(CountedBody::new(body, counter))))
+        let count = move |frame: &Frame<Bytes>| {
+            counter.fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Ordering::Relaxed);
+        };
+        Ok(response.map(|body| provider::body(body.inspect_frame(count))))
     }
 
     /// Returns whether this node has an open connection to that live member.

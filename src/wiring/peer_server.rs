@@ -41,7 +41,7 @@ use crate::{
         pass_on, serve_peer, validate_here, zone_reads,
     },
     runtime::{Shared, denials::check_denied, ports::updater::Interest},
-    util::body::GuardedBody,
+    util::body::guarded,
 };
 
 pub(crate) struct PeerServer(pub(crate) Arc<Shared>);
@@ -184,7 +184,7 @@ impl PeerService for PeerServer {
             }
         };
         let answer = adapt_to_peer(&self.0, from, &head.key, &head.purpose, request, serve).await;
-        Ok(answer?.map(|body| provider::body(GuardedBody::new(body, place))))
+        Ok(answer?.map(|body| guarded(body, place)))
     }
 }
 

@@ -1,20 +1,15 @@
 //! Counts data requests and their bytes for the usage figures.
 
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 
 use crate::{
     gateway::problem::Problem,
-    provider::{self, BodyError, CacheOutcome, ServedBy},
+    provider::{self, CacheOutcome, ServedBy},
     runtime::usage::{Meter, Outcome},
 };
 
@@ -38,44 +33,16 @@ pub(super) fn metered(
     let served_by = response.extensions().get::<ServedBy>();
     let is_bypass = matches!(served_by.map(|it| it.outcome), Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
     meter.count_request(Outcome::of(response.status(), served_by), latency);
-    Ok(response.map(|inner| Body::new(MeteredBody { inner, meter: meter.clone(), is_bypass })))
-}
-
-/// Counts bytes as they are sent, so that streamed and aborted responses count correctly.
-struct MeteredBody {
-    inner: provider::Body,
-    meter: Arc<Meter>,
-    /// Whether it streams from the origin without being cached.
-    is_bypass: bool,
-}
-
-impl http_body::Body for MeteredBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let frame = ready!(Pin::new(&mut self.inner).poll_frame(context));
-        if let Some(Ok(frame)) = &frame {
+    let (bytes_meter, error_meter) = (meter.clone(), meter.clone());
+    Ok(response.map(|body| {
+        // Bytes count as they are sent, so that streamed and aborted responses count correctly.
+        let body = body.inspect_frame(move |frame| {
             let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
-            self.meter.count_served(bytes);
-            if self.is_bypass {
-                self.meter.count_fetched(bytes);
+            bytes_meter.count_served(bytes);
+            if is_bypass {
+                bytes_meter.count_fetched(bytes);
             }
-        }
-        if let Some(Err(error)) = &frame {
-            self.meter.note_failure(&format!("the response broke off: {error}"));
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
-    }
+        });
+        Body::new(body.inspect_err(move |error| error_meter.note_failure(&format!("the response broke off: {error}"))))
+    }))
 }

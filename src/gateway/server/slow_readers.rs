@@ -212,13 +212,8 @@ impl http_body::Body for MonitoredBody {
 
     fn size_hint(&self) -> SizeHint {
         let state = lock(&self.state);
-        let (rest, after) = (state.rest.len() as u64, state.body.as_ref().map(http_body::Body::size_hint));
-        let mut hint = SizeHint::default();
-        if let Some(after) = after {
-            hint.set_lower(after.lower() + rest);
-            after.upper().into_iter().for_each(|upper| hint.set_upper(upper + rest));
-        }
-        hint
+        SizeHint::with_exact(state.rest.len() as u64)
+            + state.body.as_ref().map(http_body::Body::size_hint).unwrap_or_default()
     }
 }
 

@@ -100,14 +100,7 @@ impl http_body::Body for BufferedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let buffered = self.buffered_bytes() as u64;
-        let Some(rest) = &self.rest else { return SizeHint::with_exact(buffered) };
-        let rest = rest.size_hint();
-        let mut hint = SizeHint::new();
-        hint.set_lower(rest.lower() + buffered);
-        if let Some(upper) = rest.upper() {
-            hint.set_upper(upper + buffered);
-        }
-        hint
+        let rest = self.rest.as_ref().map_or(SizeHint::with_exact(0), http_body::Body::size_hint);
+        SizeHint::with_exact(self.buffered_bytes() as u64) + rest
     }
 }

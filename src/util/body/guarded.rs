@@ -1,56 +1,30 @@
 //! A body that releases what it holds when it ends, however it ends.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll},
-};
+use bytes::Bytes;
+use http_body_util::BodyExt;
 
-use http_body::{Frame, SizeHint};
+use crate::provider::{self, Body, BoxError};
 
-/// A body that keeps `held` until it is dropped.
-pub(crate) struct GuardedBody<B, G> {
-    inner: B,
-    _held: G,
-}
-
-impl<B, G> GuardedBody<B, G> {
-    pub(crate) fn new(inner: B, held: G) -> Self {
-        Self { inner, _held: held }
-    }
-}
-
-impl<B: http_body::Body + Unpin, G: Unpin> http_body::Body for GuardedBody<B, G> {
-    type Data = B::Data;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        Pin::new(&mut self.inner).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
-    }
+/// Keeps `guard` until the body is dropped.
+pub(crate) fn guarded<B>(body: B, guard: impl Send + 'static) -> Body
+where
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    provider::body(body.inspect_frame(move |_| {
+        let _captured = &guard;
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use bytes::Bytes;
-
     use super::*;
 
     #[test]
     fn what_a_body_holds_is_released_with_it() {
         let held = Arc::new(());
-        let body = GuardedBody::new(http_body_util::Full::new(Bytes::from_static(b"abc")), held.clone());
+        let body = guarded(http_body_util::Full::new(Bytes::from_static(b"abc")), held.clone());
         assert_eq!(http_body::Body::size_hint(&body).exact(), Some(3));
         assert_eq!(Arc::strong_count(&held), 2);
         drop(body);

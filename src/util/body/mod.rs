@@ -1,15 +1,13 @@
 //! Adapters for HTTP bodies.
 
 mod buffer;
-mod counted;
 mod guarded;
 mod restart;
 mod throttled;
 
 pub(crate) use self::{
     buffer::{BufferedBody, buffer_prefix},
-    counted::CountedBody,
-    guarded::GuardedBody,
+    guarded::guarded,
     restart::restarting,
     throttled::ThrottledBody,
 };

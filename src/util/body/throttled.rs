@@ -77,10 +77,7 @@ impl<B: Body<Data = Bytes> + Unpin, L: FnMut(usize) -> Duration + Unpin> Body fo
 
     fn size_hint(&self) -> SizeHint {
         let here = self.next.as_ref().map_or(0, |next| next.chunk.len()) + self.rest.len();
-        let (after, mut hint) = (self.body.size_hint(), SizeHint::default());
-        hint.set_lower(after.lower() + here as u64);
-        after.upper().into_iter().for_each(|upper| hint.set_upper(upper + here as u64));
-        hint
+        SizeHint::with_exact(here as u64) + self.body.size_hint()
     }
 }
 

@@ -6,9 +6,9 @@ use object_store::GetRange;
 use super::late_range::into_body;
 use crate::{
     key::Key,
-    provider::{BLOCK_MAP, Body, body, tier::OriginCall},
+    provider::{BLOCK_MAP, Body, tier::OriginCall},
     providers::files::{content::Content, head::head_of, manifest::Object, setup::Files},
-    util::body::GuardedBody,
+    util::body::guarded,
 };
 
 /// For a larger range, the transfer matters more than the round trip.
@@ -29,7 +29,7 @@ impl Files {
         }
         response.headers_mut().remove(BLOCK_MAP);
         upstream.mark(response.headers_mut());
-        Some(response.map(|_| body(GuardedBody::new(into_body(bytes), permit))))
+        Some(response.map(|_| guarded(into_body(bytes), permit)))
     }
 }
 

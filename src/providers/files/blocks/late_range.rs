@@ -13,7 +13,7 @@ use crate::{
         files::setup::Files,
         parts::{ByteStream, Validators, head_of},
     },
-    util::body::GuardedBody,
+    util::body::guarded,
 };
 
 impl Files {
@@ -42,7 +42,7 @@ impl Files {
             tracing::debug!(%name, %error, "cannot read a range ahead of the download");
             download.record_failed_range();
         });
-        *response.body_mut() = body(GuardedBody::new(into_body(bytes.ok()?), permit));
+        *response.body_mut() = guarded(into_body(bytes.ok()?), permit);
         headers.extend(std::mem::take(response.headers_mut()));
         *response.headers_mut() = headers;
         Some(response)

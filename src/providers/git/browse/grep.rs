@@ -24,14 +24,14 @@ use super::{
 };
 use crate::{
     provider::{
-        Body, body,
+        Body,
         repository::{FilePath, GrepLine, GrepRecord, Truncation},
     },
     providers::git::{
         process::tools::Output,
         protocol::object::{ObjectId, number, split_once},
     },
-    util::body::GuardedBody,
+    util::body::guarded,
 };
 
 const CONTEXT_LINES_MAX: usize = 20;
@@ -97,7 +97,7 @@ pub(super) async fn respond(repo: &Arc<Repo>, commit: ObjectId, options: Options
     // Until the first record is sent, an error can still set the status or fail over.
     let first = receiver.recv().await.transpose()?;
     let records = streamed(stream::iter(first.map(Ok)).chain(ReceiverStream::new(receiver)));
-    Ok(typed(Response::new(body(GuardedBody::new(records, task))), "application/x-ndjson"))
+    Ok(typed(Response::new(guarded(records, task)), "application/x-ndjson"))
 }
 
 struct Search {
