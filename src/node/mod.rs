@@ -6,6 +6,8 @@
 
 mod builder;
 mod env;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod lazy_client;
 mod mounts;
 mod no_data;

@@ -298,9 +298,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::{NodeConfig, Profile},
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
+        node::fixtures::{config, nodes},
         provider::{Body, Provider, ProviderError, ServeError, UpdateContext, UpdateError},
     };
 
@@ -333,10 +331,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_provider_that_does_not_answer_or_panics_does_not_delay_an_explanation() {
-        let mut config = NodeConfig { replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        config.listen = "127.0.0.1:0".parse().unwrap();
-        let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(Arc::new(Mute));
-        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let [node] = nodes(config(1), [Mute]).await;
         for text in ["mute", "panic"] {
             let key = Key::new(text).unwrap();
             let explained = tokio::time::timeout(4 * TIMEOUT, node.client().explain(&key)).await.unwrap();

@@ -42,28 +42,15 @@ pub(crate) fn pages(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
-    use bytes::Bytes;
     use futures::TryStreamExt;
 
     use super::*;
-    use crate::{
-        config::{NodeConfig, Profile},
-        key::NodeName,
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
-        provider::UpdateError,
-        providers::Memory,
-    };
+    use crate::node::fixtures::{any_value, config, nodes};
 
     #[tokio::test]
     async fn every_key_is_on_one_page_and_the_last_page_says_so() {
-        let listen = "127.0.0.1:0".parse().unwrap();
-        let config = NodeConfig { listen, replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        let memory = Memory::new(|_: Key| async { Ok::<_, UpdateError>(Bytes::from_static(b"value")) });
-        let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(Arc::new(memory));
-        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let [node] = nodes(config(1), [any_value()]).await;
         for text in ["k1", "k2", "k3", "k4"] {
             node.client().update(&Key::new(text).unwrap()).await.unwrap();
         }

@@ -292,24 +292,13 @@ pub(crate) async fn refresh(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
-    use crate::{
-        config::{NodeConfig, Profile},
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
-        provider::UpdateError,
-        providers::Memory,
-    };
+    use crate::node::fixtures::{any_value, config, nodes};
 
     #[tokio::test]
     async fn a_key_that_its_holders_gave_up_comes_back_when_it_is_asked_for_and_not_when_it_is_due() {
-        let listen = "127.0.0.1:0".parse().unwrap();
-        let config = NodeConfig { listen, replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        let memory = Memory::new(|_: Key| async { Ok::<_, UpdateError>(Bytes::from_static(b"value")) });
-        let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(Arc::new(memory));
-        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let [node] = nodes(config(1), [any_value()]).await;
         let (shared, key, me) = (node.shared(), Key::new("k").unwrap(), node.name().clone());
         let due = update_held(&shared.as_ref().into(), &key, vec![me.clone()], FETCH_MAX).await;
         assert!(due.is_none() && shared.lookup.own_claim(&key).is_none(), "{due:?}");

@@ -345,26 +345,11 @@ async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
-    use crate::{
-        config::{NodeConfig, Profile},
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
-        provider::UpdateError,
-        providers::Memory,
-    };
+    use crate::node::fixtures::{any_value, config, nodes};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
-
-    async fn node(text: &str, secret: &ClusterKey, seeds: Vec<String>) -> Node {
-        let mut config = NodeConfig { seeds, replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        config.listen = "127.0.0.1:0".parse().unwrap();
-        let memory = Memory::new(|_: Key| async { Ok::<_, UpdateError>(Bytes::from_static(b"value")) });
-        let builder = Node::builder(NodeName::new(text).unwrap()).config(config).provider(Arc::new(memory));
-        builder.credentials(Credentials::ClusterKey(secret.clone())).start().await.unwrap()
-    }
 
     #[test]
     fn a_node_that_gives_up_late_has_worked_on_the_key_and_one_that_refuses_at_once_has_not() {
@@ -376,13 +361,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_neither_has_nor_owns_a_key_refuses_when_no_hops_are_left() {
-        let secret = ClusterKey::generate();
-        let a = node("a", &secret, Vec::new()).await;
-        let b = node("b", &secret, vec![a.address().to_string()]).await;
-        let on_ring = |view: &crate::core::membership::View| view.ring().nodes().len() == 2;
-        for node in [&a, &b] {
-            tokio::time::timeout(TIMEOUT, node.client().view_when(on_ring)).await.unwrap();
-        }
+        let [a, b] = nodes(config(1), [any_value(), any_value()]).await;
         let (shared, theirs) = (a.shared(), b.name().clone());
         let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap());
         let key = { key }.find(|key| shared.lookup.leader(key).as_ref() == Some(&theirs)).unwrap();

@@ -236,10 +236,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::{NodeConfig, Profile},
-        key::NodeName,
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
+        config::NodeConfig,
+        node::{
+            Node,
+            fixtures::{config, nodes},
+        },
         provider::{BoxError, ProviderError, UpdateContext, UpdateError},
     };
 
@@ -297,12 +298,8 @@ mod tests {
     async fn fetching(key: &Key) -> (Node, watch::Sender<bool>, CancellationToken) {
         let (end, ends) = watch::channel(false);
         let dropped = CancellationToken::new();
-        let mut config = NodeConfig { replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        config.listen = "127.0.0.1:0".parse().unwrap();
-        config.stalled_fetch_patience = Duration::from_millis(100);
-        let provider = Arc::new(Stalled { ends, dropped: dropped.clone() });
-        let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(provider);
-        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let config = NodeConfig { stalled_fetch_patience: Duration::from_millis(100), ..config(1) };
+        let [node] = nodes(config, [Stalled { ends, dropped: dropped.clone() }]).await;
         let first = wait_for(node.shared(), key);
         let runs = async {
             while !node.shared().routing.running_updates.is_running(key) {

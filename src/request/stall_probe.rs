@@ -172,24 +172,13 @@ pub(super) mod testing {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
-    use crate::{
-        config::{NodeConfig, Profile},
-        net::identity::{ClusterKey, Credentials},
-        node::Node,
-        provider::UpdateError,
-        providers::Memory,
-    };
+    use crate::node::fixtures::{any_value, config, nodes};
 
     #[tokio::test]
     async fn a_sender_that_does_not_answer_is_given_up_only_if_another_node_has_the_key() {
-        let listen = "127.0.0.1:0".parse().unwrap();
-        let config = NodeConfig { listen, replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-        let memory = Memory::new(|_: Key| async { Ok::<_, UpdateError>(Bytes::from_static(b"value")) });
-        let builder = Node::builder(NodeName::new("a").unwrap()).config(config).provider(Arc::new(memory));
-        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let [node] = nodes(config(1), [any_value()]).await;
         let (key, sender) = (Key::new("k").unwrap(), NodeName::new("gone").unwrap());
         let stays = || (StallProbe::after(node.shared(), &key, &sender).unwrap().probe)();
         assert!(stays().await, "no other node has it");

@@ -15,10 +15,12 @@ use http_body_util::{BodyExt, StreamBody};
 
 use super::{route, route::refetch};
 use crate::{
-    config::{NodeConfig, Profile},
     key::{Key, NodeName},
     net::identity::{ClusterKey, Credentials},
-    node::Node,
+    node::{
+        Node,
+        fixtures::{config, nodes},
+    },
     provider::{self, Body, Provider, ProviderError, SECOND_OPINION, ServeError, UpdateContext, UpdateError, VERSION},
 };
 
@@ -71,8 +73,7 @@ impl Provider for Breaking {
 #[tokio::test]
 async fn a_response_that_breaks_off_again_and_again_is_not_resumed_for_ever() {
     let secret = Credentials::ClusterKey(ClusterKey::generate());
-    let mut config = NodeConfig { replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-    config.listen = "127.0.0.1:0".parse().unwrap();
+    let mut config = config(1);
     let holder = Node::builder(NodeName::new("holder").unwrap()).config(config.clone()).provider(Arc::new(Breaking));
     let holder = holder.credentials(secret.clone()).start().await.unwrap();
     config.seeds = vec![holder.address().to_string()];
@@ -128,17 +129,8 @@ impl Provider for Holder {
 }
 
 /// Nodes that all hold `key`. A client of the first one has got the version `seen`.
-async fn holding(key: &Key, holders: [Holder; 3], seen: &str) -> Vec<Node> {
-    let secret = Credentials::ClusterKey(ClusterKey::generate());
-    let mut config = NodeConfig { replicas: 3, profile: Profile::local(), ..NodeConfig::default() };
-    config.listen = "127.0.0.1:0".parse().unwrap();
-    let mut nodes: Vec<Node> = Vec::new();
-    for (number, holder) in holders.into_iter().enumerate() {
-        config.seeds = nodes.iter().map(|node| node.address().to_string()).collect();
-        let node = Node::builder(NodeName::new(format!("n{number}")).unwrap()).config(config.clone());
-        let node = node.provider(Arc::new(holder)).credentials(secret.clone());
-        nodes.push(node.start().await.unwrap());
-    }
+async fn holding(key: &Key, holders: [Holder; 3], seen: &str) -> [Node; 3] {
+    let nodes = nodes(config(3), holders).await;
     let all_hold_it = async {
         while nodes[0].client().nodes_for_key(key).len() < 3 {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -141,13 +141,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::{NodeConfig, Profile},
-        key::NodeName,
-        net::{
-            identity::{ClusterKey, Credentials},
-            wire::Ensured,
+        net::wire::Ensured,
+        node::{
+            Node,
+            fixtures::{config, nodes},
         },
-        node::Node,
         provider::{Body, Provider, ProviderError, ServeError, UpdateContext, UpdateError, UpdateReason},
     };
 
@@ -209,22 +207,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_does_not_ask_the_origin_while_another_fetches_the_key_however_long_that_takes() {
-        let (secret, origin) = (ClusterKey::generate(), Arc::new(Origin::default()));
-        let mut config = NodeConfig { replicas: 2, profile: Profile::local(), ..NodeConfig::default() };
-        config.listen = "127.0.0.1:0".parse().unwrap();
+        let (origin, mut config) = (Arc::new(Origin::default()), config(2));
         config.request_patience = Duration::from_millis(300);
         config.update_timeout = Duration::from_secs(1);
-        let mut nodes: Vec<Node> = Vec::new();
-        for text in ["a", "b"] {
-            config.seeds = nodes.iter().map(|node| node.address().to_string()).collect();
-            let provider = Slow { origin: origin.clone(), held: AtomicBool::default() };
-            let node = Node::builder(NodeName::new(text).unwrap()).config(config.clone()).provider(Arc::new(provider));
-            nodes.push(node.credentials(Credentials::ClusterKey(secret.clone())).start().await.unwrap());
-        }
-        for node in &nodes {
-            let on_ring = |view: &crate::core::membership::View| view.ring().nodes().len() == 2;
-            tokio::time::timeout(TIMEOUT, node.client().view_when(on_ring)).await.unwrap();
-        }
+        let nodes = nodes(config, [(); 2].map(|()| Slow { origin: origin.clone(), held: AtomicBool::default() })).await;
         let key = Key::new("k").unwrap();
         let fetch = |node: &Node| {
             let (shared, key) = (node.shared().clone(), key.clone());

@@ -1,18 +1,13 @@
 use super::*;
 use crate::{
-    config::{NodeConfig, Profile},
-    net::identity::{ClusterKey, Credentials},
-    node::Node,
+    node::fixtures::{config, nodes},
     providers::Memory,
 };
 
 #[tokio::test]
 async fn what_a_node_did_not_claim_counts_as_older_than_what_others_got_meanwhile() {
-    let mut config = NodeConfig { replicas: 1, profile: Profile::local(), ..NodeConfig::default() };
-    config.listen = "127.0.0.1:0".parse().unwrap();
     let (name, key, data) = (NodeName::new("a").unwrap(), Key::new("k").unwrap(), Memory::default());
-    let node = Node::builder(name.clone()).config(config).provider(Arc::new(data.clone()));
-    let node = node.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+    let [node] = nodes(config(1), [data.clone()]).await;
     let shared = node.shared();
     let scanned = async {
         while !shared.disk.scanned.load(Ordering::Acquire) {
