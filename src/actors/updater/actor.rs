@@ -17,8 +17,8 @@ use tracing::debug;
 
 use self::state::{Message, STALL_CHECK_INTERVAL, State};
 use super::{
-    Parts, failures,
-    job::{Outcome, Updated, claim_unfinished},
+    Parts, failures, interrupted,
+    job::{Outcome, Updated},
 };
 use crate::{
     core::{
@@ -57,7 +57,7 @@ impl Actor for Updater {
         let aborted = parts.routing.running_updates.all();
         parts.routing.running_updates.clear();
         parts.registry.withdraw_fetching();
-        futures::future::join_all(aborted.iter().map(|(key, _)| claim_unfinished(parts, key))).await;
+        aborted.into_iter().for_each(|(key, _)| interrupted::recover(parts, key));
         Ok(())
     }
 
@@ -218,6 +218,7 @@ impl State {
     /// Handles the end of a job that was cancelled because it had no waiters.
     fn cancelled(&mut self, key: &Key) {
         self.parts.registry.withdraw_fetching_of(key.clone());
+        interrupted::recover(&self.parts, key.clone());
         let (waiters, follows) = self.flights.finish_flight(key);
         if follows.is_some() {
             self.enqueue(key);

@@ -22,6 +22,7 @@ use super::{
     capacity::{accepts_keys, announced_bytes_max, no_room, with_eviction, within_limits},
     coordination::{has_the_newest, is_missed, is_repaired_elsewhere, let_others_finish, yield_to_older},
     forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
+    interrupted::claim_stored_version,
 };
 use crate::{
     core::{
@@ -225,7 +226,10 @@ async fn store_derived(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task)
 async fn use_own_copy(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin: OriginAccess) -> Outcome {
     let key = &task.key;
     let published = match parts.lookup.own_claim(key) {
-        Some(HolderState::Ready) => Outcome::Held(None),
+        Some(HolderState::Ready) => {
+            claim_stored_version(parts, &**provider, key).await;
+            Outcome::Held(None)
+        }
         Some(HolderState::Stale) => renew(parts, provider, task).await,
         _ => publish(parts, provider, key, None, Why::Found).await,
     };
@@ -341,6 +345,7 @@ async fn renew(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task) -> Outc
     let peers = ready_peers(parts, &task.key);
     // Without peers, the origin would be asked.
     if peers.is_empty() {
+        claim_stored_version(parts, &**provider, &task.key).await;
         return Outcome::Held(None);
     }
     match refresh(parts, provider, task, peers).await {
@@ -381,31 +386,10 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
             Outcome::GivenUp
         }
         Err(error) => {
-            if provider.scoped(key).is_some() {
-                claim_unfinished(parts, key).await;
-            }
+            claim_stored_version(parts, &**provider, key).await;
             Outcome::Failed(error)
         }
     }
-}
-
-/// Claims what a failed or aborted refresh has stored, so that the other holders copy it.
-pub(super) async fn claim_unfinished(parts: &Parts, key: &Key) {
-    let Some(provider) = &parts.context.provider else { return };
-    let is_held =
-        || parts.lookup.own_claim(key).is_some_and(HolderState::is_there) && !parts.lookup.policy.standing(key).pending;
-    let correct = async {
-        if is_held()
-            && let Ok(Some(stored)) = provider.version(key).await
-            && let Ok(claims) = parts.registry.versions(key.clone(), vec![parts.context.name.clone()]).await
-            && stored.asked_at() > claims.copied.asked_at()
-            && !stored.is_same_data(claims.copied)
-            && is_held()
-        {
-            let _ = claim(parts, key, ClaimState::Ready(stored), Why::Refreshed).await;
-        }
-    };
-    let _ = tokio::time::timeout(CANCEL_TIMEOUT, correct).await;
 }
 
 async fn remove(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key) -> Outcome {

@@ -19,6 +19,7 @@ mod capacity;
 mod coordination;
 mod failures;
 mod forgets;
+mod interrupted;
 mod job;
 
 pub(crate) use self::actor::Updater;
