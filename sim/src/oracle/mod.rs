@@ -118,7 +118,7 @@ pub struct Truth {
     pub evicting: BTreeSet<usize>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
     updates: BTreeMap<Key, VecDeque<Duration>>,
-    /// Validations that have failed, were cancelled, or are still running.
+    /// Validations that have failed, timed out, were cancelled, or are still running.
     pub(crate) failed_validations: usize,
     /// When each key or pattern was last pinned.
     pub(crate) pins_sent: BTreeMap<Key, Duration>,

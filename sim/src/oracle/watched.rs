@@ -196,11 +196,15 @@ impl Provider for Watched {
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        // It counts as failed until it succeeds, because a timeout drops this future.
+        // It counts as failed until it succeeds in time. A late one continues after its requests have timed out.
+        let began = tokio::time::Instant::now();
         self.oracle.truth().failed_validations += 1;
         self.reach_origin()?;
         let validation = self.inner.validate(key).await?;
-        self.oracle.truth().failed_validations -= 1;
+        let mut truth = self.oracle.truth();
+        if began.elapsed() < truth.config.validation_timeout.min(truth.config.request_patience / 3) {
+            truth.failed_validations -= 1;
+        }
         Ok(validation)
     }
 
