@@ -17,7 +17,7 @@ use tower::Service;
 
 use crate::{
     key::{Key, KeyError},
-    provider::{self, Body, BoxError, Mount, MountError},
+    provider::{self, Body, BoxError, Mount, MountError, RequestPlan},
     request::{hit::from_memory, route},
     route_error::RouteError,
     runtime::{Names, Shared, usage::Outcome},
@@ -174,37 +174,55 @@ impl PathTransport {
     }
 
     /// Returns the mirror that `key` belongs to, if any.
+    #[cfg(feature = "gateway")]
     pub(crate) fn mount_of(&self, key: &Key) -> Option<&Mount> {
         self.shared.context.mount_of(key)
     }
 
-    /// Passes a request to the mirror of `key`, or else to its holders.
-    pub(crate) async fn send(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError> {
-        let Some(Mount(mirror)) = self.mount_of(key) else {
-            return Ok(Box::pin(route(&self.shared, key, request)).await?);
+    /// Parses the URL of a request.
+    pub(crate) fn plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
+        let Some(provider) = self.shared.context.provider.as_deref() else {
+            return self.key_of(uri.path()).map(|key| RequestPlan::new(key.clone(), None, key));
+        };
+        let plan = match &self.key_of {
+            Some(key_of) => {
+                key_of(uri.path()).map(|key| RequestPlan::new(provider.acl_key(&key), provider.mount_of(&key), key))
+            }
+            None => provider.request_plan(uri),
+        };
+        Ok(plan?.within(provider))
+    }
+
+    /// Passes a request to its mirror, or else to the holders of its key.
+    pub(crate) async fn send(
+        &self,
+        plan: &RequestPlan<'_>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, MountError> {
+        let RequestPlan { key, mount: Some(Mount(mirror)), provider: Some(provider), verbatim, .. } = plan else {
+            return Ok(Box::pin(route(&self.shared, &plan.key, request)).await?);
         };
         let (parts, body) = request.into_parts();
-        let lifetime = mirror.verbatim_lifetime(key, &self.shared.lookup.policy.denied.load());
-        match lifetime
-            .filter(|_| !provider::is_resumption(&parts.headers))
-            .and_then(|lifetime| from_memory(&self.shared, key, &parts, Some(lifetime)))
+        if verbatim.is_some()
+            && !provider::is_resumption(&parts.headers)
+            && mirror.is_unrestricted(&self.shared.lookup.policy.denied.load(), key)
+            && let Some(response) = from_memory(&self.shared, *provider, key, &parts, *verbatim)
         {
-            Some(response) => Ok(response),
-            None => mirror.respond(key, Request::from_parts(parts, body)).await,
+            return Ok(response);
         }
+        mirror.respond(key, Request::from_parts(parts, body)).await
     }
 
     /// See [`Provider::redirect_write`](provider::Provider::redirect_write).
     #[cfg(feature = "gateway")]
     pub(crate) async fn redirect_write(
         &self,
-        key: &Key,
+        plan: &RequestPlan<'_>,
         request: &http::request::Parts,
         body: &[u8],
         has_cluster_token: bool,
     ) -> Option<Response<Body>> {
-        let mut response =
-            self.shared.context.provider.as_ref()?.redirect_write(key, request, body, has_cluster_token)?;
+        let mut response = plan.provider?.redirect_write(&plan.key, request, body, has_cluster_token)?;
         if let Some(tier) = response.extensions_mut().remove::<Arc<dyn crate::provider::tier::Relocate>>()
             && !self.shared.context.is_offline
             && let Some(location) = response.headers_mut().get_mut(http::header::LOCATION)
@@ -238,9 +256,9 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let this = self.clone();
         Box::pin(async move {
-            let (key, began) = (this.key_of_request(request.uri())?, tokio::time::Instant::now());
-            let sent = pin!(this.send(&key, unrouted(request.map(provider::body)).await));
-            let result = this.shared.context.while_running(&key, sent).await.map_err(|error| match error {
+            let (plan, began) = (this.plan(request.uri())?, tokio::time::Instant::now());
+            let sent = pin!(this.send(&plan, unrouted(request.map(provider::body)).await));
+            let result = this.shared.context.while_running(&plan.key, sent).await.map_err(|error| match error {
                 MountError::Key(error) => PathError::Key(error),
                 MountError::Route(error) => error.into(),
                 MountError::Quota(_) => unreachable!("only the gateway sets quotas"),
@@ -249,7 +267,7 @@ where
                 Ok(response) => Outcome::of(response.status(), response.extensions().get()),
                 Err(error) => Outcome::of(error.status(), None),
             };
-            this.shared.traffic.usage.meter(&key).count_request(outcome, began.elapsed());
+            this.shared.traffic.usage.meter(&plan.key).count_request(outcome, began.elapsed());
             result
         })
     }

@@ -33,7 +33,8 @@ use crate::{
     core::membership::MemberState,
     key::{Key, KeyError},
     provider::{
-        self, AT_LEAST, CLIENT, ClientName, FetchQuota, MayRead, Mount, MountError, RequiresLogin, ServedBy,
+        self, AT_LEAST, CLIENT, ClientName, FetchQuota, MayRead, Mount, MountError, RequestPlan, RequiresLogin,
+        ServedBy,
         tier::{LowerTier, OriginCall},
     },
     route_error::ORIGIN_LOOP,
@@ -122,36 +123,35 @@ async fn route(
         false => provider::body(IdleTimeoutBody::new(body, state.client_idle_timeout)),
     });
     to_origin_form(&mut request)?;
-    let key = match state.transport.key_of_request(request.uri()) {
-        Ok(key) => key,
+    let plan = match state.transport.plan(request.uri()) {
+        Ok(plan) => plan,
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
     };
-    log.inspect(|line| line.set_key(&state.client, &key));
+    let (key, acl_key, mount) = (&plan.key, &plan.acl_key, plan.mount);
+    log.inspect(|line| line.set_key(&plan));
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
     let (json, body) = peek_json(&parts, body).await?;
     // Before authorization: after a 401, git would send this cluster's token, and the push could not be redirected.
     if let Some(mut response) =
-        state.transport.redirect_write(&key, &parts, &json, has_cluster_token(state, principal, &parts.headers)).await
+        state.transport.redirect_write(&plan, &parts, &json, has_cluster_token(state, principal, &parts.headers)).await
     {
         headers::add_sandbox_headers(response.headers_mut());
         return Ok(response.map(Body::new));
     }
     let mut request = Request::from_parts(parts, body);
     // Authorize before any lookup, so that neither a denial nor its timing reveals whether the key is held.
-    let acl_key = state.client.read_as(&key);
-    let mount = state.transport.mount_of(&key);
     match mount.filter(|mount| !mount.0.name().is_empty()) {
-        Some(mount) => authorize_package(principal, mount, &acl_key)?,
-        None => authorize(state, principal, &acl_key, request.headers()).await?,
+        Some(mount) => authorize_package(principal, mount, acl_key)?,
+        None => authorize(state, principal, acl_key, request.headers()).await?,
     }
-    mount.inspect(|mount| describe_client(principal, mount, &key, request.extensions_mut()));
+    mount.inspect(|mount| describe_client(principal, mount, key, request.extensions_mut()));
     joined(state).await?;
     if state.client_limits.limits_new_keys() {
         let refusal = QuotaRefusal::default();
         let quota = fetch_quota(state, &principal.caller, refusal.clone());
         // A mirror charges for the keys that it actually requests.
-        if mount.is_none() && !state.client.is_held_or_fetching(&key) {
+        if mount.is_none() && !state.client.is_held_or_fetching(key) {
             (quota.0)().map_err(MountError::Quota)?;
         }
         request.extensions_mut().insert(quota);
@@ -168,11 +168,11 @@ async fn route(
     if principal.caller != Caller::Operator {
         request.headers_mut().insert(CLIENT, principal.caller.header_value());
     }
-    let is_private = principal.is_private(&acl_key);
+    let is_private = principal.is_private(acl_key);
     if is_private {
         request.extensions_mut().insert(RequiresLogin);
     }
-    let mut response = forward(state, principal, key, request).await?;
+    let mut response = forward(state, principal, &plan, request).await?;
     if is_private {
         provider::expiry::set_private(response.headers_mut());
     }
@@ -201,20 +201,20 @@ fn no_key(state: &State, error: KeyError) -> Problem {
 async fn forward(
     state: &Arc<State>,
     principal: &Principal,
-    key: Key,
+    plan: &RequestPlan<'_>,
     mut request: Request<provider::Body>,
 ) -> Result<Response, Problem> {
     let began = tokio::time::Instant::now();
-    let entry = state.request_feed.begin(&key);
+    let entry = state.request_feed.begin(&plan.key);
     let refusal: Option<QuotaRefusal> = request.extensions_mut().remove();
     let is_git = request.headers().get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"git/"));
     let response =
-        state.transport.send(&key, request).await.or_else(|error| refusal::respond(error, is_git)).map_err(|error| {
+        state.transport.send(plan, request).await.or_else(|error| refusal::respond(error, is_git)).map_err(|error| {
             let wait = refusal.and_then(|refusal| refusal.0.get().copied());
             Problem::from(wait.map_or(error, MountError::Quota))
         });
     let response = response.map(for_client);
-    let response = metered(state.client.shared().traffic.usage.meter(&key), began.elapsed(), response);
+    let response = metered(state.client.shared().traffic.usage.meter(&plan.key), began.elapsed(), response);
     if let Some(entry) = entry {
         match &response {
             Ok(response) => entry.finish(response.status(), Some(response.headers())),

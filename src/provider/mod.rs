@@ -27,6 +27,7 @@ mod miss_policy;
 mod mount;
 mod outcome;
 mod ownership;
+mod plan;
 pub(crate) mod problem;
 pub(crate) mod repository;
 pub(crate) mod scope;
@@ -88,6 +89,9 @@ pub use self::{
     scrub_throttle::ScrubThrottle as Reading,
 };
 use crate::key::{Key, KeyError};
+
+#[doc(hidden)]
+pub type RequestPlan<'p> = plan::RequestPlan<'p, dyn Provider>;
 
 /// The [source](Provider::sources) of keys whose provider has no kind.
 pub(crate) const UNNAMED_SOURCE: &str = "other";
@@ -189,6 +193,12 @@ pub trait Provider: Send + Sync + 'static {
         let own = self.key_of(uri.path());
         // Where a wrapper's `key_of` differs, it wins.
         self.inner().filter(|inner| inner.key_of(uri.path()) == own).map_or(own, |inner| inner.key_of_request(uri))
+    }
+
+    /// Parses a request once for all later steps. It is not delegated, so a wrapper's own naming and rights apply.
+    #[doc(hidden)]
+    fn request_plan(&self, uri: &http::Uri) -> Result<RequestPlan<'_>, KeyError> {
+        self.key_of_request(uri).map(|key| RequestPlan::new(self.acl_key(&key), self.mount_of(&key), key))
     }
 
     /// Maps the URLs or the path of a repository, as a forge's webhook reports them, to its key. The default knows
@@ -325,9 +335,9 @@ pub trait Provider: Send + Sync + 'static {
     /// Compares the local copy with the origin by a cheap request, and changes nothing.
     ///
     /// The node calls this when a request exceeds its [maximum age](Freshness::MaxAge), and runs [`Provider::update`]
-    /// if the data has changed. A validation may overlap with an update. The future is
-    /// dropped after [`validation_timeout`](crate::config::NodeConfig::validation_timeout). The default always reports
-    /// a change.
+    /// if the data has changed. A validation may overlap with an update. Requests wait for it up to
+    /// [`validation_timeout`](crate::config::NodeConfig::validation_timeout), and it then continues in the background. The
+    /// default always reports a change.
     ///
     /// # Errors
     /// The origin did not confirm either. The request's [`StalePolicy`] applies.

@@ -51,8 +51,13 @@ pub(crate) trait Frontend: Send + Sync {
 
     /// Returns the lifetime of `key` if a GET is answered with its stored response, unchanged. The node may then serve it from
     /// memory without calling [`respond`](Self::respond).
-    fn verbatim_lifetime(&self, _key: &Key, _rules: &DenyList) -> Option<Lifetime> {
+    fn verbatim_lifetime(&self, _key: &Key) -> Option<Lifetime> {
         None
+    }
+
+    /// Returns whether neither a deny rule nor the minimum age can apply to `key`.
+    fn is_unrestricted(&self, rules: &DenyList, key: &Key) -> bool {
+        self.denial(rules, key).is_none()
     }
 
     /// Returns whether the origin may change `key`, as it does an index or a tag.

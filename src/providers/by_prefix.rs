@@ -12,8 +12,8 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, Metric,
-        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, Scoped, ScrubThrottle, ServeError,
-        UpdateContext, UpdateError, Validation, WatchOwnership,
+        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RequestPlan, Scoped, ScrubThrottle,
+        ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 
@@ -67,22 +67,16 @@ impl ByPrefix {
         self.parts.iter().find(|(prefix, _)| text.starts_with(prefix))
     }
 
-    /// Finds the part of a request path, which need not be a valid key.
-    fn part_at(&self, path: &str) -> Option<&(String, Arc<dyn Provider>)> {
-        self.part_of(&percent_decode_str(path.strip_prefix('/').unwrap_or(path)).decode_utf8_lossy())
+    /// Finds the provider of a request path, which need not be a valid key.
+    fn at(&self, path: &str) -> &Arc<dyn Provider> {
+        let text = percent_decode_str(path.strip_prefix('/').unwrap_or(path)).decode_utf8_lossy();
+        self.part_of(&text).map_or(&self.others, |(_, provider)| provider)
     }
 
-    fn at(&self, uri: &Uri) -> &Arc<dyn Provider> {
-        self.part_at(uri.path()).map_or(&self.others, |(_, provider)| provider)
-    }
-
-    /// Checks that `key` belongs to the same provider as the `path` it was derived from.
-    fn checked(&self, path: &str, key: Key) -> Result<Key, KeyError> {
-        let has = self.part_at(path).map(|(prefix, _)| prefix);
-        if has == self.part_of(key.as_str()).map(|(prefix, _)| prefix) {
-            return Ok(key);
-        }
-        Err(KeyError::Refused(format!("{key} is outside the prefix of the requested path")))
+    /// Checks that `key` belongs to the `part` that derived it.
+    fn check(&self, part: &Arc<dyn Provider>, key: &Key) -> Result<(), KeyError> {
+        let outside = || KeyError::Refused(format!("{key} is outside the prefix of the requested path"));
+        std::ptr::eq(part, self.of(key)).then_some(()).ok_or_else(outside)
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<dyn Provider>> {
@@ -100,14 +94,20 @@ impl Provider for ByPrefix {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
         let target = self.alias.as_ref().and_then(|alias| alias(&path.parse().ok()?)?.ok());
         let path = target.as_ref().map_or(path, Uri::path);
-        let provider = self.part_at(path).map_or(&self.others, |(_, provider)| provider);
-        self.checked(path, provider.key_of(path)?)
+        let part = self.at(path);
+        part.key_of(path).and_then(|key| self.check(part, &key).map(|()| key))
     }
 
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
+        self.request_plan(uri).map(|plan| plan.key)
+    }
+
+    fn request_plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
         let target = self.alias.as_ref().and_then(|alias| alias(uri)).transpose()?;
         let uri = target.as_ref().unwrap_or(uri);
-        self.checked(uri.path(), self.at(uri).key_of_request(uri)?)
+        let part = self.at(uri.path());
+        let plan = part.request_plan(uri)?.within(&**part);
+        self.check(part, &plan.key).map(|()| plan)
     }
 
     fn key_of_repository(&self, urls: &[&str], path: Option<&str>) -> Option<Key> {
@@ -269,15 +269,15 @@ impl Provider for ByPrefix {
     }
 
     fn is_cacheable(&self, request: &Parts) -> bool {
-        self.at(&request.uri).is_cacheable(request)
+        self.at(request.uri.path()).is_cacheable(request)
     }
 
     fn is_shared(&self, request: &Parts) -> bool {
-        self.at(&request.uri).is_cacheable(request)
+        self.at(request.uri.path()).is_cacheable(request)
     }
 
     fn has_affinity(&self, request: &Parts) -> bool {
-        self.at(&request.uri).has_affinity(request)
+        self.at(request.uri.path()).has_affinity(request)
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
@@ -381,7 +381,7 @@ impl Provider for ByPrefix {
     }
 
     fn is_idempotent(&self, request: &Parts) -> bool {
-        self.at(&request.uri).is_idempotent(request)
+        self.at(request.uri.path()).is_idempotent(request)
     }
 }
 

@@ -43,7 +43,9 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         return Ok(refusal);
     }
     let lifetime = parts.extensions.get::<Lifetime>().copied();
-    if let Some(response) = from_memory(shared, key, &parts, lifetime) {
+    if let Some(provider) = &shared.context.provider
+        && let Some(response) = from_memory(shared, &**provider, key, &parts, lifetime)
+    {
         return Ok(response);
     }
     let routed = async {

@@ -9,18 +9,19 @@ use crate::{
         router::{Nature, needs_validation},
     },
     key::Key,
-    provider::{AT_LEAST, Body, CacheOutcome, CachedResponse, Freshness, ServedBy, expiry::Lifetime},
+    provider::{AT_LEAST, Body, CacheOutcome, CachedResponse, Freshness, Provider, ServedBy, expiry::Lifetime},
     runtime::Shared,
 };
 
 /// Returns the response if this is a hit. Without a `lifetime`, the provider must accept a copy of any age.
 pub(crate) fn from_memory(
     shared: &Shared,
+    provider: &dyn Provider,
     key: &Key,
     request: &Parts,
     lifetime: Option<Lifetime>,
 ) -> Option<Response<Body>> {
-    let (provider, seen) = (shared.context.provider.as_ref()?, &shared.routing.seen);
+    let seen = &shared.routing.seen;
     if shared.lookup.own_claim(key) != Some(HolderState::Ready) || request.headers.contains_key(AT_LEAST) {
         return None;
     }

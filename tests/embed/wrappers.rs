@@ -114,3 +114,24 @@ async fn the_suite_warns_of_a_wrapper_without_inner() {
     let child = Command::new(std::env::current_exe().unwrap()).arg("the_suite_warns").env(CHILD, "1").output().unwrap();
     assert!(child.status.success() && String::from_utf8_lossy(&child.stderr).contains("Provider::inner"), "{child:?}");
 }
+
+#[tokio::test]
+async fn the_plan_of_a_mirror_agrees_with_its_methods_and_yields_to_a_wrapper() {
+    for (kind, paths) in [
+        (MirrorKind::Npm, ["@a%2fb", "@a/b/-/b-1.0.0.tgz", "-/whoami", "-/v1/search?text=a"]),
+        (MirrorKind::Pypi, ["simple/A_b/", "simple/", "packages/a/a-1.tar.gz", "../x"]),
+        (MirrorKind::Oci, ["v2/", "v2/a/b/manifests/latest", "v2/a/tags/list?n=1", "v2/a/blobs/x"]),
+        (MirrorKind::Files, ["a/b?c", "a/%62lock/9.e/0-1", "a/%2562lock/9.e/0-1", "a/%23accept=b"]),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let config = MirrorConfig::new(kind, FilesConfig::new("http://127.0.0.1:1", folder.path()));
+        let mirror: Arc<dyn Provider> = Arc::new(Mirror::open(config).unwrap());
+        for path in paths {
+            let plan = |provider: &dyn Provider| {
+                format!("{:?}", provider.request_plan(&format!("/{kind}/{path}").parse().unwrap()))
+            };
+            assert_eq!(plan(&*mirror), plan(&Minimal(mirror.clone())), "{kind}/{path}");
+            assert!(plan(&Overriding(mirror.clone())).contains("own/key"));
+        }
+    }
+}

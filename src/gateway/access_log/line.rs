@@ -13,10 +13,9 @@ use tokio::time::Instant;
 
 use super::file::AccessLog;
 use crate::{
-    client::Client,
     gateway::auth::{access::Peer, principal::Identity},
     key::Key,
-    provider::{CacheOutcome, Mount, ServedBy},
+    provider::{CacheOutcome, Mount, RequestPlan, ServedBy},
 };
 
 /// What nginx logs for a client that leaves before its response.
@@ -86,9 +85,9 @@ impl LogLine {
         })
     }
 
-    pub(crate) fn set_key(&self, client: &Client, key: &Key) {
-        let mount = client.shared().context.mount_of(key).cloned();
-        let _ = self.key.set((if mount.is_some() { key.clone() } else { client.read_as(key) }, mount));
+    pub(crate) fn set_key(&self, plan: &RequestPlan<'_>) {
+        let key = if plan.mount.is_some() { &plan.key } else { &plan.acl_key };
+        let _ = self.key.set((key.clone(), plan.mount.cloned()));
     }
 
     pub(crate) fn set_response<B>(&mut self, response: &Response<B>) {

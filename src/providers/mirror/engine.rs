@@ -135,10 +135,32 @@ impl Engine {
 
     /// Returns the key of the package that `key` belongs to, or else `key` without its query and headers.
     pub(super) fn owner(&self, key: &Key) -> Key {
-        let path = self.site.resource(key).path;
+        self.owner_at(key, self.site.resource(key).path)
+    }
+
+    /// Like [`owner`](Self::owner), where `path` is that of `key`.
+    pub(super) fn owner_at(&self, key: &Key, path: &str) -> Key {
         let length = self.site.prefix.len() + self.preset.package(path).unwrap_or(path).len();
         let owner = key.as_str().get(..length).filter(|owner| owner.len() < key.as_str().len());
         owner.and_then(|owner| Key::new(owner).ok()).unwrap_or_else(|| key.clone())
+    }
+
+    /// Returns the lifetime of `key`, which has `path`, if it is served as it is stored.
+    pub(super) fn verbatim_lifetime(&self, key: &Key, path: &str) -> Option<Lifetime> {
+        let mut rules = rules::matching(&self.site.rules, key.as_str().get(..self.site.prefix.len() + path.len())?);
+        let has_variants = rules.any(|rule| !rule.media_types.is_empty() || !rule.forwarded_headers.is_empty());
+        let default = self.preset.lifetime(path);
+        (!has_variants && self.preset.is_verbatim(path, default)).then(|| self.ruled_lifetime(key, default))
+    }
+
+    /// Applies the operator's rules to the preset's lifetime.
+    fn ruled_lifetime(&self, key: &Key, default: Lifetime) -> Lifetime {
+        if default == Lifetime::Forever || self.site.rules.is_empty() {
+            return default;
+        }
+        rules::lifetime(&self.site.rules, base_name(key))
+            .or_else(|| rules::lifetime(&self.site.rules, self.owner(key).as_str()))
+            .unwrap_or(default)
     }
 
     /// Checks that `key` may be fetched.
@@ -171,13 +193,7 @@ impl Policy for Engine {
     }
 
     fn lifetime(&self, key: &Key) -> Lifetime {
-        match self.preset.lifetime(self.site.resource(key).path) {
-            Lifetime::Forever => Lifetime::Forever,
-            default if self.site.rules.is_empty() => default,
-            default => rules::lifetime(&self.site.rules, base_name(key))
-                .or_else(|| rules::lifetime(&self.site.rules, self.owner(key).as_str()))
-                .unwrap_or(default),
-        }
+        self.ruled_lifetime(key, self.preset.lifetime(self.site.resource(key).path))
     }
 }
 

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Limited};
 use super::{
     config::MirrorKind,
     engine::{Engine, UNMIRRORED},
-    exchange::{Exchange, Policy, Reply},
+    exchange::{Exchange, Reply},
     gate::Gate,
     gzip::{self, Compressor},
     site::{LONG_QUERY, TOO_LONG, base_name},
@@ -187,12 +187,12 @@ impl Frontend for MirrorFrontend {
         self.engine.site.was_corrupt(key).await
     }
 
-    fn verbatim_lifetime(&self, key: &Key, rules: &DenyList) -> Option<Lifetime> {
-        let engine = &self.engine;
-        let has_variants =
-            engine.rules(key).any(|rule| !rule.media_types.is_empty() || !rule.forwarded_headers.is_empty());
-        (!has_variants && engine.preset.is_verbatim(engine.site.resource(key).path) && self.gate.is_clear(rules, key))
-            .then(|| engine.lifetime(key))
+    fn verbatim_lifetime(&self, key: &Key) -> Option<Lifetime> {
+        self.engine.verbatim_lifetime(key, self.engine.site.resource(key).path)
+    }
+
+    fn is_unrestricted(&self, rules: &DenyList, key: &Key) -> bool {
+        self.gate.is_clear(rules, key)
     }
 
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {

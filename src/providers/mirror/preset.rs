@@ -94,8 +94,8 @@ pub(super) trait Preset: Send + Sync {
     }
 
     /// Returns whether [`respond`](Self::respond) serves a held `path` as it is stored, so that a hit can skip it.
-    fn is_verbatim(&self, path: &str) -> bool {
-        self.lifetime(path) == Lifetime::Forever
+    fn is_verbatim(&self, _path: &str, lifetime: Lifetime) -> bool {
+        lifetime == Lifetime::Forever
     }
 
     /// Returns whether clients may read a download before it is verified.

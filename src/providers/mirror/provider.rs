@@ -26,8 +26,8 @@ use crate::{
     durable::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
-        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, ServeError, StalePolicy,
-        UpdateContext, UpdateError, Validation, content, empty,
+        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RequestPlan, ServeError,
+        StalePolicy, UpdateContext, UpdateError, Validation, content, empty,
         expiry::HEURISTIC_MIN,
         header_names::{DOCUMENT, MAX_AGE, REMOVED},
     },
@@ -174,6 +174,13 @@ impl Provider for Mirror {
 
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
         self.engine.key_of(uri.path(), uri.query())
+    }
+
+    fn request_plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
+        let (engine, key) = (&self.engine, self.key_of_request(uri)?);
+        let path = engine.site.resource(&key).path;
+        let (acl_key, verbatim) = (engine.owner_at(&key, path), engine.verbatim_lifetime(&key, path));
+        Ok(RequestPlan { key, acl_key, mount: Some(&self.mount), verbatim, provider: None })
     }
 
     fn parent_of(&self, key: &Key) -> Option<Key> {

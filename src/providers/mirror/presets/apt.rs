@@ -59,8 +59,8 @@ impl Preset for Apt {
         path.find("dists/").map_or(path, |at| &path[..at])
     }
 
-    fn is_verbatim(&self, path: &str) -> bool {
-        self.lifetime(path) == Lifetime::Forever && !path.contains(".diff/")
+    fn is_verbatim(&self, path: &str, lifetime: Lifetime) -> bool {
+        lifetime == Lifetime::Forever && !path.contains(".diff/")
     }
 
     fn streams(&self, path: &str) -> bool {

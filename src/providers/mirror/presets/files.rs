@@ -5,7 +5,7 @@ use crate::providers::mirror::{format::Format, preset::Preset, rules::Lifetime};
 pub(super) struct Files;
 
 impl Preset for Files {
-    fn is_verbatim(&self, _path: &str) -> bool {
+    fn is_verbatim(&self, _path: &str, _lifetime: Lifetime) -> bool {
         true
     }
 

@@ -51,7 +51,7 @@ pub(super) struct Oci;
 
 #[async_trait]
 impl Preset for Oci {
-    fn is_verbatim(&self, _path: &str) -> bool {
+    fn is_verbatim(&self, _path: &str, _lifetime: Lifetime) -> bool {
         false
     }
 
