@@ -30,8 +30,8 @@ use super::{
 };
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/packages/clients");
-const RULES: &str = "ci read pypi/demo pypi/setuptools npm/demo npm/ms npm/@scope/* oci/team/demo hf/team/demo cargo/demo \
-    go/example.test/!demo go/sumdb/* maven/* conda/* apt/*\nanyone monitor *";
+const RULES: &str = "ci read pypi/demo pypi/setuptools npm/demo npm/ms npm/@scope/* oci/team/demo hf/team/demo hf/team/typo \
+    cargo/demo go/example.test/!demo go/sumdb/* maven/* conda/* apt/*\nanyone monitor *";
 
 /// Successful GETs by user agent and path.
 type Downloads = Arc<Mutex<BTreeMap<(String, String), usize>>>;
