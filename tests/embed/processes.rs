@@ -1,5 +1,8 @@
 //! Actors and caches in separate processes. The test program starts itself as each node.
 
+#[path = "../fixtures/released/counter_node.rs"]
+mod counter_node;
+
 use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 
 use datad_gossip::{Cache, ClusterKey, MemberState, Node};
@@ -57,6 +60,14 @@ async fn node() {
     assert_eq!(client.actor_state_losses(), 0);
 }
 
+#[test]
+#[ignore = "the upgrade test runs it as a child process"]
+fn upgraded_node() {
+    if std::env::var_os("TEST_FOLDER").is_some() {
+        counter_node::main();
+    }
+}
+
 struct Process {
     child: Child,
     output: Lines<BufReader<ChildStdout>>,
@@ -92,11 +103,21 @@ impl Process {
     }
 }
 
-struct Site(ClusterKey, tempfile::TempDir);
+struct Site {
+    secret: ClusterKey,
+    folder: tempfile::TempDir,
+    program: PathBuf,
+    /// The test of `program` that runs a node.
+    test: &'static str,
+}
 
 impl Site {
     async fn three() -> (Self, [Process; 3]) {
-        let site = Self(ClusterKey::generate(), tempfile::tempdir().unwrap());
+        Self::three_of(std::env::current_exe().unwrap(), "processes::node").await
+    }
+
+    async fn three_of(program: PathBuf, test: &'static str) -> (Self, [Process; 3]) {
+        let site = Self { secret: ClusterKey::generate(), folder: tempfile::tempdir().unwrap(), program, test };
         let first = site.start("n0", "").await;
         let (second, third) = tokio::join!(site.start("n1", &first.address), site.start("n2", &first.address));
         let mut nodes = [first, second, third];
@@ -107,10 +128,10 @@ impl Site {
     }
 
     async fn start(&self, name: &str, seed: &str) -> Process {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "processes::node", "--ignored", "--nocapture"]).env_clear();
+        let mut command = Command::new(&self.program);
+        command.args(["--exact", self.test, "--ignored", "--nocapture"]).env_clear();
         command.envs([("DATAD_NAME", name), ("DATAD_SEED", seed), ("DATAD_LISTEN", "127.0.0.1:0")]);
-        command.env("DATAD_CLUSTER_KEY", self.0.to_text()).env("TEST_FOLDER", self.1.path());
+        command.env("DATAD_CLUSTER_KEY", self.secret.to_text()).env("TEST_FOLDER", self.folder.path());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut process = Process { child, output, address: String::new() };
@@ -121,7 +142,20 @@ impl Site {
 
 #[tokio::test]
 async fn a_rolling_restart_under_load_fails_no_call_and_loses_no_count() {
-    let ((site, mut nodes), mut acknowledged) = (Site::three().await, 0);
+    let (site, nodes) = Site::three().await;
+    restart_under_load(&site, nodes, false).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs a program that is built with 0.3.0: tests/long upgrade"]
+async fn an_upgrade_under_load_fails_no_call_and_loses_no_count() {
+    let (site, nodes) =
+        Site::three_of(std::env::var_os("DATAD_RELEASE").unwrap().into(), "processes::upgraded_node").await;
+    restart_under_load(&Site { program: std::env::current_exe().unwrap(), ..site }, nodes, true).await;
+}
+
+async fn restart_under_load(site: &Site, mut nodes: [Process; 3], waits_for_members: bool) {
+    let mut acknowledged = 0;
     for node in &mut nodes {
         node.ask("load").await;
     }
@@ -130,6 +164,10 @@ async fn a_rolling_restart_under_load_fails_no_call_and_loses_no_count() {
         nodes[number].stop().await;
         nodes[number] = site.start(&format!("n{number}"), &nodes[(number + 1) % 3].address).await;
         nodes[number].ask("load").await;
+        for node in nodes.iter_mut().filter(|_| waits_for_members) {
+            node.ask("members 3").await;
+            node.ask("sum").await;
+        }
     }
     for node in &mut nodes {
         acknowledged += node.ask("finish").await.parse::<u64>().unwrap();
@@ -165,10 +203,10 @@ async fn the_accounts_of_the_example_survive_kill_9() {
 #[tokio::test]
 async fn a_paused_process_does_not_serve_what_was_invalidated_meanwhile() {
     let (site, [mut first, mut paused, _third]) = Site::three().await;
-    std::fs::write(site.1.path().join("file"), "old").unwrap();
+    std::fs::write(site.folder.path().join("file"), "old").unwrap();
     assert_eq!(paused.ask("get file").await, "old");
     paused.signal(Signal::STOP);
-    std::fs::write(site.1.path().join("file"), "new").unwrap();
+    std::fs::write(site.folder.path().join("file"), "new").unwrap();
     assert_eq!(first.ask("invalidate file").await, "true");
     paused.send("get file").await;
     paused.signal(Signal::CONT);
