@@ -17,6 +17,11 @@ impl KeyLocks {
         self.mutex_of(key).lock_owned().await
     }
 
+    /// Returns the keys that are locked, and perhaps some that were until recently.
+    pub(super) fn in_use(&self) -> Vec<Key> {
+        self.0.lock().expect("no panic under this lock").keys().cloned().collect()
+    }
+
     fn mutex_of(&self, key: &Key) -> Arc<AsyncMutex<()>> {
         let mut locks = self.0.lock().expect("no panic under this lock");
         locks.retain(|_, mutex| mutex.strong_count() > 0);

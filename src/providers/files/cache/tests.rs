@@ -169,3 +169,20 @@ async fn an_update_that_cannot_be_made_durable_fails_and_leaves_a_whole_key() {
         assert_eq!(found(dir.path(), "b").await, None, "{fault:?}");
     }
 }
+
+#[tokio::test]
+async fn the_conversion_includes_a_key_that_is_being_written_in_the_old_form() {
+    let dir = tempfile::tempdir().unwrap();
+    put(&Arc::new(open(dir.path())), "large", &vec![7; 2 << 20]).await.unwrap();
+    fs::remove_dir_all(dir.path().join("journal")).unwrap();
+    let (cache, name, staged) = (Arc::new(open(dir.path())), key("a"), dir.path().join("staged"));
+    put(&cache, "a", b"x").await.unwrap();
+    let writing = cache.locks.lock(&name).await;
+    fs::rename(cache.store.key_dir(&name), &staged).unwrap();
+    let mut conversion = std::pin::pin!(cache.convert());
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(200), &mut conversion).await.is_err());
+    fs::rename(&staged, cache.store.key_dir(&name)).unwrap();
+    drop(writing);
+    conversion.await.unwrap();
+    assert!(record_path(&cache.store, &name).exists() && !cache.store.key_dir(&name).exists());
+}

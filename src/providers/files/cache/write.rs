@@ -70,6 +70,10 @@ impl Cache {
     /// Some keys could not be converted. They are still served.
     pub(crate) async fn convert(self: &Arc<Self>) -> io::Result<()> {
         self.journal.enable().await?;
+        // A write that has already chosen the old form must end before the listing starts.
+        for key in self.locks.in_use() {
+            drop(self.locks.lock(&key).await);
+        }
         let keys = self.store.keys(MANIFEST).filter_map(|key| std::future::ready(key.ok()));
         let convert = |key: Key| async move {
             self.change(&key, |cache, key| async move { cache.convert_key(&key).await }).await
