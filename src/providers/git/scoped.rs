@@ -39,7 +39,7 @@ impl Scoped for Git {
         let (mirrors, dating) =
             (&self.mirrors, if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal });
         let sync = |remote| async move {
-            mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await
+            Ok(mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await?)
         };
         self.finish(key, self.origin.run(key, true, sync).await?, context).await
     }

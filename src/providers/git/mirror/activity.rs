@@ -112,10 +112,13 @@ impl Turn {
     }
 
     /// Runs `work`, unless or until the mirror is removed or replaced.
-    pub(super) async fn guard<T>(&self, work: impl Future<Output = Result<T, UpdateError>>) -> Result<T, UpdateError> {
+    pub(super) async fn guard<T, E: From<UpdateError>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         tokio::select! {
             biased;
-            () = self.replaced.cancelled() => Err(UpdateError::Failed("the mirror was removed or replaced".to_owned())),
+            () = self.replaced.cancelled() => Err(UpdateError::Failed("the mirror was removed or replaced".to_owned()).into()),
             result = Box::pin(work) => result,
         }
     }

@@ -13,7 +13,7 @@ use super::{
     indexing::is_unfinished_index,
     packs::{files, files_below},
     store::{Mirrors, path_text},
-    sync::{Dating, OTHER_FORMAT},
+    sync::{Dating, SyncError},
 };
 use crate::{
     durable::Durable,
@@ -62,14 +62,15 @@ impl Mirrors {
             && !(context.is_suspect && self.is_damaged(key, context).await)
         {
             match Box::pin(self.refresh(key, peer, remote, context)).await {
-                Err(UpdateError::NoRoom(reason)) => {
+                Err(SyncError::Update(UpdateError::NoRoom(reason))) => {
                     self.sweep_if_idle(key).await?;
                     return Err(UpdateError::NoRoom(reason));
                 }
-                Err(UpdateError::Failed(reason)) if reason == OTHER_FORMAT || self.is_damaged(key, context).await => {
+                Err(reason @ SyncError::OtherFormat) => tracing::info!(%key, %reason, "cloning the mirror again"),
+                Err(SyncError::Update(UpdateError::Failed(reason))) if self.is_damaged(key, context).await => {
                     tracing::info!(%key, %reason, "cloning the mirror again");
                 }
-                result => return result,
+                result => return Ok(result?),
             }
         }
         Box::pin(self.create(key, peer, remote, context)).await.map(|()| true)
@@ -81,8 +82,8 @@ impl Mirrors {
         peer: Option<&NodeName>,
         remote: &Remote,
         context: &UpdateContext,
-    ) -> Result<bool, UpdateError> {
-        self.sweep_if_idle(key).await?;
+    ) -> Result<bool, SyncError> {
+        self.sweep_if_idle(key).await.map_err(UpdateError::from)?;
         // Reading from disk notices damage.
         self.queries.drop_references(key);
         match peer {

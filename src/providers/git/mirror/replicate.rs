@@ -5,7 +5,7 @@ use http_body_util::{BodyExt, Limited};
 
 use super::{
     store::Mirrors,
-    sync::{Locked, check_format},
+    sync::{Locked, SyncError, check_format},
     transfer::{BATCH_IDS, OTHERS_MAX, Transfer, bases},
 };
 use crate::{
@@ -47,7 +47,7 @@ impl Mirrors {
         peer: &NodeName,
         remote: &Remote,
         context: &UpdateContext,
-    ) -> Result<bool, UpdateError> {
+    ) -> Result<bool, SyncError> {
         let activity = self.activities.of(key);
         let _objects = activity.objects.read().await;
         let Locked { ours, version, .. } = self.lock(key).await?;
@@ -58,7 +58,8 @@ impl Mirrors {
             // An update from the origin has overtaken this copy.
             return Ok(false);
         }
-        self.commit(key, locked, plan, context.version([])).await.map(|_| changed)
+        self.commit(key, locked, plan, context.version([])).await?;
+        Ok(changed)
     }
 
     /// Fetches the objects that `ours` lacks, and returns the changes to its references.
@@ -68,7 +69,7 @@ impl Mirrors {
         peer: &NodeName,
         transfer: &Transfer<'_>,
         ours: &References,
-    ) -> Result<Plan, UpdateError> {
+    ) -> Result<Plan, SyncError> {
         let Transfer { remote, context, .. } = transfer;
         let theirs = match stored_references(key, peer, context)
             .await

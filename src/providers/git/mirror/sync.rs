@@ -47,6 +47,25 @@ pub(super) struct Locked {
     _guard: (OwnedMutexGuard<()>, Arc<Activity>),
 }
 
+/// Why an existing mirror was not updated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SyncError {
+    /// Only a new clone helps.
+    #[error("the mirror is empty, or has another object format")]
+    OtherFormat,
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+}
+
+impl From<SyncError> for UpdateError {
+    fn from(error: SyncError) -> Self {
+        match error {
+            SyncError::OtherFormat => Self::Failed(error.to_string()),
+            SyncError::Update(error) => error,
+        }
+    }
+}
+
 /// How an update dates the version that it creates.
 #[derive(Clone, Copy)]
 pub(crate) enum Dating {
@@ -102,7 +121,7 @@ impl Mirrors {
         mut listed: Option<Listing>,
         dating: Dating,
         context: &UpdateContext,
-    ) -> Result<bool, UpdateError> {
+    ) -> Result<bool, SyncError> {
         let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
         for _ in 0..ROUNDS_MAX {
             let listing = match listed.take() {
@@ -114,7 +133,7 @@ impl Mirrors {
                 return Ok(changed);
             }
         }
-        Err(refused())
+        Err(refused().into())
     }
 
     /// Returns `None` if the origin refuses an id.
@@ -124,7 +143,7 @@ impl Mirrors {
         transfer: &Transfer<'_>,
         listing: &Listing,
         dating: Dating,
-    ) -> Result<Option<bool>, UpdateError> {
+    ) -> Result<Option<bool>, SyncError> {
         let activity = &listing.turn.activity;
         let _objects = activity.objects.read().await;
         let needs = async || {
@@ -132,7 +151,7 @@ impl Mirrors {
             check_format(&ours, &listing.references)?;
             let plan = listing.plan(&ours, &Broken::new());
             let wants = plan.wants(&ours);
-            Ok::<_, UpdateError>((if wants.is_empty() { BTreeSet::new() } else { bases(&ours, &plan.edits) }, wants))
+            Ok::<_, SyncError>((if wants.is_empty() { BTreeSet::new() } else { bases(&ours, &plan.edits) }, wants))
         };
         let ((mut bases, mut wants), mut _fetch) = (needs().await?, None);
         if !wants.is_empty() {
@@ -269,10 +288,8 @@ fn refused() -> UpdateError {
     UpdateError::Unavailable("the origin keeps refusing the objects that it lists".to_owned())
 }
 
-/// Fails if `theirs` may have another object format than the mirror. An update then clones it again.
-pub(super) fn check_format(ours: &References, theirs: &References) -> Result<(), UpdateError> {
+/// Fails if `theirs` may have another object format than the mirror.
+pub(super) fn check_format(ours: &References, theirs: &References) -> Result<(), SyncError> {
     let is_same = theirs.format().is_none_or(|format| ours.format() == Some(format));
-    is_same.then_some(()).ok_or_else(|| UpdateError::Failed(OTHER_FORMAT.to_owned()))
+    is_same.then_some(()).ok_or(SyncError::OtherFormat)
 }
-
-pub(super) const OTHER_FORMAT: &str = "the mirror is empty, or has another object format";
