@@ -21,6 +21,7 @@ use tracing::debug;
 use super::{
     fetch_on_miss::fetching,
     local::serve_part,
+    policy::is_prefetch,
     restart::restartable,
     route::{Router, Waiting},
 };
@@ -118,8 +119,7 @@ async fn part(
         };
         let Some(node) = node else { continue };
         if let Some(mut response) = part_of(shared, key, &node, request).await {
-            // Without a length, an HTTP/1.0 client would take an aborted download for a complete one.
-            if request.version() == Version::HTTP_10 && !response.headers().contains_key(header::CONTENT_LENGTH) {
+            if needs_length(request) && !response.headers().contains_key(header::CONTENT_LENGTH) {
                 break;
             }
             debug!(%key, %node, "served from a running update");
@@ -129,6 +129,12 @@ async fn part(
         delay = (2 * delay).min(BACKOFF_MAX);
     }
     std::future::pending().await
+}
+
+/// Returns whether `request` has to wait for the end of a download of unknown length. An HTTP/1.0 client would take an aborted
+/// response for a complete one. A prefetch relies on `Cache-Status`, and only the end shows whether such a download fits.
+fn needs_length(request: &Request<Bytes>) -> bool {
+    request.version() == Version::HTTP_10 || is_prefetch(request.headers())
 }
 
 async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::request::Parts;
+use http::{HeaderMap, request::Parts};
 
 use super::age::client_limit;
 use crate::{
@@ -98,9 +98,13 @@ impl Target {
     }
 }
 
+pub(super) fn is_prefetch(headers: &HeaderMap) -> bool {
+    headers.get(SEC_PURPOSE).is_some_and(|purpose| purpose.as_bytes().starts_with(b"prefetch"))
+}
+
 /// Returns whose share of a lane the fetch for `request` uses.
 pub(super) fn consumer_of(request: &Parts) -> Consumer {
-    if request.headers.get(SEC_PURPOSE).is_some_and(|purpose| purpose.as_bytes().starts_with(b"prefetch")) {
+    if is_prefetch(&request.headers) {
         return Consumer::Background;
     }
     request.headers.get(CLIENT).and_then(|id| id.to_str().ok()?.parse().ok()).map_or(Consumer::Node, Consumer::Client)

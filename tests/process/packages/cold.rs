@@ -167,9 +167,33 @@ async fn a_file_that_does_not_fit_is_streamed_from_the_origin_and_verified() {
             request(port, "GET", &path, &[("range", "bytes=2000000-2000009")]).await.body,
             content[2_000_000..2_000_010]
         );
-        assert!(get(port, &path.replace("app", "chunked")).await.body == content);
         assert!(harness::get(port, &path.replace(&digest, &"0".repeat(64))).await.is_err());
     }
+    // This comes last, because the shared layer is then fetched without a length for both repositories.
+    for node in &cluster.nodes {
+        assert!(get(node.http, &format!("/v2/chunked/blobs/sha256:{digest}")).await.body == content);
+    }
+}
+
+#[tokio::test]
+async fn prefetch_reports_a_download_of_unknown_length_that_does_not_fit() {
+    let origin = Mock::start(None, |request| {
+        let size = if request.path().contains("large") { 3_000_000 } else { 3 };
+        let rest = stream::once(async move {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            Bytes::from(vec![0; size])
+        });
+        let chunks = stream::iter([Bytes::from("start")]).chain(rest).map(Ok::<_, Infallible>);
+        Some(response(200, &[("etag", "\"1\"")], Body::from_stream(chunks)))
+    })
+    .await;
+    let mirror = format!("web:files={}", origin.url);
+    let cluster = Cluster::start(1, &config(), &["--mirror", &mirror, "--cache-size", "1MB"]).await;
+    let (node, list) = (&cluster.nodes[0], cluster.folder().join("list"));
+    std::fs::write(&list, "web/small\nweb/large\n").unwrap();
+    let report = node.ask(&["prefetch", list.to_str().unwrap()]).await.unwrap_err();
+    assert!(report.contains("web/large: the cluster has no space for it") && report.contains("1 of 2"), "{report}");
+    assert_eq!(get(node.http, "/web/small").await.header("cache-status"), "datad-gossip; hit");
 }
 
 #[tokio::test]
