@@ -52,8 +52,10 @@ impl Script {
         command.arg("-euc").arg(format!(". \"$SCRIPTS/common.sh\"; . \"$SCRIPTS/{}.sh\"; {call}", self.kind));
         command.env_clear().env("PATH", std::env::var("PATH").unwrap()).env("HOME", &home).current_dir(home);
         command.envs([("SCRIPTS", SCRIPTS), ("TOKEN", TOKEN), ("ORIGIN", &self.origin), ("CARGO", env!("CARGO"))]);
-        // A lower tier does not know the host of the origin, so it cannot select a mirror by it.
-        command.envs(std::env::var_os("DATAD_TEST_TIERS").map(|_| ("NAME_MIRROR", "1")));
+        if std::env::var_os("DATAD_TEST_TIERS").is_some() {
+            // A lower tier does not know the host of the origin, so it cannot select a mirror by it. This one has no tokens.
+            command.envs([("NAME_MIRROR", "1"), ("SUBJECT", "anonymous")]);
+        }
         command.env("ROOT", self.folder.path().join("root")).env("PORT", self.port.to_string()).kill_on_drop(true);
         command
     }

@@ -83,7 +83,7 @@ assert not hub.repo_exists("team/typo")
 hub.auth_check("team/demo")
 if not xet_hash:
     hub.login(os.environ["HF_TOKEN"])
-    assert hub.whoami()["name"] != "anonymous"
+    assert hub.whoami()["name"] == os.environ.get("SUBJECT", "ci")
 print(version)
 END
 }
