@@ -30,7 +30,7 @@ pub(super) fn explain(error: &ConnectionError) -> Explained {
     };
     let is = |alerts: &[u8]| alerts.iter().any(|alert| code == TransportErrorCode::crypto(*alert));
     if code == TransportErrorCode::CONNECTION_REFUSED {
-        (Obstacle::Other, "refused: there are too many connections at once".to_owned())
+        (Obstacle::Other, "refused: it is stopping, or has too many connections at once".to_owned())
     } else if is(&[CERTIFICATE_EXPIRED]) {
         (
             Obstacle::Certificate,

@@ -88,8 +88,8 @@ impl SeedDiscovery {
         for (seed, before) in seeds.iter().zip(before.iter()).filter(|(seed, before)| seed != before && !seed.is_self())
         {
             match &seed.reason {
-                // A member has announced that it will be back.
-                Some(reason) if expected && before.answers => {
+                // A member has announced that it will be back. It may refuse connections before it stops answering.
+                Some(reason) if expected && *before != SeedStatus::untried(&seed.address) => {
                     info!(seed = %seed.address, %reason, "seed is unreachable")
                 }
                 Some(reason) => warn!(seed = %seed.address, %reason, "seed is unreachable"),
