@@ -1,14 +1,18 @@
 //! Nodes whose disks fill up: they take no new keys, give up copies that others have too, lose
 //! nothing, and take keys again when there is space.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use datad_gossip::{
     Client,
     config::{LastCopies, NodeConfig},
-    provider::Capacity,
+    key::Key,
+    provider::{Body, Capacity, Provider, ProviderError, ServeError, UpdateContext, UpdateError},
+    providers::Memory,
 };
-use http::StatusCode;
+use futures::stream::BoxStream;
+use http::{Request, Response, StatusCode};
 
 use crate::common::{Cluster, DEADLINE, eventually, fetch, key, name, quick};
 
@@ -256,4 +260,59 @@ async fn when_all_nodes_are_full_new_keys_are_refused_and_old_ones_served() {
     for who in ["n1", "n2"] {
         assert_eq!(fetch(&cluster.client(who), "old").await.unwrap(), good());
     }
+}
+
+/// A disk that gets plenty of space at the first eviction, as if another program had deleted its files.
+struct FreedByOthers(Memory);
+
+#[async_trait]
+impl Provider for FreedByOthers {
+    fn inner(&self) -> Option<&dyn Provider> {
+        Some(&self.0)
+    }
+
+    async fn has(&self, key: &Key) -> Result<bool, ProviderError> {
+        self.0.has(key).await
+    }
+
+    fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
+        self.0.keys()
+    }
+
+    async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+        self.0.update(key, context).await
+    }
+
+    async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
+        self.0.limit(Some(1_000_000));
+        self.0.remove(key).await
+    }
+
+    async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+        self.0.serve(key, request).await
+    }
+}
+
+#[tokio::test]
+async fn an_eviction_for_a_large_key_stops_when_the_disk_has_space_again() {
+    let cluster = Cluster::with_config(0, config(1)).await;
+    let memory = cluster.upstream.memory();
+    for number in 0..2_000 {
+        cluster.upstream.put(&format!("old/{number}"), VALUE);
+        memory.insert(key(&format!("old/{number}")), VALUE);
+    }
+    memory.limit(Some(26_000));
+    let node = cluster.builder("n1").provider(Arc::new(FreedByOthers(memory.clone()))).start().await.unwrap();
+    let client = node.client();
+    eventually("it has found its keys", || async { client.status().await.keys == 2_000 }).await;
+
+    // This needs the space of 600 keys. They are evicted in batches of 256.
+    cluster.upstream.put("large", &"x".repeat(12_000));
+    eventually("the large key is stored", || async {
+        let _ = client.update(&key("large")).await;
+        memory.bytes(&key("large")).is_some()
+    })
+    .await;
+    let evicted = 2_001 - memory.held();
+    assert!((1..=256).contains(&evicted), "{evicted} keys were evicted");
 }

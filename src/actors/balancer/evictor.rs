@@ -200,7 +200,8 @@ impl Evictor<'_> {
             if bytes < missing(goal.required) {
                 return false;
             }
-            for batch in chosen.chunks(parts.context.limits.vouch_keys) {
+            // Something else may free the space meanwhile.
+            for batch in chosen.chunks(parts.context.limits.vouch_keys).take_while(|_| missing(goal.desired) > 0) {
                 if batch.iter().any(|one| candidates::busy(parts, one).is_some()) {
                     sleep(IN_USE).await;
                 }

@@ -72,7 +72,10 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             if is_large && parts.lookup.fetchers(key).first() == Some(&parts.context.name) {
                 store_later(parts, key.clone(), need);
             }
-        } else if may_evict_for(parts, key, reason) && evictions.next().is_some() {
+        } else if may_evict_for(parts, key, reason)
+            && evictions.next().is_some()
+            && let Some(need) = estimate(parts, need).await
+        {
             if demand.is_none() {
                 demand = tokio::time::timeout(DEMAND_TIMEOUT, space.demand.lock()).await.ok();
             }
@@ -140,9 +143,20 @@ pub(super) fn announced_bytes_max(parts: &Parts, key: &Key, reason: UpdateReason
     if is_optional(parts, key, reason) { parts.disk.watermarks().replica_bytes_max() } else { u64::MAX }
 }
 
+/// Derives an unknown size from the space that was too little, or returns `None` if eviction cannot help. This has to
+/// happen before the update waits for its turn: by then, the disk may have far more space.
+async fn estimate(parts: &Parts, need: Need) -> Option<Need> {
+    if need != Need::Unknown {
+        return Some(need);
+    }
+    tokio::time::sleep(CLEANUP_DELAY).await;
+    measure(&parts.context, &parts.disk, &parts.membership, false).await;
+    parts.disk.watermarks().goal_for(need).map(|goal| Need::Bytes(goal.required))
+}
+
 /// Asks the balancer for space. Returns whether to retry the update.
 async fn make_room(parts: &Parts, key: &Key, need: Need, is_large: bool) -> bool {
-    if is_large || need == Need::Unknown {
+    if is_large {
         tokio::time::sleep(CLEANUP_DELAY).await;
     }
     parts.balancer.make_room(key.clone(), need).await.unwrap_or(false)
