@@ -45,7 +45,7 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
              # dockerd: pull by that name, because `registry-mirrors` does not use this login and then bypasses the cluster\n\
              # podman and skopeo: /etc/containers/registries.conf\n[[registry]]\nprefix = \"{registry}\"\n\
              location = \"{host}/{name}\"\ninsecure = {is_plain}\n\
-             # containerd: /etc/containerd/certs.d/{registry}/hosts.toml\n[host.\"{url}\"]\n\
+             # containerd: /etc/containerd/certs.d/{registry}/hosts.toml\nserver = \"{url}\"\n[host.\"{url}\"]\n\
              capabilities = [\"pull\", \"resolve\"]"
         ),
         _ => format!("# {name}: any HTTP client\ncurl -O {url}/PATH"),
@@ -62,7 +62,10 @@ fn login(mirror: &Mirror, cluster: &str, host: &str) -> String {
         "npm" => format!("# login: npm config set //{host}/{name}/:_authToken=TOKEN"),
         "hf" => "# login: export HF_TOKEN=TOKEN".to_owned(),
         "cargo" => "# login: export CARGO_REGISTRIES_DATAD_TOKEN=TOKEN".to_owned(),
-        "oci" => format!("# login, with your token as the password: skopeo login --username USER {authority}"),
+        "oci" => format!(
+            "# login, with your token as the password: skopeo login --username USER {authority}\n\
+             # login for containerd, at the end of hosts.toml: header = {{ authorization = \"Bearer TOKEN\" }}"
+        ),
         "apt" => format!("# login, in /etc/apt/auth.conf: machine {cluster}/{name} login USER password TOKEN"),
         "conda" => format!("# login: use the channel {}/{name}", cluster.replacen("://", "://USER:TOKEN@", 1)),
         "maven" => format!(

@@ -74,6 +74,9 @@ async fn setup_names_the_registry_and_the_login_of_private_mirrors() {
     let cluster = Cluster::start(1, QUICK, &options).await;
     let node = &cluster.nodes[0];
     assert_prints(node, &["setup", "oci"], &format!("prefix = \"{}\"", origin.address())).await;
+    // Without `server`, containerd falls back to the origin after any error.
+    assert_prints(node, &["setup", "oci"], "hosts.toml\nserver = \"http://127.0.0.1:").await;
+    assert_prints(node, &["setup", "oci"], "header = { authorization = \"Bearer TOKEN\" }").await;
     assert_prints(node, &["setup", "pypi"], "machine 127.0.0.1 login USER password TOKEN").await;
     assert!(!node.ask(&["setup", "npm"]).await.unwrap().contains("login"));
 }
