@@ -14,7 +14,7 @@ use http::{Request, StatusCode};
 use http_body_util::Empty;
 use rustix::process::Signal;
 
-use super::harness::{Checkout, Cluster, Load, QUICK, Upstream, eventually, get, send};
+use super::harness::{Checkout, Cluster, Load, QUICK, Serve, Upstream, eventually, get, send};
 
 /// The node that holds the most of `keys`, whose death has the largest effect.
 async fn busiest(cluster: &Cluster, keys: &[String]) -> String {
@@ -55,13 +55,20 @@ async fn when_two_of_three_nodes_are_lost_at_once_the_third_copies_nothing_and_r
     // that it lacked.
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(cluster.nodes[0].status().await.unwrap()["repairs_paused"].is_string());
-    for node in [1, 2] {
-        cluster.nodes[node].restart().await;
+    assert_eq!(cluster.nodes[0].kept(), kept[0], "the survivor has copied and dropped nothing");
+
+    cluster.nodes[1..].iter_mut().for_each(Serve::start);
+    for node in &cluster.nodes[1..] {
+        node.until_ready().await;
     }
     cluster.until_members_are(3).await;
     cluster.until_converged().await;
     assert!(cluster.nodes[0].status().await.unwrap()["repairs_paused"].is_null());
-    assert_eq!(cluster.nodes.iter().map(|node| node.kept()).collect::<Vec<_>>(), kept, "nothing was copied or dropped");
+    // The node that is back first does not know of the other, so it may copy that node's keys, and drops them again.
+    eventually("each node has exactly the files that it had", async || {
+        cluster.nodes.iter().map(Serve::kept).eq(kept.iter().cloned())
+    })
+    .await;
     assert_eq!(keys.iter().map(|key| upstream.packs(key)).collect::<Vec<_>>(), packs, "nothing was fetched");
 }
 

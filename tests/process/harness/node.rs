@@ -160,7 +160,7 @@ impl Serve {
                 None => Command::new(command()),
             },
         };
-        command.args(&self.args).envs(self.variables.iter().cloned());
+        command.args(&self.args).env_remove("DATAD_TEST_PROGRAM").envs(self.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(out).stderr(log);
         self.child = Some(command.spawn().unwrap());
     }
