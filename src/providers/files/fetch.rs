@@ -25,7 +25,7 @@ use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VERSION, empty,
+        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VALIDATION, VERSION, empty,
         header_names::{DOCUMENT, REMOVED},
         tier::OriginCall,
     },
@@ -226,9 +226,12 @@ impl Files {
         let (version, commit) = (manifest.data, Box::pin(self.cache.commit(draft, manifest)));
         match own.zip(self.commit_wait) {
             Some((((_, incoming), object), wait)) => {
+                let stale = OriginCall::upstream_age().stale;
                 incoming.describe(move |request| {
                     let mut head = head_of(request, &object)?;
                     head.0.headers_mut().insert(VERSION, AtLeast::Version(version).to_value());
+                    // The version has the age of an upstream tier's copy. No validation can add why it is stale yet.
+                    head.0.headers_mut().extend(stale.clone().map(|reason| (VALIDATION, reason)));
                     Ok(Some(head))
                 });
                 incoming.offer_after(wait, context, commit).await?;

@@ -83,7 +83,9 @@ async fn a_stale_response_stays_marked() {
     let origin = origin().await;
     let upper = tier(1, urls_of(&origin), "0s", |_| {}).await;
     let below = |max_age| tier(1, urls_at(upper.nodes[0].http), max_age, |_| {});
-    let (current, behind, cold) = tokio::join!(below("0s"), below("0s"), below("1h"));
+    // It responds before it has stored the file, as a node with a slow disk does.
+    let early = tier(1, urls_at(upper.nodes[0].http), "1h", |node| node.with("--files-commit-wait", "0s"));
+    let (current, behind, cold, early) = tokio::join!(below("0s"), below("0s"), below("1h"), early);
     assert_serves(&behind, "one").await;
     join_all([&upper, &behind].map(Cluster::until_stored)).await;
     publish(&origin, "second").await;
@@ -91,7 +93,7 @@ async fn a_stale_response_stays_marked() {
     join_all([&upper, &current].map(Cluster::until_stored)).await;
 
     origin.set_down(true);
-    for (name, tier) in [("current", &current), ("behind", &behind), ("cold", &cold)] {
+    for (name, tier) in [("current", &current), ("behind", &behind), ("cold", &cold), ("early", &early)] {
         for path in [REFS, FILE, REFS, FILE] {
             let response = read(tier, path).await;
             assert!(response.header("cache-status").ends_with("stale-unavailable"), "{name} {path}: {response:?}");
