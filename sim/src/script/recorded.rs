@@ -33,6 +33,10 @@ const FOLLOWED: usize = 8;
 /// The latency of its links. Machines take turns in steps of this length, so shorter ones make idle hours expensive.
 const LONG_LATENCY: Duration = Duration::from_millis(10);
 
+/// How many small files a node fetches at once in its lanes. The simulator has one pool of updaters, and a recording does not
+/// say whether lanes were on. If they were off, the time in the queue counts as part of a fetch.
+const LANE_SLOTS: usize = 128;
+
 /// What else is asked: what if...?
 #[derive(Debug, Clone, Default)]
 pub struct WhatIf {
@@ -93,7 +97,8 @@ impl Recording {
         }
         let lines: Vec<Recorded> = lines.collect();
         let ended_ms = lines.iter().map(at_ms).max().unwrap_or_default();
-        Ok(Self { name, nodes, held, node: *settings, lines, ended_ms })
+        let node = NodeConfig { updaters: settings.updaters.max(LANE_SLOTS), ..*settings };
+        Ok(Self { name, nodes, held, node, lines, ended_ms })
     }
 
     /// What the cluster did.
@@ -441,6 +446,19 @@ mod tests {
         assert_eq!((script.data.keys, script.data.held, script.data.missing), (3, Some(2), 2));
         assert_eq!(script.data.measured[2], Measured { bytes: 4_000, fetch: Duration::from_millis(1_400) });
         assert_eq!(Script::parse(&script.to_toml()).unwrap(), script, "it may be written, changed and read");
+    }
+
+    #[test]
+    fn concurrent_fetches_keep_their_duration() {
+        let mut text = LINES.trim_start().lines().next().unwrap().to_owned() + "\n";
+        for key in 2..22 {
+            text += &format!(
+                "{{\"what\":\"answered\",\"at_ms\":0,\"node\":\"a\",\"key\":{key},\"status\":200,\"took_ms\":1200}}\n\
+                 {{\"what\":\"event\",\"at_ms\":1200,\"node\":\"a\",\"event\":\"fetched\",\"key\":{key}}}\n"
+            );
+        }
+        let times = Recording::parse("day".into(), &text).unwrap().fetch_times();
+        assert_eq!(times.into_values().collect::<Vec<_>>(), [1_200; 20]);
     }
 
     #[test]
