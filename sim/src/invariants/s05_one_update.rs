@@ -5,6 +5,12 @@ use datad_gossip::key::Key;
 
 use crate::model::{Running, Violation};
 
+/// Returns how many updates may run on `machine` beyond its `updaters` if its origin is a closure. A slow closure loses its
+/// slot and keeps running. Its time counts from before the provider is called, so any running one may have lost its slot.
+pub(crate) fn displaced(running: &[Running], machine: usize, updaters: usize) -> usize {
+    running.iter().filter(|update| update.machine == machine && update.upstream).count().min(updaters)
+}
+
 /// Checks an update of `key` that begins on `machine` while others run.
 ///
 /// # Errors

@@ -90,6 +90,8 @@ pub struct Truth {
     full: BTreeMap<usize, Duration>,
     levels: DiskLevels,
     has_disposable_keys: bool,
+    /// Whether the nodes fetch through a closure, which reports no progress.
+    has_closure: bool,
     /// When a node last dropped a copy of each key that could have been the last.
     released: BTreeMap<Key, Duration>,
     /// When nodes whose disks were full saw that there is space again.
@@ -101,6 +103,8 @@ pub struct Truth {
     /// The order that nodes give to what they fetch.
     pub order: Order,
     running: Vec<Running>,
+    /// The new keys whose updates were cancelled since the last check, by machine, and the age of their data.
+    cancelled: BTreeMap<(usize, Key), Duration>,
     next_id: u64,
     /// For each key, the number of the next update when a node last sent the key to another one.
     exported: BTreeMap<Key, u64>,
@@ -228,6 +232,7 @@ impl Oracle {
             full: BTreeMap::new(),
             levels: DiskLevels::default(),
             has_disposable_keys: script.data.vouches,
+            has_closure: script.data.files && !script.data.is_mirror(),
             released: BTreeMap::new(),
             relieved: BTreeMap::new(),
             draining: BTreeMap::new(),
@@ -275,6 +280,7 @@ impl Oracle {
             copy_rate: copy_rate(script),
             disturbed: Duration::ZERO,
             violation: None,
+            cancelled: BTreeMap::new(),
             fetches: BTreeMap::new(),
             counts: Counts::default(),
             fetched_bytes: 0,
@@ -313,6 +319,17 @@ impl Oracle {
             }
         }
         gone
+    }
+
+    /// Checks which cancelled updates had already stored their key.
+    pub(crate) fn look_at_cancelled(&self, data: &dyn Data) {
+        let mut truth = self.truth();
+        for ((machine, key), born) in std::mem::take(&mut truth.cancelled) {
+            if !truth.holds(machine, &key) && data.holds(machine, &key) {
+                truth.has(machine, &key);
+                truth.born.insert((machine, key), born);
+            }
+        }
     }
 
     /// Checks the disk of a machine whose node starts with another provider than the last time.
@@ -386,7 +403,11 @@ impl Oracle {
         if truth.running.iter().all(|update| update.machine != machine) {
             truth.busy.entry(machine).or_default().resume(now);
         }
-        let judged = s05_one_update::check(&truth.running, machine, key, truth.config.updaters).and_then(|()| {
+        let mut slots = truth.config.updaters;
+        if truth.has_closure {
+            slots += s05_one_update::displaced(&truth.running, machine, slots);
+        }
+        let judged = s05_one_update::check(&truth.running, machine, key, slots).and_then(|()| {
             if !upstream {
                 return Ok(());
             }
@@ -434,10 +455,11 @@ impl Oracle {
         truth.blame(judged);
         let born = if upstream { Some(now) } else { truth.youngest(key, context.peers()) };
         let sources = context.peers().to_vec();
-        Guard { oracle: self.clone(), id, born: born.unwrap_or(Duration::MAX), sources }
+        Guard { oracle: self.clone(), id, born: born.unwrap_or(Duration::MAX), sources, has_ended: false }
     }
 
-    fn ended(&self, guard: &Guard, reason: UpdateReason, outcome: &Result<(), UpdateError>) {
+    fn ended(&self, guard: &mut Guard, reason: UpdateReason, outcome: &Result<(), UpdateError>) {
+        guard.has_ended = true;
         let (truth, id) = (&mut *self.truth(), guard.id);
         let Some(running) = truth.running.iter().find(|running| running.id == id).cloned() else { return };
         let Running { key, machine, upstream, by_itself, began, .. } = running;
@@ -514,12 +536,16 @@ struct Guard {
     born: Duration,
     /// The nodes that it may copy from.
     sources: Vec<NodeName>,
+    has_ended: bool,
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         let truth = &mut *self.oracle.truth();
         for ended in truth.running.extract_if(.., |running| running.id == self.id) {
+            if ended.is_new && !self.has_ended {
+                truth.cancelled.insert((ended.machine, ended.key.clone()), self.born);
+            }
             truth.worked.insert(ended.key, truth.clock.now());
         }
     }

@@ -107,10 +107,10 @@ impl Provider for Watched {
             self.reach_origin()?;
         }
         let (reason, is_fetch) = (context.reason(), context.peers().is_empty());
-        let guard = self.oracle.begin(self.machine, key, &context);
+        let mut guard = self.oracle.begin(self.machine, key, &context);
         let blocks = blocks_of(&*self.inner, key).await;
         let outcome = self.inner.update(key, context).await;
-        self.oracle.ended(&guard, reason, &outcome);
+        self.oracle.ended(&mut guard, reason, &outcome);
         if is_fetch && outcome.is_ok() && blocks != blocks_of(&*self.inner, key).await {
             // The node that replaces a file forgets its old blocks, as a client would.
             let truth = &mut *self.oracle.truth();

@@ -17,6 +17,7 @@ const PAIRS_MAX: usize = 1_500;
 
 impl Run {
     pub(super) fn safety(&mut self) -> Result<(), Violation> {
+        self.cluster.oracle.look_at_cancelled(&*self.cluster.data);
         self.requests.judge(&self.cluster)?;
         self.requests.pushes.check(&self.cluster)?;
         let now = self.cluster.clock.now();
