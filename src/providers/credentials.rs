@@ -8,7 +8,11 @@ pub(crate) mod helper;
 mod netrc;
 mod parser;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
 use http::HeaderValue;
@@ -37,6 +41,10 @@ pub struct OriginCredentials {
     default: Option<Secret>,
     warnings: Vec<String>,
 }
+
+// The async lock of `helpers` would take these traits from every public configuration type. A panic leaves only whole entries.
+impl UnwindSafe for OriginCredentials {}
+impl RefUnwindSafe for OriginCredentials {}
 
 /// Invalid credentials. The message gives the line number, never the content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
