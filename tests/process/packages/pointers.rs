@@ -27,6 +27,7 @@ async fn a_tag_that_moved_falls_back_to_the_complete_image() {
             let method = if limits_gets { "HEAD" } else { "GET" };
             assert_eq!(request(port, method, TAG, RELOAD).await.header("docker-content-digest"), newest);
         }
+        cluster.until_stored().await;
         hub.state().is_down = !limits_gets;
         hub.state().limits_gets = limits_gets;
         for node in &cluster.nodes {
