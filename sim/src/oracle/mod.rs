@@ -35,7 +35,7 @@ use crate::{
         s12_stays_forgotten::Forgotten, s23_not_older::Order, s34_refreshes::Refreshes,
     },
     model::{Begun, Clock, Name, Running, Violation, What},
-    script::{FaultKind, Script},
+    script::{self, FaultKind, Script},
     trace::Trace,
 };
 
@@ -89,9 +89,7 @@ pub struct Truth {
     /// Machines whose node knows that its disk is full and has not seen free space since, and since when.
     full: BTreeMap<usize, Duration>,
     levels: DiskLevels,
-    has_disposable_keys: bool,
-    /// Whether the nodes fetch through a closure, which reports no progress.
-    has_closure: bool,
+    data: script::Data,
     /// When a node last dropped a copy of each key that could have been the last.
     released: BTreeMap<Key, Duration>,
     /// When nodes whose disks were full saw that there is space again.
@@ -231,8 +229,7 @@ impl Oracle {
             fewest_replicas: fewest_replicas(script),
             full: BTreeMap::new(),
             levels: DiskLevels::default(),
-            has_disposable_keys: script.data.vouches,
-            has_closure: script.data.files && !script.data.is_mirror(),
+            data: script.data.clone(),
             released: BTreeMap::new(),
             relieved: BTreeMap::new(),
             draining: BTreeMap::new(),
@@ -404,7 +401,7 @@ impl Oracle {
             truth.busy.entry(machine).or_default().resume(now);
         }
         let mut slots = truth.config.updaters;
-        if truth.has_closure {
+        if truth.data.files && !truth.data.is_mirror() {
             slots += s05_one_update::displaced(&truth.running, machine, slots);
         }
         let judged = s05_one_update::check(&truth.running, machine, key, slots).and_then(|()| {

@@ -17,7 +17,7 @@ pub(super) fn has_disposable_name(key: &Key) -> bool {
 impl Truth {
     /// Whether the key stands for one of a package mirror.
     pub(crate) fn is_disposable(&self, key: &Key) -> bool {
-        self.has_disposable_keys && has_disposable_name(key)
+        self.data.vouches && has_disposable_name(key)
     }
 
     /// Whether the node of this machine may give up the last copy of the key, given the confirmations `since` then.

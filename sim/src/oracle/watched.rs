@@ -40,7 +40,7 @@ impl Oracle {
             machine,
             trap,
             inner,
-            has_disposable_keys: self.truth().has_disposable_keys,
+            has_disposable_keys: self.truth().data.vouches,
             outages: Mutex::default(),
         })
     }
