@@ -135,9 +135,8 @@ async fn a_key_that_does_not_fit_on_its_only_owner_is_fetched_by_another_node() 
     assert_eq!(memory.held(), 17, "its only copies stay");
 }
 
-/// Two nodes that have 20 keys, `old/0` and so on, and are full of them; the first two are pinned.
-/// Each key is on one node.
-async fn full_cluster(last_copies: LastCopies) -> Cluster {
+/// Two nodes that have 20 keys, `old/0` and so on; the first two are pinned. Each key is on one node.
+async fn cluster_with_keys(last_copies: LastCopies) -> Cluster {
     let mut config = config(1);
     config.last_copies = last_copies;
     // A key is not given up within this time of its last use.
@@ -151,13 +150,25 @@ async fn full_cluster(last_copies: LastCopies) -> Cluster {
     for text in ["old/0", "old/1"] {
         cluster.any().pin(&key(text), None).await.unwrap();
     }
+    cluster
+}
+
+/// Shrinks each disk to what it holds, and waits until the nodes have measured that.
+async fn fill(cluster: &Cluster) {
     for member in cluster.members.values() {
         member.memory.limit(Some(10 * member.memory.held() as u64));
     }
-    for who in ["n1", "n2"] {
-        until_accepting(&cluster, who, false).await;
+    for member in cluster.members.values() {
+        eventually("the disk is measured", || async { member.node.client().status().await.disk.is_some() }).await;
     }
-    cluster
+}
+
+/// Only for nodes that cannot evict: others are full for a moment, which a test may miss.
+async fn fill_for_good(cluster: &Cluster) {
+    fill(cluster).await;
+    for who in ["n1", "n2"] {
+        until_accepting(cluster, who, false).await;
+    }
 }
 
 fn held(cluster: &Cluster, text: &str) -> bool {
@@ -170,8 +181,9 @@ fn held_of(cluster: &Cluster, texts: impl IntoIterator<Item = String>) -> usize 
 
 #[tokio::test]
 async fn when_all_nodes_are_full_cold_keys_make_space_for_new_ones() {
-    let cluster = full_cluster(LastCopies::Evict).await;
+    let cluster = cluster_with_keys(LastCopies::Evict).await;
     cluster.upstream.lose("old/2");
+    fill(&cluster).await;
     for number in 0..8 {
         let text = format!("new/{number}");
         cluster.upstream.put(&text, VALUE);
@@ -203,9 +215,10 @@ async fn when_all_nodes_are_full_cold_keys_make_space_for_new_ones() {
 
 #[tokio::test]
 async fn no_only_copy_goes_while_the_origin_is_down() {
-    let cluster = full_cluster(LastCopies::Evict).await;
+    let cluster = cluster_with_keys(LastCopies::Evict).await;
     cluster.upstream.set_down(true);
     let before = cluster.upstream.asks();
+    fill_for_good(&cluster).await;
     eventually("the origin was asked", || async { cluster.upstream.asks() > before }).await;
     // Each node asks about three keys, and then does not ask this origin for a while.
     let refused = fetch(&cluster.any(), "new").await.unwrap_err().to_string();
@@ -216,7 +229,8 @@ async fn no_only_copy_goes_while_the_origin_is_down() {
 
 #[tokio::test]
 async fn only_copies_stay_if_the_operator_demands_it() {
-    let cluster = full_cluster(LastCopies::Keep).await;
+    let cluster = cluster_with_keys(LastCopies::Keep).await;
+    fill_for_good(&cluster).await;
     cluster.upstream.put("new", VALUE);
     let refused = fetch(&cluster.any(), "new").await.unwrap_err().to_string();
     assert!(refused.contains("full") || refused.contains("still"), "{refused}");
@@ -225,7 +239,8 @@ async fn only_copies_stay_if_the_operator_demands_it() {
 
 #[tokio::test]
 async fn the_status_names_pins_that_do_not_fit() {
-    let cluster = full_cluster(LastCopies::Keep).await;
+    let cluster = cluster_with_keys(LastCopies::Keep).await;
+    fill_for_good(&cluster).await;
     cluster.upstream.put("wanted", VALUE);
     let client = cluster.client("n1");
     client.pin(&key("wanted"), None).await.unwrap();

@@ -224,15 +224,17 @@ async fn versions_and_types_share_invalidations_but_no_values() {
 #[tokio::test]
 async fn loaders_may_get_other_keys_but_not_in_a_cycle() {
     static DEPTHS: OnceLock<Cache<u64, u64>> = OnceLock::new();
-    let cache = Cache::builder("depths").loader(|key: u64, context| async move {
-        let next = match key {
-            0 => 0,
-            1..=4 => key % 4 + 1,
-            3_000.. => return Ok::<_, CacheError>(Some(0)),
-            _ => key + 1_000,
-        };
-        Ok(DEPTHS.get().unwrap().at(context.client()).get(&next).await?.map(|depth| *depth + 1))
-    });
+    // The outermost loads last as long as all 3,000 together, which is slow without optimization.
+    let cache =
+        Cache::builder("depths").load_timeout(patient().request_patience).loader(|key: u64, context| async move {
+            let next = match key {
+                0 => 0,
+                1..=4 => key % 4 + 1,
+                3_000.. => return Ok::<_, CacheError>(Some(0)),
+                _ => key + 1_000,
+            };
+            Ok(DEPTHS.get().unwrap().at(context.client()).get(&next).await?.map(|depth| *depth + 1))
+        });
     let cluster = cluster(2, DEPTHS.get_or_init(|| cache.clone())).await;
     let client = cluster.client(0);
     assert_eq!(join_all((1_000..2_000).map(|key| get(&cache, &client, key))).await, [Some(2); 1_000]);
