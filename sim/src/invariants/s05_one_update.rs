@@ -1,5 +1,5 @@
 //! 5: updates that run at once are at most as many as there are updaters, and at most one for each
-//! key.
+//! key. With a closure as the origin, the limit is up to twice as high (see `displaced`).
 
 use datad_gossip::key::Key;
 

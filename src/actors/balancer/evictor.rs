@@ -200,7 +200,7 @@ impl Evictor<'_> {
             if bytes < missing(goal.required) {
                 return false;
             }
-            // Something else may free the space meanwhile.
+            // Another process may free space concurrently, so each batch checks that it is still needed.
             for batch in chosen.chunks(parts.context.limits.vouch_keys).take_while(|_| missing(goal.desired) > 0) {
                 if batch.iter().any(|one| candidates::busy(parts, one).is_some()) {
                     sleep(IN_USE).await;
