@@ -26,8 +26,8 @@ pub(crate) struct Activities(Mutex<BTreeMap<Key, Weak<Activity>>>);
 
 #[derive(Default)]
 pub(super) struct Activity {
-    /// Is held while references are read from disk or changed.
-    pub(super) references: Arc<tokio::sync::Mutex<()>>,
+    /// Is exclusive while references are read from disk or changed, and shared while they are read from memory.
+    pub(super) references: Arc<RwLock<()>>,
     /// Is shared while there may be temporary files, or objects whose references are still to come.
     pub(super) objects: RwLock<()>,
     pub(super) repacking: tokio::sync::Mutex<()>,
@@ -61,7 +61,7 @@ impl Activities {
     /// Aborts all updates of `key`, and blocks new ones until the result is dropped.
     pub(crate) async fn replace(&self, key: &Key) -> impl Send + use<> {
         let activity = self.of(key);
-        let guard = activity.references.clone().lock_owned().await;
+        let guard = activity.references.clone().write_owned().await;
         std::mem::take(&mut *lock(&activity.replaced)).cancel();
         (guard, activity)
     }

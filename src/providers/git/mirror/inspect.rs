@@ -37,14 +37,24 @@ impl Mirrors {
 
     async fn current(&self, key: &Key) -> Result<([u8; 32], References), UpdateError> {
         let activity = self.activities.of(key);
-        let _guard = activity.references.lock().await;
+        let shared = activity.references.read().await;
+        if let Some(cached) = self.cached(key).await {
+            return Ok(cached);
+        }
+        drop(shared);
+        let _exclusive = activity.references.write().await;
         self.load(key).await
+    }
+
+    /// Returns the references in memory, if they are those of the stored version.
+    async fn cached(&self, key: &Key) -> Option<([u8; 32], References)> {
+        let (digest, references) = self.queries.references(key)?;
+        self.store.settled_version(key).await.unwrap_or_default().is_of(digest).then_some((digest, references))
     }
 
     /// Returns the references with their digest. The caller holds their lock.
     pub(super) async fn load(&self, key: &Key) -> Result<([u8; 32], References), UpdateError> {
-        let version = self.store.settled_version(key).await.unwrap_or_default();
-        if let Some(cached) = self.queries.references(key).filter(|(digest, _)| version.is_of(digest)) {
+        if let Some(cached) = self.cached(key).await {
             return Ok(cached);
         }
         let references = self.read(&self.store.key_dir(key)).await?;
@@ -66,7 +76,7 @@ impl Mirrors {
     /// Returns the version of the mirror of `key`, after any running write of references, which outlives a cancelled update.
     pub(crate) async fn data_version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {
         let activity = self.activities.of(key);
-        drop(activity.references.lock().await);
+        drop(activity.references.read().await);
         self.store.version(key, self.digest(key)).await
     }
 

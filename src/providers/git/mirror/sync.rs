@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::{
     activity::Activity,
@@ -44,7 +44,7 @@ const ROUNDS_MAX: usize = 5;
 pub(super) struct Locked {
     pub(super) ours: References,
     pub(super) version: DataVersion,
-    _guard: (OwnedMutexGuard<()>, Arc<Activity>),
+    _guard: (OwnedRwLockWriteGuard<()>, Arc<Activity>),
 }
 
 /// Why an existing mirror was not updated.
@@ -238,7 +238,7 @@ impl Mirrors {
     /// They are unreadable, or do not match their version.
     pub(super) async fn lock(&self, key: &Key) -> Result<Locked, UpdateError> {
         let activity = self.activities.of(key);
-        let guard = activity.references.clone().lock_owned().await;
+        let guard = activity.references.clone().write_owned().await;
         let (digest, ours) = self.load(key).await?;
         let version = self.store.version(key, async { Ok(digest) }).await?.filter(|version| version.is_of(digest));
         let version =
