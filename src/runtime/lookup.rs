@@ -186,7 +186,7 @@ impl Lookup {
     }
 
     /// Whether `name` claims to have `key`, or to be about to.
-    fn has(&self, name: &NodeName, key: &Key) -> bool {
+    pub(crate) fn has(&self, name: &NodeName, key: &Key) -> bool {
         self.index.state(key, name).is_some_and(|state| state.has_it() || state == HolderState::Fetching)
     }
 

@@ -64,12 +64,60 @@ async fn when_two_of_three_nodes_are_lost_at_once_the_third_copies_nothing_and_r
     cluster.until_members_are(3).await;
     cluster.until_converged().await;
     assert!(cluster.nodes[0].status().await.unwrap()["repairs_paused"].is_null());
-    // The node that is back first does not know of the other, so it may copy that node's keys, and drops them again.
+    // On a slow machine, the two starts can be more than this short repair delay apart, which allows temporary copies.
     eventually("each node has exactly the files that it had", async || {
         cluster.nodes.iter().map(Serve::kept).eq(kept.iter().cloned())
     })
     .await;
     assert_eq!(keys.iter().map(|key| upstream.packs(key)).collect::<Vec<_>>(), packs, "nothing was fetched");
+}
+
+#[tokio::test]
+async fn after_a_power_failure_the_first_nodes_wait_for_the_last_until_the_repair_delay_ends() {
+    let origin = tempfile::tempdir().unwrap();
+    let keys: Vec<String> = (0..12).map(|number| format!("file{number}")).collect();
+    let flags = ["--files", origin.path().to_str().unwrap(), "--repair-delay", "1h"];
+    let mut cluster = Cluster::start(3, QUICK, &flags).await;
+    for key in &keys {
+        std::fs::write(origin.path().join(key), key).unwrap();
+        assert_eq!(get(cluster.nodes[0].http, &format!("/{key}")).await.unwrap().status, StatusCode::OK);
+        cluster.until_held(key, 2).await;
+    }
+    cluster.until_converged().await;
+    let (last, mut keys_of_last) = (cluster.nodes[2].name.clone(), Vec::new());
+    for key in &keys {
+        if cluster.nodes[0].ready_holders(key).await.contains(&last) {
+            keys_of_last.push(key);
+        }
+    }
+    assert!(!keys_of_last.is_empty());
+    let knows_last =
+        |node: &Serve| std::fs::read_to_string(node.data.join("node/ring")).is_ok_and(|it| it.contains(&last));
+    eventually("all have saved the ring", async || cluster.nodes.iter().all(knows_last)).await;
+
+    cluster.nodes.iter_mut().for_each(Serve::kill9);
+    cluster.nodes[..2].iter_mut().for_each(Serve::start);
+    let (first, reason) = (&cluster.nodes[0], format!("the return of {last}"));
+    eventually("both have checked all keys", async || {
+        let statuses = join_all(cluster.nodes[..2].iter().map(Serve::status)).await;
+        statuses.into_iter().all(|it| it.is_some_and(|it| it["under_replicated"] == keys_of_last.len()))
+    })
+    .await;
+    for key in &keys_of_last {
+        let is_waiting = async || first.ask(&["locate", key, "--explain"]).await.is_ok_and(|it| it.contains(&reason));
+        eventually("the other node waits instead of copying", is_waiting).await;
+        assert_eq!(first.ready_holders(key).await.len(), 1);
+    }
+
+    cluster.nodes[..2].iter_mut().for_each(Serve::kill9);
+    for node in &mut cluster.nodes[..2] {
+        node.without("--repair-delay");
+        node.start();
+    }
+    cluster.nodes[0].until_ready().await;
+    for key in &keys_of_last {
+        eventually("the key is repaired", async || cluster.nodes[0].ready_holders(key).await.len() == 2).await;
+    }
 }
 
 #[tokio::test]

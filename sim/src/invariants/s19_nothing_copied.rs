@@ -100,7 +100,7 @@ impl InPlace {
             (others().filter(is_listed).count(), others().filter(|since| !is_listed(since)).count());
         let is_mass = lost as f64 > config.mass_failure_share * (absences.nodes - forgotten) as f64
             && others().all(|since| *at >= since + NEWS && *at < since + config.mass_failure_pause);
-        // A node does not know who was there before it started.
+        // A node may not know who was there before it started: it can be new, or have lost its saved ring.
         let came_later = others().any(|since| started > since);
         if came_later || (is_overdue && !is_mass) {
             self.touch(key);

@@ -1,6 +1,6 @@
 //! The balancer. `actor` plans and acts on each key, based on an `observation`; `vouching` consults the owners before a
 //! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and the `evictor` removes
-//! them. `zones` decides about extra copies for this zone.
+//! them. `zones` decides about extra copies for this zone, and `saved_ring` remembers the members across a restart.
 
 mod actor;
 mod candidates;
@@ -8,6 +8,7 @@ mod disk_pressure;
 mod evictor;
 mod message;
 mod observation;
+mod saved_ring;
 mod vouching;
 mod zones;
 
