@@ -134,7 +134,7 @@ mod durable;
 pub mod etcd;
 #[cfg(feature = "gateway")]
 pub mod gateway;
-#[cfg(any(not(doctest), feature = "gateway"))]
+#[cfg(any(not(doctest), all(feature = "files", feature = "gateway")))]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod guide {}
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]
