@@ -12,7 +12,7 @@ use reqwest::Method;
 
 use super::{
     ask::{Ask, print, typed},
-    endpoint::{Endpoint, Place},
+    endpoint::Endpoint,
     failure::Failure,
     progress::with_progress,
     status::draining_text,
@@ -52,7 +52,7 @@ async fn progress(asked: &Endpoint, node: &NodeName) -> Option<String> {
         let members: Vec<Member> = typed(asked.get("members", &[]).await.ok()?).ok()?;
         let address = members.into_iter().find(|member| member.name == *node)?.http?;
         // Send no token: it is meant for the node that the user named.
-        let other = Place::of_gateway(&address)?.with_token(None);
+        let other = asked.of_member_anonymously(&address)?;
         status = typed(other.get("status", &[]).await.ok()?).ok()?;
     }
     status.draining.as_ref().map(draining_text)

@@ -62,6 +62,9 @@ pub(crate) struct Endpoint {
     /// Not needed for your own `dev` cluster, or with --at unix:PATH
     #[arg(long, visible_alias = "token-file", env = "DATAD_ADMIN_TOKEN_FILE", value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
+    /// The TLS server name to try if the node's certificate does not cover its IP address.
+    #[arg(skip)]
+    server_name: Option<String>,
 }
 
 fn parse_target(text: &str) -> Result<Target, String> {
@@ -134,20 +137,30 @@ impl Place {
     }
 
     /// Selects the node with this advertised HTTP address.
-    pub(super) fn of_gateway(address: &str) -> Option<Self> {
+    fn of_gateway(address: &str) -> Option<Self> {
         Some(Self { at: Some(Target { at: parse_at(&gateway_url(address)).ok()?, token_file: None }) })
     }
 
     /// Adds a token file.
     pub(super) fn with_token(self, admin_token_file: Option<PathBuf>) -> Endpoint {
-        Endpoint { place: self, admin_token_file }
+        Endpoint { place: self, admin_token_file, server_name: None }
     }
 }
 
 impl Endpoint {
-    /// Returns an endpoint for another member, with the same token.
+    /// Returns an endpoint for another member, with the same token. Members advertise IP addresses, but often share one
+    /// certificate for the cluster's name. So queries also accept a certificate for the host of `--at`.
     pub(super) fn of_member(&self, gateway: &str) -> Option<Self> {
-        Some(Place::of_gateway(gateway)?.with_token(self.token_file().cloned()))
+        let server_name = match self.place.at.as_ref().map(|target| &target.at) {
+            Some(At::Url(url)) if gateway.starts_with("https:") => url.domain().map(str::to_owned),
+            _ => None,
+        };
+        Some(Self { place: Place::of_gateway(gateway)?, admin_token_file: self.token_file().cloned(), server_name })
+    }
+
+    /// Like [`Self::of_member`], but without the token.
+    pub(super) fn of_member_anonymously(&self, gateway: &str) -> Option<Self> {
+        Some(Self { admin_token_file: None, ..self.of_member(gateway)? })
     }
 
     /// Selects the node at `url` unless the user chose a node. A token file also prevents it, because `url` may come from
@@ -163,9 +176,10 @@ impl Endpoint {
 
     /// Fetches `/-/{path}` as JSON.
     pub(super) async fn get(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Value> {
-        let node = self.connect().await?;
-        node.json(node.send(node.request(Method::GET, &format!("-/{path}"), query).timeout(RESPONSE_TIMEOUT)).await?)
-            .await
+        let request =
+            |node: &Connection| node.request(Method::GET, &format!("-/{path}"), query).timeout(RESPONSE_TIMEOUT);
+        let (node, response) = self.query(request).await?;
+        node.json(response).await
     }
 
     /// Returns the address at which the node is reached, without a final slash.
@@ -175,8 +189,19 @@ impl Endpoint {
 
     /// Opens the event stream at `/-/{path}`.
     pub(super) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Response> {
-        let node = self.connect().await?;
-        node.successful(node.send(node.request(Method::GET, &format!("-/{path}"), query)).await?).await
+        let (node, response) = self.query(|node| node.request(Method::GET, &format!("-/{path}"), query)).await?;
+        node.successful(response).await
+    }
+
+    /// Sends a read-only request. If it gets no response, repeats it with `server_name`.
+    async fn query(&self, request: impl Fn(&Connection) -> RequestBuilder) -> anyhow::Result<(Connection, Response)> {
+        let mut node = self.connect().await?;
+        let mut response = node.send(request(&node)).await;
+        if response.is_err() && self.server_name.is_some() {
+            node = Connection::new(node.token, node.at, self.server_name.as_deref())?;
+            response = node.send(request(&node)).await;
+        }
+        Ok((node, response?))
     }
 
     /// Sends a mutating request to `/-/{path}`, without a timeout.
@@ -192,7 +217,7 @@ impl Endpoint {
     pub(super) async fn connect(&self) -> anyhow::Result<Connection> {
         let running = running::all();
         let at = self.at(&running).await;
-        Connection::new(self.token(&at, &running), at)
+        Connection::new(self.token(&at, &running), at, None)
     }
 
     /// Reads the token, if a file is configured or discovered.
@@ -250,11 +275,18 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(token: Option<anyhow::Result<String>>, at: At) -> anyhow::Result<Self> {
+    fn new(token: Option<anyhow::Result<String>>, at: At, server_name: Option<&str>) -> anyhow::Result<Self> {
         let builder =
             client_for(&at.text()).connect_timeout(CONNECT_TIMEOUT).redirect(reqwest::redirect::Policy::none());
         let (builder, root, socket) = match &at {
-            At::Url(url) => (builder, url.clone(), None),
+            At::Url(url) => match server_name.zip(at.address()) {
+                Some((name, address)) => {
+                    let mut named = url.clone();
+                    named.set_host(Some(name))?;
+                    (builder.resolve(name, address), named, None)
+                }
+                None => (builder, url.clone(), None),
+            },
             At::Unix(path) => {
                 let short = ShortPath::of(path).with_context(|| format!("cannot use the socket {}", path.display()))?;
                 (builder.unix_socket(short.path.clone()), Url::parse("http://localhost")?, Some(short))

@@ -258,8 +258,8 @@ fn exposed_secret(matches: &ArgMatches) -> Option<String> {
 fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
     let default_filter = match command {
         Command::Serve(_) => "info",
-        Command::Doctor(_) => "off", // Its report covers everything.
-        _ => "warn",
+        Command::Doctor(_) => "off",              // Its report covers everything.
+        _ => "warn,rustls_platform_verifier=off", // Commands report an invalid certificate themselves.
     };
     #[cfg(feature = "otlp")]
     let traces = match &command {

@@ -29,8 +29,12 @@ impl Authority {
 
     /// Writes a certificate for this machine, with this serial number, and its key.
     fn sign(&self, serial: u64) {
+        self.sign_for("127.0.0.1", serial);
+    }
+
+    fn sign_for(&self, host: &str, serial: u64) {
         let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.serial_number = Some(serial.into());
         // With the name of its issuer it would seem to be signed by itself.
         params.distinguished_name.push(DnType::CommonName, "node");
@@ -102,6 +106,29 @@ async fn clients_are_served_over_https_and_sent_there_from_http() {
     fs::write(authority.path("cert.pem"), "damaged").unwrap();
     eventually("the node says what is wrong", async || node.log().contains("cannot be used")).await;
     assert!(shown().await.contains("Serial Number:02"));
+}
+
+#[tokio::test]
+async fn record_reaches_a_member_whose_certificate_has_only_the_name_of_the_cluster() {
+    let authority = Authority::new();
+    authority.sign_for("localhost", 1);
+    let (node, _cluster, _files) = serve(&authority, &[]).await;
+    let (at, file) = (format!("https://localhost:{}", node.http), authority.path("day.jsonl"));
+    let _record = Command::new(env!("CARGO_BIN_EXE_datad-gossip"))
+        .args(["record", &file, "--at", &at, "--admin-token-file"])
+        .arg(node.data.join("admin.token"))
+        .env("SSL_CERT_FILE", authority.path("ca.pem"))
+        .stderr(fs::File::create(authority.path("stderr")).unwrap())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    eventually("a request is recorded", async || {
+        curl(&authority, &[&format!("{at}/k")]).await.unwrap();
+        fs::read_to_string(&file).is_ok_and(|text| text.contains(r#""answered""#))
+    })
+    .await;
+    let stderr = fs::read_to_string(authority.path("stderr")).unwrap();
+    assert!(!stderr.contains("certificate"), "{stderr}");
 }
 
 /// Connects, stops the node, waits until its port is closed, and only then starts the handshake.
