@@ -109,6 +109,10 @@ impl<R> Selection<R> {
         self.fallback.is_some()
     }
 
+    pub(crate) fn fallback(&self) -> Option<&R> {
+        self.fallback.as_ref().map(|fallback| &fallback.response)
+    }
+
     /// Returns what the fallback lacks, if the origin can be asked for it.
     pub(crate) fn missing(&self) -> Option<&AtLeast> {
         match &self.fallback.as_ref()?.verdict {

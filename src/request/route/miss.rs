@@ -137,7 +137,12 @@ impl Router {
         }
         let fetched = if self.selection.start_fetch() {
             let timeout = self.deadline.saturating_duration_since(Instant::now());
-            let holders = self.shared.lookup.holders_by_preference(&self.key);
+            let mut holders = self.shared.lookup.holders_by_preference(&self.key);
+            if holders.is_empty() {
+                // A node that has just fetched the key can respond before its claim arrives.
+                let responder = self.selection.fallback().map(|(node, _)| node.clone());
+                holders.extend(responder.filter(|node| self.shared.lookup.view.load().is_alive(node)));
+            }
             loop_check::check(&self.shared, &self.key, &self.parts, || holders.clone()).await?;
             Box::pin(renew(&self.shared, &self.key, &missing, holders, timeout)).await
         } else {
