@@ -139,7 +139,9 @@ impl DiskWatermarks {
             true if self.pressure == DiskPressure::Full && !self.has_shed => self.low,
             true => return 0,
         };
-        self.free_below(goal).saturating_sub(self.free())
+        // After the cache size was lowered, more is used than there is.
+        let overflow = self.seen.map_or(0, |seen| seen.used.saturating_sub(seen.total));
+        self.free_below(goal).saturating_sub(self.free()).saturating_add(overflow)
     }
 
     /// Returns the free bytes that an update needs at least, and those that keep the node from filling up with it. Returns
@@ -229,6 +231,12 @@ mod tests {
         let mut disk = disk(false);
         let states = [(0, 79), (1, 84), (2, 86), (3, 95), (4, 95), (5, 89)].map(|(at, used)| fill(&mut disk, at, used));
         assert_eq!(states, [(Low, 0), (High, 0), (High, 2), (High, 11), (Full, 11), (High, 5)]);
+    }
+
+    #[test]
+    fn above_the_capacity_each_eviction_lowers_the_excess() {
+        let mut disk = disk(false);
+        assert_eq!([200, 199, 100].map(|used| fill(&mut disk, 0, used)), [(Full, 116), (Full, 115), (Full, 16)]);
     }
 
     #[test]

@@ -92,6 +92,22 @@ async fn a_pure_cache_stays_within_its_size_and_drops_the_keys_least_read_before
 }
 
 #[tokio::test]
+async fn a_cache_shrinks_to_a_lowered_size() {
+    let upstream = Upstream::start().await;
+    let config = format!("{CONFIG}replicas = 1\n");
+    let mut cluster = Cluster::start(1, &config, &["--files", &upstream.files_url()]).await;
+    let node = &mut cluster.nodes[0];
+    for number in 0..100 {
+        fetch(&upstream, node, &format!("old/{number}"), 40_000).await;
+    }
+    node.sigterm().await;
+    node.with("--cache-size", "1MB");
+    node.restart().await;
+    let stored = || node.kept().iter().map(|(path, ..)| path.metadata().map_or(0, |file| file.len())).sum::<u64>();
+    eventually("the cache is within its size", async || stored() <= 1_000_000).await;
+}
+
+#[tokio::test]
 async fn a_replicated_pure_cache_serves_every_request_while_it_turns_over_and_then_converges() {
     let upstream = Upstream::start().await;
     let config = format!("{CONFIG}last_copies = \"drop\"\ncache_size = \"4MB\"\n");
