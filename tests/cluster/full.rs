@@ -277,6 +277,25 @@ async fn when_all_nodes_are_full_new_keys_are_refused_and_old_ones_served() {
     }
 }
 
+#[tokio::test]
+async fn a_key_is_updated_while_the_cache_exceeds_its_size() {
+    let mut cluster = Cluster::with_config(0, config(1)).await;
+    let memory = cluster.upstream.memory();
+    for number in 0..2_000 {
+        cluster.upstream.put(&format!("old/{number}"), VALUE);
+        memory.insert(key(&format!("old/{number}")), VALUE);
+    }
+    cluster.add("n1", memory.clone()).await;
+    let client = cluster.client("n1");
+    eventually("it has found its keys", || async { client.status().await.keys == 2_000 }).await;
+    client.pin(&key("old/0"), None).await.unwrap();
+
+    cluster.upstream.put("old/0", "a longer value");
+    memory.limit(Some(500));
+    client.update(&key("old/0")).await.unwrap();
+    assert_eq!(fetch(&client, "old/0").await.unwrap().1, "a longer value");
+}
+
 /// A disk that gets plenty of space at the first eviction, as if another program had deleted its files.
 struct FreedByOthers(Memory);
 

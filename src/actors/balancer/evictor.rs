@@ -189,7 +189,7 @@ impl Evictor<'_> {
         let parts = self.parts;
         measure(&parts.context, &parts.disk, &parts.membership, false).await;
         let Some(goal) = parts.disk.watermarks().goal_for(need) else { return false };
-        let missing = |bytes: u64| bytes.saturating_sub(parts.disk.watermarks().free());
+        let missing = |bytes: u64| parts.disk.watermarks().shortfall(bytes);
         if missing(goal.required) == 0 && parts.disk.accepts() {
             return true;
         }

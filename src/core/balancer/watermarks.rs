@@ -139,9 +139,12 @@ impl DiskWatermarks {
             true if self.pressure == DiskPressure::Full && !self.has_shed => self.low,
             true => return 0,
         };
-        // After the cache size was lowered, more is used than there is.
-        let overflow = self.seen.map_or(0, |seen| seen.used.saturating_sub(seen.total));
-        self.free_below(goal).saturating_sub(self.free()).saturating_add(overflow)
+        self.shortfall(self.free_below(goal))
+    }
+
+    /// Returns the bytes to evict so that `free` bytes are free. After the cache size was lowered, that is more than `free`.
+    pub(crate) fn shortfall(&self, free: u64) -> u64 {
+        self.seen.map_or(0, |seen| seen.used.saturating_add(free).saturating_sub(seen.total))
     }
 
     /// Returns the free bytes that an update needs at least, and those that keep the node from filling up with it. Returns
