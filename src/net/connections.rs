@@ -120,17 +120,12 @@ impl Net {
         outcome
     }
 
-    fn record_failure(&self, address: SocketAddr, error: &DialError, failures: u32) {
+    pub(super) fn record_failure(&self, address: SocketAddr, error: &DialError, failures: u32) {
         // A node with our name at our own address is this one: a seed list may name every node.
         let is_self = matches!(
             error,
             DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. } if *at == self.advertise
         );
-        if let DialError::Refused { refusal, .. } = error
-            && !is_self
-        {
-            self.refused.send_replace(Some(refusal.clone()));
-        }
         if failures <= 1 && !is_self && !matches!(error, DialError::Stopping) {
             warn!(%error, "cannot connect")
         } else {
@@ -139,7 +134,15 @@ impl Net {
         let pause = REDIAL_MIN.saturating_mul(1 << failures.min(6)).min(REDIAL_MAX);
         let mut slots = self.slots.lock().expect("no panic under this lock");
         // While we dialled, the other side may have connected to us.
-        if !matches!(slots.get(&address), Some(ConnectionState::Up(peer)) if peer.is_open()) {
+        let is_connected = matches!(slots.get(&address), Some(ConnectionState::Up(peer)) if peer.is_open());
+        // A connected peer is not dialled again, so nothing would clear its obsolete refusal.
+        if let DialError::Refused { refusal, .. } = error
+            && !is_self
+            && (!is_connected || self.still_applies(refusal))
+        {
+            self.refused.send_replace(Some(refusal.clone()));
+        }
+        if !is_connected {
             slots.insert(
                 address,
                 ConnectionState::Down { error: error.clone(), failures, retry: Instant::now() + pause },
@@ -204,9 +207,9 @@ impl Net {
     /// dial is either dead at the other end, though this end may not notice for seconds, or the
     /// peer knows it by another address, for instance that of a seed.
     pub(super) fn keep(&self, address: SocketAddr, peer: Arc<Peer>) {
-        // A peer that has a connection with this node, in either direction, accepts its identity.
-        self.accepted();
         let mut slots = self.slots.lock().expect("no panic under this lock");
+        // A peer that has a connection with this node, in either direction, accepts its identity.
+        self.refused.send_if_modified(|refused| refused.take_if(|refusal| !self.still_applies(refusal)).is_some());
         match slots.entry(address) {
             Entry::Occupied(mut slot) => match slot.get() {
                 ConnectionState::Up(old) if old.is_open() && old.name == peer.name && old.outranks(&peer) => {}
@@ -224,14 +227,11 @@ impl Net {
         }
     }
 
-    /// Forgets a refusal, unless its reason stands: others know a later incarnation of this node,
-    /// which a peer that knows nothing of it accepts all the same.
-    fn accepted(&self) {
+    /// Returns whether a refusal applies even after a peer has accepted this node. That peer may not know of the later
+    /// incarnation that others have seen.
+    fn still_applies(&self, refusal: &HelloRefusal) -> bool {
         let own = self.incarnation.load(Ordering::Acquire);
-        let stands = |refusal: &HelloRefusal| matches!(refusal, HelloRefusal::Outdated { incarnation, .. } if *incarnation >= own);
-        self.refused.send_if_modified(|refused| {
-            refused.as_ref().is_some_and(|refusal| !stands(refusal)) && refused.take().is_some()
-        });
+        matches!(refusal, HelloRefusal::Outdated { incarnation, .. } if *incarnation >= own)
     }
 
     /// Why a node that this node dialled is not a peer: it is an older start of a node that has

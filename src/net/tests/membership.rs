@@ -88,6 +88,20 @@ async fn a_second_node_of_a_name_is_refused_by_the_first_and_by_others() {
 }
 
 #[tokio::test]
+async fn a_refusal_of_the_name_is_ignored_if_its_sender_has_connected_since() {
+    let secret = ClusterKey::generate();
+    let restarted = node("a", &secret, Echo::default());
+    let refusal = HelloRefusal::NameInUse { name: name("a"), at: "127.0.0.1:1".parse().unwrap() };
+    let other = node("b", &secret, Echo { refuse: Some(refusal), ..Echo::default() });
+    let late = restarted.net.peer(other.net.advertise(), None).await.unwrap_err();
+    other.net.peer(restarted.net.advertise(), None).await.unwrap();
+    tokio::time::timeout(TIMEOUT, restarted.net.refusals().wait_for(Option::is_none)).await.unwrap().unwrap();
+
+    restarted.net.record_failure(other.net.advertise(), &late, 1);
+    assert_eq!(*restarted.net.refusals().borrow(), None);
+}
+
+#[tokio::test]
 async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
     use crate::{
         net::{
