@@ -6,13 +6,10 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::{
-    core::membership::{Member, MemberState, View},
+    core::membership::{Member, MemberState, View, detection_time_max},
     net::wire::HelloRefusal,
     wiring::StartError,
 };
-
-/// How long to wait for another node with the same name to leave. Longer than failure detection takes.
-const NAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Waits until this node has announced that it is serving. Cancel safe.
@@ -21,6 +18,8 @@ impl Node {
     /// [`StartError::NameInUse`], [`StartError::ServesOther`], or the node failed. Shut it down or drop it.
     pub async fn serving(&self) -> Result<(), StartError> {
         let me = &self.running.shared.context.name;
+        // After a crash, this node's name stays in use until the others have noticed.
+        let name_timeout = detection_time_max(&self.running.shared.context.config.profile);
         let mut refusals = self.running.shared.peers.net.refusals();
         let mut refused_since = None;
         loop {
@@ -28,7 +27,7 @@ impl Node {
             match refusal {
                 Some(HelloRefusal::NameInUse { .. }) => {
                     let since = *refused_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= NAME_TIMEOUT {
+                    if since.elapsed() >= name_timeout {
                         let refusal = refusal.map(|refusal| refusal.to_string()).unwrap_or_default();
                         return Err(StartError::NameInUse(refusal));
                     }

@@ -344,6 +344,20 @@ async fn a_second_node_of_a_live_name_does_not_start() {
 }
 
 #[tokio::test]
+async fn a_node_that_restarts_at_another_address_waits_for_a_slow_failure_detector() {
+    let mut config = quick();
+    // A death is noticed after some 15 s, as with the `wan` profile.
+    config.profile.phi_threshold = 300.0;
+    config.profile.first_interval = config.profile.gossip_interval;
+    let mut cluster = Cluster::with_config(2, config).await;
+    let memory = cluster.kill("n2");
+    cluster.add("n2", memory).await;
+    let address = cluster.address("n2");
+    let has_moved = |view: &datad_gossip::View| view.alive().any(|member| member.address == address);
+    tokio::time::timeout(DEADLINE, cluster.client("n1").view_when(has_moved)).await.unwrap();
+}
+
+#[tokio::test]
 async fn every_actor_that_panics_is_restarted_and_the_node_works_again() {
     for kind in [
         ActorKind::Router,

@@ -30,6 +30,7 @@ use crate::{
     config::Profile,
     core::membership::{
         AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Suspicions,
+        heartbeat_interval_max,
     },
     key::NodeName,
     net::Net,
@@ -149,9 +150,7 @@ pub(super) fn chitchat_config(identity: ChitchatId, profile: &Profile) -> Chitch
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: profile.phi_threshold,
             sampling_window_size: 1000,
-            // A longer silence, after a pause of either side, does not count for the usual
-            // interval.
-            max_interval: profile.gossip_interval * 10,
+            max_interval: heartbeat_interval_max(profile),
             initial_interval: profile.first_interval,
             dead_node_grace_period: gossip_memory(profile),
         },

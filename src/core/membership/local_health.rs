@@ -14,7 +14,7 @@ const GRACE_PER_LAG: u32 = 8;
 /// Each round takes this fraction of the interval off the grace period.
 const RECOVERY_DIVISOR: u32 = 4;
 /// The longest grace period. It must end while gossip still carries the suspected member.
-const GRACE_ROUNDS_MAX: u32 = 32;
+pub(super) const GRACE_ROUNDS_MAX: u32 = 32;
 /// Requests for each round when throttling begins, and the least that a node always starts.
 const QUOTA_FIRST: usize = 256;
 const QUOTA_MIN: usize = 32;

@@ -68,7 +68,7 @@ pub(crate) use self::{
     serves::Serves,
     services::{ServiceId, Services},
     settings::{SharedSettings, is_origin_setting},
-    suspicions::{Detection, Suspicions},
+    suspicions::{Detection, Suspicions, detection_time_max, heartbeat_interval_max},
 };
 pub use self::{
     clocks::ClockDifference,

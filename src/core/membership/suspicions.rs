@@ -2,8 +2,22 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::observation::Observation;
-use crate::key::NodeName;
+use super::{local_health::GRACE_ROUNDS_MAX, observation::Observation};
+use crate::{config::Profile, key::NodeName};
+
+/// Returns the longest interval that the failure detector includes in its mean. A longer one is a pause of either side.
+pub(crate) fn heartbeat_interval_max(profile: &Profile) -> Duration {
+    profile.gossip_interval * 10
+}
+
+/// Returns the longest time for which a crashed node counts as alive.
+///
+/// The idle timeout covers an observer, which is known only by its connections, and the spread of a last heartbeat.
+pub(crate) fn detection_time_max(profile: &Profile) -> Duration {
+    let mean_interval = heartbeat_interval_max(profile).max(profile.first_interval);
+    let silence = mean_interval.saturating_mul(profile.phi_threshold.ceil() as u32);
+    silence.saturating_add(profile.gossip_interval * GRACE_ROUNDS_MAX + profile.idle_timeout)
+}
 
 /// The failure detector's verdict on one incarnation.
 #[derive(Debug)]
