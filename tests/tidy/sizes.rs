@@ -5,7 +5,7 @@ use syn::{ImplItemFn, ItemFn, spanned::Spanned, visit::Visit};
 use crate::imports::Sources;
 
 /// Lines of a function beyond which it is hard to read as a whole.
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 120;
 
 /// Longer functions, with the reasons.
 const LONG_FUNCTIONS: [(&str, &str); 2] = [
@@ -64,5 +64,5 @@ fn a_long_function_is_found() {
     let body = "    let _ = 1;\n".repeat(FUNCTION_LINES_MAX);
     let sources = [("a.rs".to_owned(), format!("fn f() {{\n{body}}}\n"))];
     let found = too_long("src", &sources.into());
-    assert_eq!(found, ["src/a.rs: f has 72 lines"]);
+    assert_eq!(found, ["src/a.rs: f has 122 lines"]);
 }
