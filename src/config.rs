@@ -300,7 +300,8 @@ impl NodeConfig {
         within((0.0..=1.0).contains(&share), "mass_failure_share", share.to_string(), "0.0 to 1.0")?;
         let queue = self.update_queue;
         within((1..=1_000_000).contains(&queue), "update_queue", queue.to_string(), "1 to 1,000,000")?;
-        let (high, low) = (self.disk_high, self.disk_low);
+        let high = self.disk_high;
+        let low = self.disk_low;
         within(high > 0.0 && high <= 1.0, "disk_high", high.to_string(), "more than 0, at most 1")?;
         within(low > 0.0 && low < high, "disk_low", low.to_string(), "more than 0, less than disk_high")?;
         let size = self.cache_size;

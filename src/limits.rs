@@ -54,8 +54,10 @@ macro_rules! limits {
             #[must_use]
             pub fn chosen(mut choose: impl FnMut(&'static str, u64, u64) -> u64) -> Self {
                 $(let $name = {
-                    let (least, usual): ($kind, $kind) = ($least, $usual);
-                    let (least, usual) = (least.to_number(), usual.to_number());
+                    let least: $kind = $least;
+                    let usual: $kind = $usual;
+                    let least = least.to_number();
+                    let usual = usual.to_number();
                     <$kind>::from_number(choose(stringify!($name), least, usual).max(least))
                 };)*
                 Self { $($name,)* }

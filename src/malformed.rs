@@ -100,8 +100,11 @@ fn messages(bytes: &[u8]) {
 }
 
 fn some_messages() -> Vec<Vec<u8>> {
-    let (key, name) = (Key::new("a/b").expect("valid"), NodeName::new("n1").expect("valid"));
-    let (method, target, headers) = ("GET".to_owned(), "/a".to_owned(), vec![("x".to_owned(), b"y".to_vec())]);
+    let key = Key::new("a/b").expect("valid");
+    let name = NodeName::new("n1").expect("valid");
+    let method = "GET".to_owned();
+    let target = "/a".to_owned();
+    let headers = vec![("x".to_owned(), b"y".to_vec())];
     let head = RequestHead { key, purpose: Purpose::Serve, method, target, headers };
     let hello = Hello { revision: 6, name, incarnation: 1, advertise: SocketAddr::from(([127, 0, 0, 1], 1)) };
     let headers =
@@ -222,7 +225,8 @@ mod tests {
     fn try_out(name: &str) {
         // Other tests go first.
         let _ = rustix::process::nice(19);
-        let (mut rng, began) = (StdRng::seed_from_u64(1), Instant::now());
+        let mut rng = StdRng::seed_from_u64(1);
+        let began = Instant::now();
         let input = INPUTS.iter().find(|input| input.name == name).unwrap();
         let read = |bytes: &[u8]| {
             let _shown = Shown(name, bytes);

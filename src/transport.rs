@@ -256,7 +256,8 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let this = self.clone();
         Box::pin(async move {
-            let (plan, began) = (this.plan(request.uri())?, tokio::time::Instant::now());
+            let plan = this.plan(request.uri())?;
+            let began = tokio::time::Instant::now();
             let sent = pin!(this.send(&plan, unrouted(request.map(provider::body)).await));
             let result = this.shared.context.while_running(&plan.key, sent).await.map_err(|error| match error {
                 MountError::Key(error) => PathError::Key(error),
@@ -279,7 +280,8 @@ where
 pub(crate) async fn unrouted<B>(request: Request<B>) -> Request<B> {
     #[cfg(feature = "gateway")]
     if !request.extensions().is_empty() {
-        let (mut request, mut blank) = (request, Request::new(axum::body::Body::empty()));
+        let mut request = request;
+        let mut blank = Request::new(axum::body::Body::empty());
         *blank.uri_mut() = request.uri().clone();
         let echo = axum::routing::any(|extensions: http::Extensions| std::future::ready(extensions));
         let Ok(routed) = axum::Router::<()>::new().fallback_service(echo).call(blank).await;

@@ -209,7 +209,8 @@ impl Folder {
         name: &str,
         work: impl FnOnce(&Durable, &Path, &mut bool) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (file, is_durable) = (self.path.join(name), self.is_durable.clone());
+        let file = self.path.join(name);
+        let is_durable = self.is_durable.clone();
         let done = self.durable.run(move |durable| {
             // An operation that panicked leaves the same state as a crash.
             work(durable, &file, &mut is_durable.lock().unwrap_or_else(PoisonError::into_inner))

@@ -38,7 +38,8 @@ pub fn sweep(seeds: Range<u64>, simulation: impl Fn(u64) -> Simulation) {
         simulation(seed).check();
         return;
     }
-    let (mut named, mut reached) = (BTreeSet::new(), BTreeSet::new());
+    let mut named = BTreeSet::new();
+    let mut reached = BTreeSet::new();
     for seed in seeds.clone() {
         let simulation = simulation(seed);
         named.extend(simulation.own.sometimes.iter().map(|(name, _)| name.clone()));
@@ -66,7 +67,8 @@ impl Simulation {
     #[must_use]
     pub fn new(seed: u64, make: impl Fn(Place) -> Arc<dyn Provider> + Send + Sync + 'static) -> Self {
         let script = draw(seed, &Shape::default());
-        let (make, judge) = (Arc::new(make), Arc::new(|_: &Key, _: &Bytes| true));
+        let make = Arc::new(make);
+        let judge = Arc::new(|_: &Key, _: &Bytes| true);
         let data = custom::Own { keys: Vec::new(), make, judge, volatile: false };
         Self { seed, script, data, own: Own::default() }
     }

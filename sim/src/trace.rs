@@ -48,7 +48,8 @@ impl Trace {
     pub fn datagram(&self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         let mut hasher = DefaultHasher::new();
         hasher.write(bytes);
-        let (at, hash) = (self.clock.now(), hasher.finish());
+        let at = self.clock.now();
+        let hash = hasher.finish();
         let mut state = self.state();
         state.hasher.write_u64(at.as_nanos() as u64);
         (from, to, bytes.len(), hash).hash(&mut state.hasher);

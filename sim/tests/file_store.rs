@@ -124,7 +124,8 @@ async fn inject_faults(disk: &SimDisk, rng: &mut StdRng) {
 }
 
 async fn run(seed: u64) {
-    let (mut rng, disk) = (StdRng::seed_from_u64(seed), SimDisk::new(seed, Clock::new(Arc::default())));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let disk = SimDisk::new(seed, Clock::new(Arc::default()));
     let origin = Origin::new(vec![Bytes::from("old"); KEYS].into());
     let model = |number| Model { seed, number, rng: StdRng::from_rng(&mut rng), allowed: vec![None] };
     let mut models: Vec<Model> = (0..KEYS).map(model).collect();

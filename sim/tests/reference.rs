@@ -132,7 +132,9 @@ fn choices(page: &mut String, choice: &ItemEnum) {
 }
 
 fn page() -> String {
-    let (types, usual, mut page) = (Types::read(), Script::default(), BEGIN.to_owned());
+    let types = Types::read();
+    let usual = Script::default();
+    let mut page = BEGIN.to_owned();
     section(&mut page, "The script itself", types.table("Script"), &usual);
     section(&mut page, "`[cluster]`", types.table("Cluster"), &usual.cluster);
     section(&mut page, "`[network]`", types.table("Link"), &usual.network);
@@ -161,7 +163,8 @@ fn page() -> String {
 
 #[test]
 fn the_reference_of_scripts_is_what_the_types_say() {
-    let (file, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("SCENARIOS.md"), page());
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("SCENARIOS.md");
+    let page = page();
     if std::env::var_os("DATAD_WRITE").is_some() {
         fs::write(&file, &page).unwrap();
     }

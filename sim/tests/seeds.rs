@@ -43,7 +43,8 @@ fn a_seed_repeats_itself_event_for_event() {
     }
     let mut options = Options::new(11, draw(11, &shape(15)));
     options.keep = Keep::All;
-    let (first, second) = (run(&options), run(&options));
+    let first = run(&options);
+    let second = run(&options);
     assert_eq!(first_difference(&first.events, &second.events), None);
     assert_eq!(first.hash, second.hash);
     // The hash does not depend on what is kept.
@@ -56,8 +57,10 @@ fn a_seed_repeats_itself_event_for_event() {
 #[test]
 fn a_leaked_source_of_randomness_is_caught() {
     let mut options = Options::new(5, draw(5, &shape(10)));
-    (options.keep, options.leak) = (Keep::All, true);
-    let (first, second) = (run(&options), run(&options));
+    options.keep = Keep::All;
+    options.leak = true;
+    let first = run(&options);
+    let second = run(&options);
     assert!(first_difference(&first.events, &second.events).is_some());
     assert_ne!(first.hash, second.hash);
 }
@@ -103,7 +106,8 @@ fn a_fault_without_an_end_that_leaves_its_node_in_the_cluster_is_no_violation() 
 
 #[test]
 fn a_run_with_branches_is_repeated_by_its_script() {
-    let (plain, coverage) = (Options::new(3, draw(3, &shape(20))), Some(Arc::default()));
+    let plain = Options::new(3, draw(3, &shape(20)));
+    let coverage = Some(Arc::default());
     let first = run(&Options { coverage, ..plain.clone() });
     let script = Script::parse(&first.branched.unwrap().to_toml()).unwrap();
     assert!(script.faults.len() > plain.script.faults.len());
@@ -121,7 +125,8 @@ fn the_fault_that_makes_a_request_fail_is_blamed_and_later_faults_are_not() {
     let violation = whole.violation.as_ref().unwrap();
     let blame =
         Blame { options: &options, violation, story: &whole.events, end: whole.virtual_time, tries: 1, tried: &drop };
-    let ((before, after), fault) = (blame.inevitable().between, Duration::from_secs(5));
+    let (before, after) = blame.inevitable().between;
+    let fault = Duration::from_secs(5);
     assert!((before..=after).contains(&fault), "{before:?} to {after:?}: {}", whole.line());
     assert!(blame.cause(None).abs_diff(fault) < Duration::from_millis(500));
 }

@@ -103,8 +103,10 @@ impl Actor for Refresher {
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { parts, update, forget, activity } = args;
         myself.send_interval(TICK, || Message::Tick);
-        let (next_walk, rng) = (parts.context.uptime(), parts.context.rng());
-        let (schedule, present) = (Schedule::default(), parts.context.present.subscribe());
+        let next_walk = parts.context.uptime();
+        let rng = parts.context.rng();
+        let schedule = Schedule::default();
+        let present = parts.context.present.subscribe();
         Ok(State {
             parts,
             update,
@@ -174,7 +176,8 @@ impl State {
     }
 
     fn ask_for_keys(&self, after: Option<Key>) {
-        let (registry, myself) = (self.parts.registry.clone(), self.myself.clone());
+        let registry = self.parts.registry.clone();
+        let myself = self.myself.clone();
         let slice = self.parts.context.limits.slice_keys;
         self.parts.context.spawn(async move {
             tokio::time::sleep(SLICE_INTERVAL).await;
@@ -184,7 +187,8 @@ impl State {
     }
 
     fn walked(&mut self, page: Page) {
-        let (now, present) = (self.parts.context.uptime(), self.parts.context.present.borrow());
+        let now = self.parts.context.uptime();
+        let present = self.parts.context.present.borrow();
         for key in &page.keys {
             match present.refresh_policy(key) {
                 Some(policy) if self.is_ready(key) => self.schedule.learn(now, key, policy, self.rng.random()),
@@ -196,7 +200,10 @@ impl State {
         drop(present);
         match page.next {
             Some(next) => self.ask_for_keys(Some(next)),
-            None => (self.walking, self.next_walk) = (false, now + WALK_INTERVAL),
+            None => {
+                self.walking = false;
+                self.next_walk = now + WALK_INTERVAL;
+            }
         }
     }
 
@@ -235,7 +242,8 @@ impl State {
 
     /// Plans to check a deleted key again after `drop_deleted`, even if no policy refreshes it.
     fn schedule_drop(&mut self, key: &Key) {
-        let (now, present) = (self.parts.context.uptime(), self.parts.context.present.borrow());
+        let now = self.parts.context.uptime();
+        let present = self.parts.context.present.borrow();
         let is_kept = present.drop_deleted.is_zero() || self.parts.lookup.policy.pinned(key).is_some();
         if !is_kept && self.schedule.deleted_since(key).is_none() {
             let default = RefreshPolicy::every(present.drop_deleted);
@@ -247,7 +255,8 @@ impl State {
 
     /// Handles a key that its origin lacks. Its copies are dropped after `drop_deleted`, if a survey agrees.
     fn deleted(&mut self, key: &Key) {
-        let (now, kept) = (self.parts.context.uptime(), self.parts.context.present.borrow().drop_deleted);
+        let now = self.parts.context.uptime();
+        let kept = self.parts.context.present.borrow().drop_deleted;
         if kept.is_zero() || self.parts.lookup.policy.pinned(key).is_some() {
             return;
         }
@@ -273,7 +282,9 @@ impl State {
         if is_running {
             return;
         }
-        let (parts, activity, myself) = (self.parts.clone(), self.activity.clone(), self.myself.clone());
+        let parts = self.parts.clone();
+        let activity = self.activity.clone();
+        let myself = self.myself.clone();
         self.parts.context.spawn(async move {
             let began = parts.context.uptime();
             let verdict = survey(&parts, &activity, &key, 1).await;
@@ -320,9 +331,11 @@ impl State {
 
     fn refresh(&mut self, key: Key, holders: Vec<NodeName>) {
         self.running += 1;
-        let (update, myself) = (self.update.clone(), self.myself.clone());
+        let update = self.update.clone();
+        let myself = self.myself.clone();
         let timeout = self.parts.context.config.update_timeout;
-        let (activity, idle) = (self.activity.clone(), self.skip_if_idle_for(&key));
+        let activity = self.activity.clone();
+        let idle = self.skip_if_idle_for(&key);
         self.parts.context.spawn(async move {
             if let Some(idle) = idle
                 && is_idle(&activity, &key, &holders, idle).await

@@ -358,7 +358,8 @@ impl State {
             self.following.pull_ended(&name);
             return;
         };
-        let (parts, myself) = (self.parts.clone(), myself.clone());
+        let parts = self.parts.clone();
+        let myself = myself.clone();
         self.parts.context.spawn(async move {
             if let Err(error) = pull_through(&parts.peers, &parts.ledgers, &name, &relay).await {
                 debug!(member = %name, %relay, %error, "pull failed");

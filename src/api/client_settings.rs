@@ -16,7 +16,8 @@ impl Mirror {
 
 fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
     let Mirror { name, kind, .. } = mirror;
-    let (url, is_plain) = (format!("{cluster}/{name}"), cluster.starts_with("http://"));
+    let url = format!("{cluster}/{name}");
+    let is_plain = cluster.starts_with("http://");
     // Docker Hub's API host differs from the name in its images by this label.
     let registry = mirror.registry.as_deref().map_or("REGISTRY", |host| host.trim_start_matches("registry-1."));
     match kind.as_str() {

@@ -177,7 +177,8 @@ pub struct NodeReport {
 impl From<explain::NodeReport> for NodeReport {
     fn from(report: explain::NodeReport) -> Self {
         let explain::NodeReport { node, state, data, refresh_in_ms, intention, ring } = report;
-        let (state, data) = (state.map(holding_name), data.map(Data::from));
+        let state = state.map(holding_name);
+        let data = data.map(Data::from);
         Self { node, state, data, refresh_in_ms, intention: intention.into(), ring }
     }
 }

@@ -69,7 +69,8 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
         if let Some(value) = self.with_local(|local| local.hit(&id.0))? {
             return Ok(value);
         }
-        let (local, key) = (self.with_local(Arc::clone)?, value::encode(key).map_err(CacheError::Key)?);
+        let local = self.with_local(Arc::clone)?;
+        let key = value::encode(key).map_err(CacheError::Key)?;
         Box::pin(local.get(Bytes::copy_from_slice(&id.0), key)).await
     }
 

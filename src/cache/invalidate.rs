@@ -35,7 +35,8 @@ impl<V: Cacheable> Local<V> {
     pub(super) async fn invalidate(self: Arc<Self>, id: Bytes) -> Result<(), CacheError> {
         let local = self.clone();
         let work = async move {
-            let (limit, mut awaited) = (local.shared().context.config.request_patience, "the members".to_owned());
+            let limit = local.shared().context.config.request_patience;
+            let mut awaited = "the members".to_owned();
             timeout(limit, local.repeat_rounds(&id, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))
         };
         self.detached(Box::pin(work)).await
@@ -43,7 +44,8 @@ impl<V: Cacheable> Local<V> {
 
     /// Repeats both rounds until they succeed with one group. `awaited` describes the last obstacle.
     async fn repeat_rounds(&self, id: &Bytes, awaited: &mut String) {
-        let (nonce, mut retry) = (self.shared().context.rng().random(), Retry::default());
+        let nonce = self.shared().context.rng().random();
+        let mut retry = Retry::default();
         loop {
             match self.run_rounds(&self.group(), id, nonce).await {
                 Ok(()) => return,

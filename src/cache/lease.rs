@@ -35,7 +35,8 @@ impl<V: Cacheable> Local<V> {
 
     /// Waits briefly for a lease. Returns false if the local values must be bypassed, as they always are on an observer.
     pub(super) async fn acquire_lease(&self) -> bool {
-        let (limit, mut retry) = (self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS, Retry::default());
+        let limit = self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS;
+        let mut retry = Retry::default();
         while !self.has_lease(Instant::now()) {
             let (group, in_doubt_since) = {
                 let (group, standing) = self.renew();
@@ -53,8 +54,10 @@ impl<V: Cacheable> Local<V> {
     /// Brings the standing up to date with the view and the clock, and renews or revokes the lease.
     pub(super) fn renew(&self) -> (Arc<Group>, MutexGuard<'_, Standing>) {
         let mut standing = self.standing.lock().expect("no panic under this lock");
-        let (group, now) = (self.group(), Instant::now());
-        let (view, profile) = (&group.view, &self.shared().context.config.profile);
+        let group = self.group();
+        let now = Instant::now();
+        let view = &group.view;
+        let profile = &self.shared().context.config.profile;
         // Half the silence after which a member is declared dead, but longer than the time between renewals.
         let length = profile.gossip_interval * (profile.phi_threshold as u32 / 2).max(2);
         if now >= std::mem::replace(&mut standing.checked, now) + length {
@@ -95,7 +98,8 @@ impl<V: Cacheable> Local<V> {
     async fn verify(&self, peer: &Participant) -> Option<()> {
         let (compare, epoch) = {
             let (group, standing) = self.renew();
-            let (from, missed) = (group.on(group.view.me())?.clone(), standing.coherence.missed_by(peer));
+            let from = group.on(group.view.me())?.clone();
+            let missed = standing.coherence.missed_by(peer);
             (Compare { from, missed, group: group.digest }, standing.coherence.unverified().1)
         };
         let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;

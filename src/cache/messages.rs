@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn the_wire_form_is_pinned() {
-        let (id, node) = (|| Bytes::from("k"), || NodeName::new("n").unwrap());
+        let id = || Bytes::from("k");
+        let node = || NodeName::new("n").unwrap();
         let from = Participant { node: node(), incarnation: 1, version: 2 };
         let pinned: [(Bytes, &[u8]); 8] = [
             (encode(&Get { id: id(), key: id() }), b"\xa2bidAkckeyAk"),

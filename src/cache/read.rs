@@ -34,7 +34,8 @@ impl<V: Cacheable> Local<V> {
 
     /// Handles a miss within the request timeout.
     pub(super) async fn get(self: Arc<Self>, id: Bytes, key: Bytes) -> Result<Option<Arc<V>>, CacheError> {
-        let (get, context) = (Get { id, key }, &self.shared().context);
+        let get = Get { id, key };
+        let context = &self.shared().context;
         let loader = || {
             let task = self.task_id(&get);
             let leader = self.group().owners(&task.key).next().map(|leader| leader.node.clone());
@@ -80,7 +81,9 @@ impl<V: Cacheable> Local<V> {
 
     /// Asks the owners that precede this node, one after the other. Returns `None` if it is this node's turn.
     async fn ask_owners(&self, get: &Get, ticket: Option<&Ticket<'_, V>>) -> Option<Loaded<V>> {
-        let (group, key, context) = (self.group(), ring_key(&get.id), &self.shared().context);
+        let group = self.group();
+        let key = ring_key(&get.id);
+        let context = &self.shared().context;
         let owners: Vec<_> =
             group.owners(&key).take_while(|it| it.node != context.name).take(context.config.attempts).collect();
         for owner in owners {
@@ -131,7 +134,9 @@ impl<V: Cacheable> Local<V> {
 
     /// Looks for a fresh value or a running load at the nodes that may have led before this one.
     async fn ask_neighbours(&self, get: &Get, ticket: &Ticket<'_, V>) -> Option<Loaded<V>> {
-        let (group, key, peek) = (self.group(), ring_key(&get.id), &Peek { id: get.id.clone() });
+        let group = self.group();
+        let key = ring_key(&get.id);
+        let peek = &Peek { id: get.id.clone() };
         let mut replies = FuturesUnordered::new();
         for peer in group.neighbours(&key).take(self.shared().context.config.replicas) {
             replies.push(async move { (peer, self.call(peer, &get.id, peek, self.neighbour_timeout()).await) });
@@ -150,7 +155,8 @@ impl<V: Cacheable> Local<V> {
 
     /// Calls the application's loader.
     async fn load(&self, get: &Get) -> Loaded<V> {
-        let (shared, cache) = (self.shared(), &self.settings.name);
+        let shared = self.shared();
+        let cache = &self.settings.name;
         let limit = self.settings.load_timeout.unwrap_or(shared.context.config.request_patience / 2);
         let load = isolated(async {
             let loading = (self.loader)(get.key.clone(), LoadContext { client: Client::new(shared.clone()) });

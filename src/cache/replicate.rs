@@ -27,7 +27,8 @@ const CONCURRENT_REPAIRS: usize = 16;
 impl<V: Cacheable> Local<V> {
     /// Has the other owners copy the value of `id`, and waits up to `limit` for them.
     pub(super) async fn replicate(&self, id: &Bytes, limit: Duration) {
-        let (group, call) = (self.group(), Replicate { id: id.clone(), from: self.shared().context.name.clone() });
+        let group = self.group();
+        let call = Replicate { id: id.clone(), from: self.shared().context.name.clone() };
         let mut others = self.owners(&group, id);
         others.retain(|owner| owner.node != call.from);
         join_all(others.iter().map(|owner| self.call(owner, id, &call, limit))).await;
@@ -36,7 +37,8 @@ impl<V: Cacheable> Local<V> {
     pub(super) async fn on_replicate(self: Arc<Self>, _: Key, Replicate { id, from }: Replicate) {
         let local = self.clone();
         let copy = async move {
-            let (group, limit) = (local.group(), local.shared().context.config.request_patience);
+            let group = local.group();
+            let limit = local.shared().context.config.request_patience;
             if let Some(from) = group.on(&from)
                 && local.acquire_lease().await
             {
@@ -52,8 +54,10 @@ impl<V: Cacheable> Local<V> {
 
     /// Repairs the replicas after each change of the group, and a last time when this node leaves.
     pub(super) async fn keep_replicas(&self) {
-        let (context, views) = (&self.shared().context, &self.shared().lookup.view);
-        let (mut before, settle) = (self.group(), context.config.profile.settle());
+        let context = &self.shared().context;
+        let views = &self.shared().lookup.view;
+        let mut before = self.group();
+        let settle = context.config.profile.settle();
         let follow = async {
             loop {
                 views.wait_for(|_| !self.group().has_same_owners(&before)).await;
@@ -83,7 +87,8 @@ impl<V: Cacheable> Local<V> {
         let repairs =
             stream::iter(self.store.entries()).for_each_concurrent(CONCURRENT_REPAIRS, |(id, entry)| async move {
                 tokio::task::coop::consume_budget().await;
-                let (old, new) = (self.owners(before, &id), self.owners(&self.group(), &id));
+                let old = self.owners(before, &id);
+                let new = self.owners(&self.group(), &id);
                 let is_owner = old.is_empty() || old.iter().chain(&new).any(|owner| owner.node == context.name);
                 if is_owner && self.is_usable(&entry) && (old != new || entry.received >= disputed) {
                     self.replicate(&id, context.config.profile.idle_timeout).await;

@@ -101,7 +101,8 @@ impl<V> Store<V> {
         let expected = (max_bytes >> 10).clamp(32, 1 << 20) as usize;
         let options =
             OptionsBuilder::new().shards(shards).weight_capacity(max_bytes).estimated_items_capacity(expected).build();
-        let (options, hasher) = (options.expect("all required options are set"), FixedState::with_seed(seed));
+        let options = options.expect("all required options are set");
+        let hasher = FixedState::with_seed(seed);
         let entries = quick_cache::sync::Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default());
         Self { entries, writers: Mutex::default() }
     }
@@ -166,7 +167,9 @@ impl<V> Store<V> {
 impl<V> Ticket<'_, V> {
     /// Stores `entry`, unless the key has been invalidated or has a newer one.
     pub(super) fn insert(&self, entry: &Entry<V>) {
-        let (writers, id, now) = (self.store.writers(), &self.id, Instant::now());
+        let writers = self.store.writers();
+        let id = &self.id;
+        let now = Instant::now();
         let is_valid = writers.tickets.get(id).is_some_and(|(serial, _)| *serial == self.serial);
         if is_valid
             && !writers.is_blocked(id)
@@ -195,7 +198,9 @@ mod tests {
 
     #[test]
     fn only_a_ticket_from_after_an_invalidation_inserts_and_nothing_remains() {
-        let (store, id, entry) = (Store::<u8>::new(1 << 20, 0), Bytes::from("k"), Entry::new(None, Duration::ZERO));
+        let store = Store::<u8>::new(1 << 20, 0);
+        let id = Bytes::from("k");
+        let entry = Entry::new(None, Duration::ZERO);
         let before = store.ticket(&id);
         before.insert(&entry);
         store.block(id.clone(), 7, Instant::now());

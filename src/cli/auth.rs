@@ -86,7 +86,8 @@ impl AuthOptions {
             return wrong("--auth tokens needs --rules, a file with lines such as `alice read github.com/our-org/*`");
         }
         let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone(), jwt: None };
-        let (jwt, spelling) = (self.jwt().map_err(Failure::Usage)?, KeySpelling::of(provider));
+        let jwt = self.jwt().map_err(Failure::Usage)?;
+        let spelling = KeySpelling::of(provider);
         let rights = Rights::read_normalized(files, jwt, move |pattern| spelling.normalize(pattern));
         rights.map(Some).map_err(|error| Failure::Usage(error.to_string()))
     }

@@ -20,7 +20,8 @@ pub(crate) struct BlockOptions {
 impl BlockOptions {
     /// Validates the options, and fills in the defaults.
     pub(crate) fn config(&self) -> Result<BlockConfig, Failure> {
-        let (mut config, min) = (BlockConfig::default(), BlockConfig::BLOCK_BYTES_MIN);
+        let mut config = BlockConfig::default();
+        let min = BlockConfig::BLOCK_BYTES_MIN;
         config.threshold_bytes = self.block_threshold_bytes.or(config.threshold_bytes).filter(|bytes| *bytes > 0);
         config.block_bytes = self.block_bytes.unwrap_or(config.block_bytes);
         if config.block_bytes < min {

@@ -46,7 +46,7 @@ pub(super) async fn deny(Deny { pattern, reason, remove, ask, .. }: &Deny) -> Re
             table.text()
         });
     };
-    let (method, query) =
-        (if *remove { Method::DELETE } else { Method::PUT }, reason.as_deref().map(|text| ("reason", text)));
+    let method = if *remove { Method::DELETE } else { Method::PUT };
+    let query = reason.as_deref().map(|text| ("reason", text));
     recorded(ask, ask.endpoint.change(method, &format!("deny/{}", pattern.path), query.as_slice()).await?)
 }

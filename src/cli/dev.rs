@@ -182,7 +182,8 @@ impl Cluster<'_> {
                 }
                 ChildEvent::Ended(status) => {
                     self.alive -= 1;
-                    let (name, how) = (name(index), child::describe(status));
+                    let name = name(index);
+                    let how = child::describe(status);
                     if !self.ready.contains(&index) {
                         return Err(anyhow!("{name} did not start ({how}); see above. Stopped all nodes"));
                     }

@@ -94,7 +94,8 @@ fn each_command_in_a_document_is_understood() {
 
 #[test]
 fn each_example_in_the_help_can_be_pasted() {
-    let (program, mut examples) = (Cli::command(), 0);
+    let program = Cli::command();
+    let mut examples = 0;
     for notes in program.get_subcommands().chain([&program]).filter_map(clap::Command::get_after_help) {
         let notes = notes.to_string();
         // A terminal of this width would wrap a longer one.
@@ -120,7 +121,8 @@ fn each_option_in_a_document_exists() {
             known.extend(names.map(|name| format!("--{name}")));
         }
     }
-    let (mut named, mut unknown) = (0, Vec::new());
+    let mut named = 0;
+    let mut unknown = Vec::new();
     for (file, text) in documents() {
         for span in spans(&text) {
             let options = span.split([' ', '=', '[', ']', '|']).filter(|word| word.starts_with("--") && word.len() > 2);

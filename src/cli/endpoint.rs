@@ -297,7 +297,8 @@ impl Connection {
 
     /// Starts a request for `target`: a percent-encoded path without a leading slash, and perhaps a query.
     pub(super) fn request(&self, method: Method, target: &str, query: &[(&str, &str)]) -> RequestBuilder {
-        let (mut url, mut parts) = (self.root.clone(), target.splitn(2, '?'));
+        let mut url = self.root.clone();
+        let mut parts = target.splitn(2, '?');
         url.set_path(&format!("{}/{}", url.path().trim_end_matches('/'), parts.next().unwrap_or_default()));
         url.set_query(parts.next().or(self.root.query()));
         if !query.is_empty() {
@@ -400,7 +401,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_was_killed_is_passed_over() {
         let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (killed, living) = (bind().await, bind().await);
+        let killed = bind().await;
+        let living = bind().await;
         let nodes = [killed.local_addr().unwrap(), living.local_addr().unwrap()];
         drop(killed);
         assert_eq!(first_that_listens(nodes.into_iter()).await, Some(nodes[1]));

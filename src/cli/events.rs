@@ -79,7 +79,9 @@ pub(super) async fn follow(
     mut each: impl FnMut(Result<(&str, Event), &str>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let since = humantime::format_duration(since).to_string();
-    let (mut last, mut has_connected, mut last_ids) = (None::<String>, false, BTreeMap::new());
+    let mut last = None::<String>;
+    let mut has_connected = false;
+    let mut last_ids = BTreeMap::new();
     loop {
         let begin = last.as_ref().map_or(("since", since.as_str()), |last| ("after", last.as_str()));
         let mut messages = match endpoint.stream("events", &[("prefix", prefix), begin]).await {

@@ -47,7 +47,8 @@ const MAIN_SETTINGS: [(&str, &str); 13] = [
 
 /// Applies the layout to the program and its commands.
 pub(super) fn layout(program: Command) -> Command {
-    let (commands, header) = (command_list(&program), *program.get_styles().get_header());
+    let commands = command_list(&program);
+    let header = *program.get_styles().get_header();
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{commands}\n{header}Options:{header:#}\n{{options}}{{after-help}}"
     );
@@ -58,7 +59,8 @@ pub(super) fn layout(program: Command) -> Command {
 }
 
 fn command_list(program: &Command) -> String {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let is_listed = |name: &&str| COMMANDS.iter().any(|(_, names)| names.split(' ').any(|listed| listed == *name));
     let others: Vec<_> = program.get_subcommands().map(Command::get_name).filter(|name| !is_listed(name)).collect();
     let mut text = String::new();
@@ -95,7 +97,8 @@ fn with_groups(mut command: Command) -> Command {
 
 /// Makes `-h` show the main settings and the first paragraph of examples.
 fn with_short_help(command: Command) -> Command {
-    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
     let row = |(flag, summary): (&str, &str)| {
         let value =
             command.get_arguments().find(|option| option.get_long() == Some(flag))?.get_value_names()?.first()?;

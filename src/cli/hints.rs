@@ -40,7 +40,8 @@ fn text(origin: &Origin, url: &str, program: &str) -> String {
         Origin::Exec { .. } => (format!("curl -i {url}/KEY"), "KEY".to_owned()),
     };
     let at = if url == AT { String::new() } else { format!(" --at {url}") };
-    let (program, key) = (shell_quote(program), shell_quote(&path));
+    let program = shell_quote(program);
+    let key = shell_quote(&path);
     format!("\nTry:\n  {request}\n  {program} members{at}\n  {program} locate {key}{at}\nCtrl-C stops the cluster.")
 }
 

@@ -51,7 +51,8 @@ async fn run() -> io::Result<u8> {
     let mut ended = signal(SignalKind::child())?;
     let (sender, mut signals) = mpsc::channel(SIGNALS_MAX);
     for forwarded in FORWARDED {
-        let (mut incoming, sender) = (signal(SignalKind::from_raw(forwarded.as_raw()))?, sender.clone());
+        let mut incoming = signal(SignalKind::from_raw(forwarded.as_raw()))?;
+        let sender = sender.clone();
         tokio::spawn(async move {
             while incoming.recv().await.is_some() {
                 let _ = sender.send(forwarded).await;

@@ -120,7 +120,8 @@ pub(super) async fn import(import: &Import) -> Result<(), Failure> {
         }
         put(&import.endpoint, &pin.key, Some(pin.replicas)).await?;
     }
-    let (set, unchanged) = (missing.len(), pins.len() - missing.len());
+    let set = missing.len();
+    let unchanged = pins.len() - missing.len();
     Ok(output::line(&format!("{} set, {unchanged} unchanged", counted(set, "pin", "pins")))?)
 }
 

@@ -103,7 +103,8 @@ async fn shortages(keys: &Keys) -> Result<(), Failure> {
     print(document, keys.ask.json, |shortages: &Vec<Shortage>| {
         let mut table = Table::new(&["key", "replicas", "wanted", "age", "reason"]);
         for shortage in shortages {
-            let (ready, replicas) = (shortage.ready.to_string(), shortage.replicas.to_string());
+            let ready = shortage.ready.to_string();
+            let replicas = shortage.replicas.to_string();
             table.row([shortage.key.to_string(), ready, replicas, age(shortage), why(shortage)]);
         }
         table.text()
@@ -111,7 +112,8 @@ async fn shortages(keys: &Keys) -> Result<(), Failure> {
 }
 
 async fn listed(keys: &Keys, state: &str) -> Result<(), Failure> {
-    let (limit, sizes) = (PAGE.to_string(), keys.sizes.to_string());
+    let limit = PAGE.to_string();
+    let sizes = keys.sizes.to_string();
     let query = [("state", state), ("prefix", &keys.prefix), ("limit", &limit), ("sizes", &sizes)];
     let document = keys.ask.endpoint.get("keys", &query).await?;
     print(document, keys.ask.json, |listed: &Vec<Listed>| {

@@ -32,7 +32,9 @@ const CANNOT_START: u8 = 127;
 
 /// Runs the program in `arguments`, and exits with its status.
 pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let (lifeline, dashes, program) = (arguments.next(), arguments.next(), arguments.next());
+    let lifeline = arguments.next();
+    let dashes = arguments.next();
+    let program = arguments.next();
     let (Some(lifeline), Some(program)) = (lifeline, program.filter(|_| dashes.is_some_and(|dashes| dashes == "--")))
     else {
         output::stderr_line("error: this command is for internal use");

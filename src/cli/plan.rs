@@ -53,7 +53,8 @@ pub(super) async fn plan(plan: &Plan) -> Result<(), Failure> {
         return Err(Failure::Usage("specify a membership change with --with, --without or --without-zone".into()));
     }
     let without = plan.without.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let (with, without_zone) = (plan.with.join(","), plan.without_zone.join(","));
+    let with = plan.with.join(",");
+    let without_zone = plan.without_zone.join(",");
     let mut query = vec![("without", without.as_str()), ("with", &with)];
     // Older nodes reject the parameter.
     if !without_zone.is_empty() {
@@ -69,8 +70,10 @@ pub(super) async fn plan(plan: &Plan) -> Result<(), Failure> {
             table.row([with_zone(&node.node, node.zone.as_ref()), now, then, gained, about(node.bytes_gained), lost]);
         }
         let api::Plan { keys, keys_moved, copies, sampled, bytes, .. } = forecast;
-        let (keys, sampled) = (counted(*keys, "key", "keys"), counted(*sampled, "key", "keys"));
-        let (copies, bytes) = (counted(*copies, "copy", "copies"), about(*bytes));
+        let keys = counted(*keys, "key", "keys");
+        let sampled = counted(*sampled, "key", "keys");
+        let copies = counted(*copies, "copy", "copies");
+        let bytes = about(*bytes);
         let warnings: String = forecast.warnings.iter().flat_map(|warning| ["\n\nwarning: ", warning]).collect();
         format!(
             "{keys_moved} of {keys} would move: {copies}, about {bytes} (estimated from {sampled})\n\n{}{warnings}",

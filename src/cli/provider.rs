@@ -192,8 +192,8 @@ impl Origin {
         });
         let mirror = |spec: &MirrorSpec| {
             let mut mirror = api::Mirror::new(&spec.name, spec.kind.as_str());
-            let (url, has_lock_files) =
-                (url::Url::parse(&spec.url).ok(), matches!(spec.kind.as_str(), "npm" | "pypi" | "cargo"));
+            let url = url::Url::parse(&spec.url).ok();
+            let has_lock_files = matches!(spec.kind.as_str(), "npm" | "pypi" | "cargo");
             mirror.origin = url.as_ref().filter(|_| has_lock_files).map(MirrorConfig::describe_origin);
             mirror.public_url = public_url.map(ToString::to_string);
             mirror.registry = url
@@ -229,7 +229,8 @@ impl Upstream {
     }
 
     fn files_config(&self, source: &str, data: PathBuf, allow: AllowList) -> FilesConfig {
-        let (credentials, private_origins) = (self.credentials.clone(), self.private);
+        let credentials = self.credentials.clone();
+        let private_origins = self.private;
         FilesConfig { credentials, private_origins, allow, ..FilesConfig::new(source, data) }
     }
 
@@ -301,12 +302,14 @@ impl ProviderOptions {
     }
 
     fn git(&self, template: &str) -> Result<Origin, Failure> {
-        let (cache_bytes, ssh_config) = (self.git_cache_bytes, self.git_ssh_config.clone());
+        let cache_bytes = self.git_cache_bytes;
+        let ssh_config = self.git_ssh_config.clone();
         Ok(Origin::Git { template: template.to_owned(), others: self.other_origins()?, cache_bytes, ssh_config })
     }
 
     fn files(&self, source: &str) -> Origin {
-        let (key_depth, hidden) = (self.key_depth.map(usize::from), self.files_hidden.unwrap_or_default());
+        let key_depth = self.key_depth.map(usize::from);
+        let hidden = self.files_hidden.unwrap_or_default();
         Origin::Files { source: source.to_owned(), key_depth, hidden }
     }
 
@@ -359,7 +362,8 @@ impl ProviderOptions {
     fn upstream_urls(&self, credentials: &OriginCredentials) -> Result<Option<UpstreamUrls>, Failure> {
         let Some(urls) = self.upstream_urls.as_ref().filter(|urls| !urls.is_empty()) else { return Ok(None) };
         let urls = UpstreamUrls::parse(urls, credentials).map_err(|error| Failure::Usage(error.to_string()))?;
-        let (origin, by_prefix) = (self.origin()?, self.other_origins()?);
+        let origin = self.origin()?;
+        let by_prefix = self.other_origins()?;
         let others =
             origin.mirrors().iter().map(|spec| &spec.url).chain(by_prefix.iter().map(|(_, template)| template));
         if !self.git.iter().chain(&self.files).chain(others).any(|url| urls.contains(url)) {
@@ -476,11 +480,13 @@ pub(crate) fn open(
         Origin::Git { template, others, cache_bytes, ssh_config } => {
             let mut config = GitConfig::new(template, data.join("git"));
             config.origins = others;
-            (config.allow, config.credentials) = (allow, upstream.credentials);
+            config.allow = allow;
+            config.credentials = upstream.credentials;
             config.private_origins = upstream.private;
             config.serving_max = config.serving_max.min(limits::shares().exchanges);
             config.cache_bytes = cache_bytes.unwrap_or(config.cache_bytes);
-            (config.ssh_config, config.supervisor) = (ssh_config, this_program());
+            config.ssh_config = ssh_config;
+            config.supervisor = this_program();
             let git = Git::open(config).and_then(|git| upstream.mirrors.apply(git));
             let git = git.map(|git| upstream.urls.iter().fold(git, Git::with_upstreams));
             Ok(Arc::new(git.context("cannot serve git repositories")?.with_push(upstream.push)))
@@ -508,7 +514,9 @@ pub(crate) fn open(
         }
         Origin::Exec { program, data_url, key_depth } => {
             let mut config = ExecConfig::new(program, data.join("exec"));
-            (config.allow, config.key_depth, config.supervisor) = (allow, key_depth, this_program());
+            config.allow = allow;
+            config.key_depth = key_depth;
+            config.supervisor = this_program();
             config.data_url = data_url.unwrap_or(config.data_url);
             Ok(Arc::new(Exec::open(config).context("cannot use the program")?))
         }
@@ -520,7 +528,8 @@ fn open_mirrors(
     others: Option<Arc<dyn Provider>>,
     upstream: &Upstream,
 ) -> anyhow::Result<ByPrefix> {
-    let (mut mirrors, mut stores) = (Vec::new(), Vec::new());
+    let mut mirrors = Vec::new();
+    let mut stores = Vec::new();
     for config in configs {
         let name = config.name.clone().unwrap_or_default();
         let context = format!("cannot open the mirror {name}");

@@ -117,7 +117,9 @@ impl Recording {
         let numbers = known_keys(endpoint).await?;
         // Never overwrite an earlier recording.
         let file = File::create_new(path).with_context(|| format!("cannot write {}", path.display()))?;
-        let (file, began, began_unix_ms) = (BufWriter::new(file), Instant::now(), unix_ms());
+        let file = BufWriter::new(file);
+        let began = Instant::now();
+        let began_unix_ms = unix_ms();
         let keys = numbers.len();
         let mut recording = Self { file, began, began_unix_ms, numbers, answered: 0 };
         recording.write(&Recorded::Began { nodes: keepers.map(|member| member.name).collect(), keys, settings })?;
@@ -126,7 +128,8 @@ impl Recording {
 
     /// Records observations, and subscribes to each new member.
     async fn run(&mut self, endpoint: &Endpoint, mut events: UnboundedReceiver<Observation>) -> Result<(), Failure> {
-        let (mut listening, mut listeners) = (BTreeSet::new(), JoinSet::new());
+        let mut listening = BTreeSet::new();
+        let mut listeners = JoinSet::new();
         let (sender, mut requests) = channel(QUEUE_MAX);
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -202,7 +205,9 @@ async fn members(endpoint: &Endpoint) -> anyhow::Result<Vec<Member>> {
 
 /// Fetches all known keys and numbers them.
 async fn known_keys(endpoint: &Endpoint) -> anyhow::Result<HashMap<Key, usize>> {
-    let (mut numbers, mut last, limit) = (HashMap::new(), None::<Key>, PAGE.to_string());
+    let mut numbers = HashMap::new();
+    let mut last = None::<Key>;
+    let limit = PAGE.to_string();
     loop {
         let mut query = vec![("limit", limit.as_str())];
         query.extend(last.as_ref().map(|last| ("after", last.as_str())));

@@ -170,7 +170,8 @@ impl Reloader {
         let plan = Plan::of(settings)?;
         let secrets = plan.secrets()?;
         let differing_from = |before: &toml::Table| -> BTreeSet<String> { differing(before, &table).collect() };
-        let (mut applied, mut need_restart) = (Vec::new(), differing_from(&snapshots.started));
+        let mut applied = Vec::new();
+        let mut need_restart = differing_from(&snapshots.started);
         need_restart.retain(|name| !is_reloadable(name));
         let changed = differing_from(&snapshots.applied);
         for (names, apply) in RELOADABLE {

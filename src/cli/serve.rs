@@ -161,10 +161,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         () = signals.next() => return Ok(()),
     };
     let reloader = Reloader::new(options.sources, started, log.clone());
-    let (stop, gateway) = (
-        CancellationToken::new(),
-        gateway(&plan, &node, watchdog, access_log.clone()).control(reloader.clone()).build(),
-    );
+    let stop = CancellationToken::new();
+    let gateway = gateway(&plan, &node, watchdog, access_log.clone()).control(reloader.clone()).build();
     let running = Running {
         gateway: gateway.clone(),
         node: node.client(),
@@ -175,7 +173,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         access_log: access_log.clone(),
     };
     reloader.begin(running, &plan, &secrets);
-    let (rights, hangups) = (plan.rights.clone(), signals.hangups.clone());
+    let rights = plan.rights.clone();
+    let hangups = signals.hangups.clone();
     let reloads = AbortOnDropHandle::new(tokio::spawn(async move {
         let rights = OptionFuture::from(rights.as_ref().map(Rights::follow));
         tokio::join!(reloader.reload_on(hangups), reloader.follow_credentials(), rights);
@@ -249,8 +248,10 @@ async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
-    let (origin, allow, data, mut except) =
-        (plan.origin.clone(), plan.allow.clone(), plan.data.clone(), plan.except.clone());
+    let origin = plan.origin.clone();
+    let allow = plan.allow.clone();
+    let data = plan.data.clone();
+    let mut except = plan.except.clone();
     except.push(data.clone());
     let upstream = plan.upstream.clone();
     let provider =

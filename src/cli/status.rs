@@ -77,7 +77,8 @@ fn update_text(update: &RunningUpdate) -> String {
 }
 
 fn lane_text(Lane { lane, slots, running, queued, started, queued_ms, .. }: &Lane) -> String {
-    let (mean, updates) = (queued_ms / started.max(&1), counted(*started, "update", "updates"));
+    let mean = queued_ms / started.max(&1);
+    let updates = counted(*started, "update", "updates");
     format!("{lane}: {running} of {slots} slots in use, {queued} queued; {updates} waited {mean} ms on average")
 }
 
@@ -87,7 +88,8 @@ pub(super) fn draining_text(draining: &Draining) -> String {
     let done = 100 * (keys - remaining.min(keys)) / (*keys).max(1);
     let copied = amount(*bytes, None, *seconds);
     let unchecked = if *unchecked > 0 { format!(", {unchecked} not checked yet") } else { String::new() };
-    let (keys, verb) = (counted(*keys, "key", "keys"), if *remaining == 1 { "is" } else { "are" });
+    let keys = counted(*keys, "key", "keys");
+    let verb = if *remaining == 1 { "is" } else { "are" };
     format!("{remaining} of {keys} {verb} only here ({done} % done){unchecked}; other nodes copied {copied}")
 }
 

@@ -70,7 +70,11 @@ impl Snapshot {
 
     fn update(&mut self, result: anyhow::Result<(Status, Vec<Member>)>) {
         match result {
-            Ok((status, members)) => (self.status, self.members, self.trouble) = (Some(status), members, None),
+            Ok((status, members)) => {
+                self.status = Some(status);
+                self.members = members;
+                self.trouble = None;
+            }
             Err(error) => self.trouble = Some(format!("{error:#}")),
         }
     }
@@ -100,7 +104,8 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
             snapshot.borrow_mut().update(result);
         }
     });
-    let (mut keys, mut frames) = (EventStream::new(), interval(FRAME_INTERVAL));
+    let mut keys = EventStream::new();
+    let mut frames = interval(FRAME_INTERVAL);
     let mut terminal = ratatui::init();
     let ended = loop {
         tokio::select! {
@@ -129,7 +134,8 @@ fn is_quit(key: &KeyEvent) -> bool {
 
 fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot) {
     let summary = Paragraph::new(summary(snapshot)).wrap(Wrap { trim: true });
-    let (lines, rows) = (height(&summary, frame.area()), snapshot.members.len() as u16);
+    let lines = height(&summary, frame.area());
+    let rows = snapshot.members.len() as u16;
     let parts = [Constraint::Length(lines), Constraint::Max(rows + 3), Constraint::Min(3), Constraint::Length(1)];
     let [top, members, events, bottom] = Layout::vertical(parts).areas(frame.area());
     frame.render_widget(summary, top);

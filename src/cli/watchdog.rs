@@ -54,11 +54,15 @@ impl Watchdog {
         reason = "a thread of its own, on the real clock: it must not depend on the runtime"
     )]
     pub(crate) fn start(handle: &Handle, limits: Limits, end: impl Fn() + Send + 'static) -> std::io::Result<Self> {
-        let (stuck, running) = (Arc::new(AtomicU64::new(0)), Arc::new(()));
-        let (metrics, noted, watching) = (handle.metrics(), stuck.clone(), Arc::downgrade(&running));
+        let stuck = Arc::new(AtomicU64::new(0));
+        let running = Arc::new(());
+        let metrics = handle.metrics();
+        let noted = stuck.clone();
+        let watching = Arc::downgrade(&running);
         let began = std::time::Instant::now();
         thread::Builder::new().name("watchdog".into()).spawn(move || {
-            let (mut workers, is_watched) = (Workers::default(), service::is_watched());
+            let mut workers = Workers::default();
+            let is_watched = service::is_watched();
             while watching.upgrade().is_some() {
                 thread::sleep(limits.check);
                 let samples = (0..metrics.num_workers()).map(|worker| Sample {
@@ -116,7 +120,8 @@ impl Workers {
         for ((seen, since), sample) in self.seen.iter_mut().zip(samples) {
             let sleeps = sample.sleeps % 2 == 1;
             if *seen != sample || sleeps {
-                (*seen, *since) = (sample, now);
+                *seen = sample;
+                *since = now;
             }
         }
         self.seen.iter().map(|(_, since)| now.saturating_sub(*since)).collect()

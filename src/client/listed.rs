@@ -107,7 +107,8 @@ impl Client {
     /// Collects the keys of `list`, and each member's reason. It asks every member, because gossip lags
     /// behind a failure that the operator has just seen.
     pub(super) async fn reported_keys(&self, list: KeyList, prefix: &str, limit: usize) -> BTreeMap<Key, Vec<String>> {
-        let (parts, view) = (self.shared.as_ref().into(), self.view());
+        let parts = self.shared.as_ref().into();
+        let view = self.view();
         let nodes: Vec<_> = view.alive().filter(|member| !member.observer).map(|member| &member.name).collect();
         let calls = nodes.iter().map(|node| list.at(&parts, node, prefix, limit));
         let replies = futures::future::join_all(calls).await;
@@ -124,8 +125,8 @@ impl Client {
     /// the first of its links with `prefix`.
     async fn total_size(&self, key: &Key, prefix: &str) -> Option<u64> {
         let mut total = size(&self.shared, key).await?;
-        let (lookup, linked) =
-            (&self.shared.lookup, key_sets::with_content(&self.shared.as_ref().into(), vec![key.clone()]).await.ok()?);
+        let lookup = &self.shared.lookup;
+        let linked = key_sets::with_content(&self.shared.as_ref().into(), vec![key.clone()]).await.ok()?;
         for child in self.children(key).await.into_iter().chain(linked.into_iter().skip(1)) {
             let first =
                 lookup.index.links_to(&child).into_iter().filter(|link| link.as_str().starts_with(prefix)).min();

@@ -69,7 +69,8 @@ pub(crate) struct Actor {
 impl Client {
     /// Collects this node's metrics.
     pub(crate) async fn measured(&self) -> Measured {
-        let (shared, ports) = (&self.shared, &self.shared.ports);
+        let shared = &self.shared;
+        let ports = &self.shared.ports;
         let summary = ports.registry.summarize().await.unwrap_or_default();
         let actor = |name, kind, waiting| Actor { name, waiting, restarts: shared.lifecycle.restarts(kind) };
         let counts = &shared.routing.counts;

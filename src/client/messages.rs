@@ -125,10 +125,13 @@ impl Client {
         after: Option<Key>,
         message: M,
     ) -> Result<BoxStream<'static, (Key, Replied<M>)>, MessageError> {
-        let (text, prefix, client) = (text_of(&message)?, prefix.into(), self.clone());
+        let text = text_of(&message)?;
+        let prefix = prefix.into();
+        let client = self.clone();
         let lister = client.clone();
         let pages = stream::unfold(after, move |after| {
-            let (client, prefix) = (lister.clone(), prefix.clone());
+            let client = lister.clone();
+            let prefix = prefix.clone();
             async move {
                 let keys = client.keys(&prefix, after, client.shared.context.limits.page_keys).await;
                 let last = keys.last()?.clone();
@@ -136,7 +139,8 @@ impl Client {
             }
         });
         let call = move |key: Key| {
-            let (client, text) = (client.clone(), text.clone());
+            let client = client.clone();
+            let text = text.clone();
             async move {
                 let reply = match client.send::<M>(&key, text).await {
                     Ok((node, replies)) => only::<M>(node, replies).await,
@@ -212,7 +216,8 @@ async fn read<M: Message>(
     node: NodeName,
     response: Response<Body>,
 ) -> Result<BoxStream<'static, Replied<M>>, MessageError> {
-    let (status, body) = (response.status(), response.into_body());
+    let status = response.status();
+    let body = response.into_body();
     if status == StatusCode::OK {
         let replies = replies(body).map(move |reply| match reply {
             Ok(Ok(reply)) => Ok(reply),

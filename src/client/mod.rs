@@ -303,7 +303,8 @@ impl Client {
     /// Returns the known keys that match `pattern`, in order, without those that [belong](Client::children) to another
     /// key. See [`Client::pin`] for the syntax.
     pub async fn keys_matching(&self, pattern: &Key) -> Vec<Key> {
-        let (parts, pattern) = (self.shared.as_ref().into(), KeyPattern::new(pattern));
+        let parts = self.shared.as_ref().into();
+        let pattern = KeyPattern::new(pattern);
         let matches = |key: &Key| pattern.matches(key) && self.shared.lookup.policy.parent_of(key).is_none();
         key_sets::find(&parts, Which::All, pattern.prefix(), usize::MAX, matches).await.unwrap_or_default()
     }
@@ -321,7 +322,8 @@ impl Client {
         if !lookup.live_holders(key).is_empty() || self.has_pin(key) {
             return true;
         }
-        let (parts, owners) = (self.shared.as_ref().into(), lookup.live_owners(&lookup.view.snapshot(), key));
+        let parts = self.shared.as_ref().into();
+        let owners = lookup.live_owners(&lookup.view.snapshot(), key);
         let replies = futures::future::join_all(owners.iter().map(|owner| activity::at(&parts, owner, key))).await;
         replies.into_iter().flatten().any(|activity| activity.failed)
     }

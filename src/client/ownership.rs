@@ -104,7 +104,8 @@ impl Reader {
     }
 
     fn begin_walk(&mut self) {
-        (self.view, self.needs_walk) = (self.client.view(), false);
+        self.view = self.client.view();
+        self.needs_walk = false;
         // The scan does not visit keys that have disappeared.
         self.doubted = self.owned.iter().cloned().collect();
         self.walk = Some(None);
@@ -113,7 +114,8 @@ impl Reader {
     /// Returns the change in the ownership of `key` since it was last reported.
     fn check_key(&mut self, key: Key) -> Option<Ownership> {
         self.load_view();
-        let (lookup, me) = (&self.client.shared.lookup, &self.client.shared.context.name);
+        let lookup = &self.client.shared.lookup;
+        let me = &self.client.shared.context.name;
         let is_known = lookup.holders(&key).iter().any(|(_, state)| *state != HolderState::Failed);
         let is_owner = is_known && lookup.owners(&self.view, &key).contains(me);
         if is_owner {
@@ -142,15 +144,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_of_members_that_is_reverted_during_a_walk_is_reported() {
-        let ([node], key) = (nodes(config(1), [any_value()]).await, Key::new("k").unwrap());
-        let (shared, ring) = (node.shared(), Arc::new(Ring::build([], RingOptions::default())));
+        let [node] = nodes(config(1), [any_value()]).await;
+        let key = Key::new("k").unwrap();
+        let shared = node.shared();
+        let ring = Arc::new(Ring::build([], RingOptions::default()));
         let _ = shared.ports.updater.ensure(key.clone(), OriginAccess::Cached, UpdateReason::Request).await;
         // Nothing below yields, so the membership actor cannot publish its own view.
         let on_ring = shared.lookup.view.snapshot();
         let off_ring = Arc::new(View::new(shared.context.name.clone(), BTreeMap::new(), ring, Duration::ZERO));
         shared.lookup.view.publish(off_ring.clone());
         let mut reader = Reader::new(&node.client(), String::new()).unwrap();
-        (reader.doubted, reader.walk) = ([key.clone()].into(), None);
+        reader.doubted = [key.clone()].into();
+        reader.walk = None;
         shared.lookup.view.publish(on_ring);
         assert_eq!(reader.next().now_or_never().flatten(), Some(Ownership::Gained(key.clone())));
         shared.lookup.view.publish(off_ring);

@@ -37,7 +37,8 @@ impl Client {
     /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
     /// seconds if some do not respond.
     pub async fn check(&self) -> Vec<Finding> {
-        let (shared, deleted) = (&self.shared, self.reported_keys(KeyList::Deleted, "", 1));
+        let shared = &self.shared;
+        let deleted = self.reported_keys(KeyList::Deleted, "", 1);
         let (mut findings, queued, deleted) =
             tokio::join!(biased; health::check(shared), queues::check(shared), deleted);
         findings.extend(queued);
@@ -64,7 +65,8 @@ impl Client {
         let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
         let origin_problems = health::origin_problems(&self.shared);
         let is_denied = origin_problems.iter().any(|one| one.kind == OriginProblemKind::Denied && one.held > 0);
-        let (waiting_for, seeds) = (self.waiting_for(balance.max_replicas), self.shared.lifecycle.seeds.snapshot());
+        let waiting_for = self.waiting_for(balance.max_replicas);
+        let seeds = self.shared.lifecycle.seeds.snapshot();
         let causes = waiting_for.iter().map(|(cause, text)| (text.clone(), *cause));
         Status {
             causes: causes.chain(seeds.iter().filter_map(|seed| seed.reason.clone().zip(seed.cause))).collect(),
@@ -182,7 +184,8 @@ impl Client {
 
     /// Returns this node's state. A drain or stop counts at once, even if etcd has not recorded it yet.
     pub(crate) fn own_state(&self) -> Option<MemberState> {
-        let (view, lifecycle) = (self.shared.lookup.view.load(), &self.shared.lifecycle);
+        let view = self.shared.lookup.view.load();
+        let lifecycle = &self.shared.lifecycle;
         match view.member(view.me()).map(|me| me.state) {
             Some(MemberState::Left) => Some(MemberState::Left),
             _ if lifecycle.draining.load(Ordering::Acquire) => Some(MemberState::Draining),
@@ -227,9 +230,11 @@ impl Client {
 
     async fn shortages_seen_here(&self, prefix: &str, limit: usize) -> Vec<Shortage> {
         let found = self.shared.ports.balancer.shortages(prefix.to_owned(), limit).await.unwrap_or_default();
-        let (now, takers) = (self.shared.context.uptime(), self.shared.lookup.view.load().accepting().count());
+        let now = self.shared.context.uptime();
+        let takers = self.shared.lookup.view.load().accepting().count();
         let shortage = |(key, short): (Key, Short)| {
-            let (replicas, ready) = (usize::from(short.asked), self.nodes_for_key(&key).len());
+            let replicas = usize::from(short.asked);
+            let ready = self.nodes_for_key(&key).len();
             let reason =
                 self.shared.routing.origins.backoff().last_failure(now, &key).and_then(|last| last.reply.error_text());
             let few = || (takers < replicas).then(|| accepting_text(takers));

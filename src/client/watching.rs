@@ -44,7 +44,9 @@ impl Client {
     #[must_use]
     pub fn watch(&self, key: &Key) -> Option<BoxStream<'static, Vec<Holding>>> {
         let changes = self.shared.lookup.watches.join(About::Key(key.clone()))?;
-        let (client, key, members) = (self.clone(), key.clone(), self.shared.lookup.view.subscribe());
+        let client = self.clone();
+        let key = key.clone();
+        let members = self.shared.lookup.view.subscribe();
         let told = (client, key, changes, members, None);
         let states = stream::unfold(told, |(client, key, changes, mut members, last)| async move {
             loop {
@@ -140,7 +142,8 @@ struct Walk {
 
 impl Reader {
     async fn next(&mut self) -> Option<WatchEvent> {
-        let (context, lookup) = (self.client.shared.context.clone(), self.client.shared.lookup.clone());
+        let context = self.client.shared.context.clone();
+        let lookup = self.client.shared.lookup.clone();
         loop {
             if let Some(key) = self.page.pop_front() {
                 let is_of =

@@ -105,7 +105,8 @@ impl Durable {
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (durable, (done, outcome)) = (self.clone(), oneshot::channel());
+        let durable = self.clone();
+        let (done, outcome) = oneshot::channel();
         self.system.run(Box::new(move || _ = done.send(work(&durable)))).await;
         outcome.await.map_err(|_| io::Error::other("a file operation panicked"))?
     }
@@ -113,7 +114,8 @@ impl Durable {
     /// Reads a whole file.
     pub(crate) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.system.open(path, OpenAs::Present)?;
-        let (mut bytes, mut length) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut length = 0;
         loop {
             if length == bytes.len() {
                 let known = usize::try_from(file.length()?).map_err(io::Error::other)?;
@@ -402,7 +404,8 @@ mod tests {
     fn a_full_disk_keeps_what_was_acknowledged_and_is_written_again_when_it_has_space() {
         let Some(disk) = SmallDisk::mount(256) else { return };
         let durable = Durable::default();
-        let (log, record) = (disk.path().join("log"), disk.path().join("record"));
+        let log = disk.path().join("log");
+        let record = disk.path().join("record");
         durable.replace(&record, &[b'r'; 50_000]).unwrap();
         let line = [b'l'; 1_000];
         let refused = (0..1_000).map(|_| durable.append(&log, &line)).filter(Result::is_err).count();

@@ -56,7 +56,8 @@ impl Reads<'_> {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
         let mut filled = 0;
         while filled < bytes.len() {
-            let (at, rest) = (reader.offset + range.start + filled as u64, &mut bytes[filled..]);
+            let at = reader.offset + range.start + filled as u64;
+            let rest = &mut bytes[filled..];
             let read = if self.may_block { reader.file.read(at, rest) } else { reader.file.read_cached(at, rest) };
             match read {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -47,7 +47,8 @@ impl FileReader {
     /// # Errors
     /// An I/O error, or the file is too short.
     pub(crate) async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let (file, end) = (self.clone(), range.end.min(range.start + PIECE_BYTES));
+        let file = self.clone();
+        let end = range.end.min(range.start + PIECE_BYTES);
         self.durable.lookup(move |reads| reads.read(&file, range.start..end).map(Bytes::from)).await
     }
 
@@ -73,7 +74,8 @@ mod tests {
     #[tokio::test]
     async fn a_part_is_read_whole_and_a_file_that_is_too_short_ends_with_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let (durable, path) = (Durable::default(), dir.path().join("file"));
+        let durable = Durable::default();
+        let path = dir.path().join("file");
         let content: Vec<u8> = (0..300_000u32).map(|number| number as u8).collect();
         durable.write_new(&path, &content).unwrap();
         let file = durable.open(path.clone()).await.unwrap();

@@ -81,7 +81,8 @@ impl FileStream {
             return Ok(());
         }
         let path = self.path.clone();
-        let (file, mut part) = (self.file.take(), std::mem::take(&mut self.buffer));
+        let file = self.file.take();
+        let mut part = std::mem::take(&mut self.buffer);
         let written = self.durable.run(move |durable| {
             let file = file.map_or_else(|| durable.system().open(&path, OpenAs::Empty), Ok)?;
             write_all(&*file, &part)?;
@@ -89,7 +90,8 @@ impl FileStream {
             Ok((file, part))
         });
         let (file, part) = written.await?;
-        (self.file, self.buffer) = (Some(file), part);
+        self.file = Some(file);
+        self.buffer = part;
         Ok(())
     }
 
@@ -98,7 +100,8 @@ impl FileStream {
     /// # Errors
     /// The file was not renamed, and a partial file may remain.
     pub(crate) async fn finish(self, to: &Path) -> io::Result<()> {
-        let (to, Self { durable, path, file, buffer, length }) = (to.to_owned(), self);
+        let to = to.to_owned();
+        let Self { durable, path, file, buffer, length } = self;
         let written = durable.run(move |durable| {
             let file = file.map_or_else(|| durable.system().open(&path, OpenAs::Empty), Ok)?;
             write_all(&*file, &buffer)?;

@@ -184,7 +184,8 @@ struct FaultyFile {
 
 impl OpenFile for FaultyFile {
     fn write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let (file, fails) = (&self.file, |fault| self.state.fails(fault));
+        let file = &self.file;
+        let fails = |fault| self.state.fails(fault);
         let again = || self.state.began_to_write.swap(true, Ordering::SeqCst);
         if fails(Fault::Write) || (fails(Fault::WriteHalf) && again()) {
             return Err(io::ErrorKind::StorageFull.into());

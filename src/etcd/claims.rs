@@ -204,7 +204,9 @@ impl Claims {
         self.listed = Some(BTreeSet::new());
         self.unconfirmed.clear();
         for own in self.own.values_mut() {
-            (own.holder, own.assignment, own.writing) = (Half::Absent, Half::Absent, Writing::No);
+            own.holder = Half::Absent;
+            own.assignment = Half::Absent;
+            own.writing = Writing::No;
         }
     }
 
@@ -307,7 +309,8 @@ impl Claims {
         let before = std::mem::replace(&mut self.incarnations, incarnations);
         let mut changes = Vec::new();
         for (node, claims) in &self.others {
-            let (old, new) = (before.get(node), self.incarnations.get(node));
+            let old = before.get(node);
+            let new = self.incarnations.get(node);
             if old != new {
                 let unsettled = claims.iter().filter(|(_, claim)| claim.state != HolderState::Ready);
                 changes.extend(unsettled.map(|(key, claim)| (key.clone(), node.clone(), standing(*claim, new))));
@@ -318,7 +321,8 @@ impl Claims {
 
     /// Returns the next keys to write, and how. Call it until there are none.
     pub(super) fn next_batch(&mut self) -> Option<(Vec<Key>, Vec<Write>)> {
-        let (mut keys, mut writes) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut writes = Vec::new();
         while keys.len() < BATCH_KEYS {
             let Some(key) = self.dirty.pop_first() else { break };
             let Some(own) = self.own.get(&key) else { continue };
@@ -344,7 +348,8 @@ impl Claims {
         if own.holder.is(wanted.as_ref()) && own.assignment.is(wanted.as_ref()) {
             return None;
         }
-        let (holder, assignment) = (self.layout.holder(key, &self.me), self.layout.assignment(&self.me, key));
+        let holder = self.layout.holder(key, &self.me);
+        let assignment = self.layout.assignment(&self.me, key);
         match wanted {
             Some(wanted) => {
                 let put = |name| Write::Put { name, value: wanted.to_string() };

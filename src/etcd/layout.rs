@@ -149,7 +149,8 @@ impl Written {
             }
             "fetching" => Some(Self::new(number()?, ClaimState::Fetching)),
             "failed" => {
-                let (incarnation, retry_at_ms) = (number()?, number()?);
+                let incarnation = number()?;
+                let retry_at_ms = number()?;
                 Some(Self::new(incarnation, ClaimState::failed(words.next().unwrap_or_default(), retry_at_ms)))
             }
             _ => None,
@@ -305,7 +306,8 @@ mod tests {
     #[test]
     fn the_layout_is_the_ancestors() {
         let layout = Layout::new("/datad/");
-        let (key, n) = (Key::new("github.com/a/b").unwrap(), node("n1"));
+        let key = Key::new("github.com/a/b").unwrap();
+        let n = node("n1");
         assert_eq!(layout.member(&n), "/datad/nodes/n1");
         assert_eq!(layout.holder(&key, &n), "/datad/registry/data/github.com/a/b/$$nodes/n1");
         assert_eq!(layout.assignment(&n, &key), "/datad/registry/nodes/n1/$$keys/github.com/a/b");

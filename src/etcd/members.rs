@@ -222,8 +222,10 @@ impl State {
 
     /// Announces whether this node accepts new keys, and which keys are hot here, if that is news.
     fn note_load(&self) {
-        let (accepting, hot) = (self.parts.disk.accepts(), self.parts.traffic.extra_replicas());
-        let (settings, degraded) = (self.parts.context.shared_settings(), self.parts.disk.degraded());
+        let accepting = self.parts.disk.accepts();
+        let hot = self.parts.traffic.extra_replicas();
+        let settings = self.parts.context.shared_settings();
+        let degraded = self.parts.disk.degraded();
         let origin_problems = self.parts.gossip.own_origin_problems.snapshot().to_vec();
         self.facts.send_if_modified(|facts| {
             let load = with_crowding(facts.load, &self.parts.disk);
@@ -239,7 +241,10 @@ impl State {
             self.clock_announced = now;
             let reading = self.parts.context.world.unix_ms();
             let load = load(&self.parts.disk, &self.parts.traffic);
-            self.facts.send_modify(|facts| (facts.clock, facts.load) = (Some(reading), Some(load)));
+            self.facts.send_modify(|facts| {
+                facts.clock = Some(reading);
+                facts.load = Some(load);
+            });
         }
     }
 
@@ -332,8 +337,11 @@ impl State {
             if self.greeted.contains(&start) || !self.greeting.insert(start) {
                 continue;
             }
-            let (net, myself) = (self.parts.peers.net.clone(), myself.clone());
-            let (name, incarnation, address) = (name.clone(), other.incarnation, other.address);
+            let net = self.parts.peers.net.clone();
+            let myself = myself.clone();
+            let name = name.clone();
+            let incarnation = other.incarnation;
+            let address = other.address;
             self.parts.context.spawn(async move {
                 let answer = tokio::time::timeout(GREETING, net.peer(address, Some(&name))).await;
                 let answered = matches!(answer, Ok(Ok(_)));
@@ -363,10 +371,13 @@ impl State {
     /// Builds a view of the known members, and passes it to the actors that need it.
     fn poll(&mut self) {
         let Parts { context, lookup, peers, lifecycle, events, registry, catalog, balancer, .. } = &self.parts;
-        let (address, facts) = (peers.net.advertise(), self.recorded.clone());
+        let address = peers.net.advertise();
+        let facts = self.recorded.clone();
         let own = MemberRecord { incarnation: self.incarnation, address, facts };
         let proved = |other: &&Observation| self.greeted.contains(&(other.name.clone(), other.incarnation));
-        let (others, now, most) = (&self.others, context.uptime(), self.lapse_max);
+        let others = &self.others;
+        let now = context.uptime();
+        let most = self.lapse_max;
         self.lapsed.retain(|name, (since, other)| {
             !others.contains_key(name) && peers.net.is_connected(other.address) && now < *since + most
         });

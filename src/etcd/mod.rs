@@ -103,7 +103,8 @@ async fn list<F: Future<Output = ()>>(
     let mut from = Some(prefix.as_bytes().to_vec());
     while let Some(start) = from {
         let page = connection.page(prefix, start, revision).await?;
-        (revision, from) = (page.revision, page.next);
+        revision = page.revision;
+        from = page.next;
         take(page.entries).await;
     }
     Ok(revision)

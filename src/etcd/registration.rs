@@ -161,7 +161,8 @@ impl<M: Message + From<News>> Session<M> {
 
     async fn record(&mut self, connection: &dyn Connection, lease: i64) -> Result<(), EtcdError> {
         let facts = self.announced.borrow_and_update().clone();
-        let (incarnation, address) = (self.incarnation, self.net.advertise());
+        let incarnation = self.incarnation;
+        let address = self.net.advertise();
         let record = MemberRecord { incarnation, address, facts: facts.clone() };
         connection.put_leased(&self.layout.member(&self.me), record.to_json(), lease).await?;
         let left = matches!(facts.state, AdvertisedState::Left | AdvertisedState::Away);

@@ -409,7 +409,9 @@ impl State {
             let Some(connection) = &self.connection else { return };
             let Some((keys, writes)) = self.claims.next_batch() else { break };
             self.writes += 1;
-            let (connection, connections, myself) = (connection.clone(), self.connections, self.myself.clone());
+            let connection = connection.clone();
+            let connections = self.connections;
+            let myself = self.myself.clone();
             self.parts.context.spawn(async move {
                 let outcome = connection.write(&writes).await;
                 let _ = myself.send_message(Message::Written { connections, keys, outcome });

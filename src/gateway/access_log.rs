@@ -30,7 +30,8 @@ impl AccessLogEntry {
     /// Writes the line.
     pub(crate) fn finish<B>(self, peer: &Peer, who: &Identity, response: &Response<B>) {
         let Self { method, uri, started } = self;
-        let (status, took) = (response.status().as_u16(), started.elapsed());
+        let status = response.status().as_u16();
+        let took = started.elapsed();
         let node = response.headers().get("x-datad-node").and_then(|node| node.to_str().ok());
         tracing::debug!(target: TARGET, %peer, %who, %method, path = uri.path(), status, node, ?took, "answered");
     }

@@ -100,7 +100,8 @@ impl ClientLimits {
         if per_minute == 0 || *caller == Caller::Operator {
             return Ok(());
         }
-        let (now, cost) = (Instant::now(), MINUTE.div_f64(per_minute as f64));
+        let now = Instant::now();
+        let cost = MINUTE.div_f64(per_minute as f64);
         let mut limiter = self.new_keys.lock().expect("no panic under this lock");
         // The burst is one minute's worth of keys.
         let wait = (limiter.delay(caller, now) + cost).saturating_sub(MINUTE);
@@ -136,7 +137,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_its_keys_of_a_minute_at_once_and_then_one_by_one() {
-        let (limits, alice) = (limits(3), Caller::Subject("alice".into()));
+        let limits = limits(3);
+        let alice = Caller::Subject("alice".into());
         let granted = |caller: &Caller| (0..10).take_while(|_| limits.new_key(caller).is_ok()).count();
         assert_eq!(granted(&alice), 3);
         assert_eq!(granted(&Caller::Subject("bob".into())), 3, "each has its own");

@@ -127,7 +127,9 @@ async fn route(
         Ok(plan) => plan,
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
     };
-    let (key, acl_key, mount) = (&plan.key, &plan.acl_key, plan.mount);
+    let key = &plan.key;
+    let acl_key = &plan.acl_key;
+    let mount = plan.mount;
     log.inspect(|line| line.set_key(&plan));
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
@@ -292,7 +294,8 @@ struct QuotaRefusal(Arc<OnceLock<Duration>>);
 
 /// Returns a function that charges `caller` for one fetch of uncached data.
 fn fetch_quota(state: &Arc<State>, caller: &Caller, refusal: QuotaRefusal) -> FetchQuota {
-    let (state, caller) = (state.clone(), caller.clone());
+    let state = state.clone();
+    let caller = caller.clone();
     FetchQuota(Arc::new(move || {
         state.client_limits.new_key(&caller).inspect_err(|wait| {
             refusal.0.get_or_init(|| *wait);
@@ -305,7 +308,9 @@ fn fetch_quota(state: &Arc<State>, caller: &Caller, refusal: QuotaRefusal) -> Fe
 fn throttle(state: &Arc<State>, principal: &Principal, response: Response) -> Response {
     /// Small enough for the data to arrive evenly.
     const CHUNK_BYTES: usize = 16 << 10;
-    let (state, caller, mut was_throttled) = (state.clone(), principal.caller.clone(), false);
+    let state = state.clone();
+    let caller = principal.caller.clone();
+    let mut was_throttled = false;
     let limiter = move |bytes| {
         let wait = state.client_limits.sent(&caller, bytes);
         if !wait.is_zero() && !std::mem::replace(&mut was_throttled, true) {

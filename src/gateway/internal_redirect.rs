@@ -23,12 +23,15 @@ pub(super) async fn follow<F>(request: Request<Body>, send: impl Fn(Request<Body
 where
     F: Future<Output = Result<Response, Problem>>,
 {
-    let (method, headers) = (request.method().clone(), select(request.headers(), &REPEATED));
+    let method = request.method().clone();
+    let headers = select(request.headers(), &REPEATED);
     let first = send(request).await?;
     let Some(uri) = target(&first).filter(|_| matches!(method, Method::GET | Method::HEAD)) else { return Ok(first) };
     let inherited = select(&first.into_parts().0.headers, &INHERITED);
     let mut request = Request::new(Body::empty());
-    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
+    *request.method_mut() = method;
+    *request.uri_mut() = uri;
+    *request.headers_mut() = headers;
     let mut response = Box::pin(send(request)).await?;
     if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED {
         response.headers_mut().extend(inherited);

@@ -169,7 +169,8 @@ impl From<MountError> for Problem {
 
 impl From<RouteError> for Problem {
     fn from(error: RouteError) -> Self {
-        let (status, detail) = (error.status(), error.to_string());
+        let status = error.status();
+        let detail = error.to_string();
         match &error {
             RouteError::NotFound { key } => {
                 Self::new(status, "not-found", "The origin has no such key", detail).about(key)
@@ -292,10 +293,8 @@ mod tests {
     #[test]
     fn every_error_has_the_status_by_which_the_client_knows_what_to_do() {
         let failed = RouteError::Failed { key: key(), attempts: Vec::new(), retry_after: Duration::from_millis(1_500) };
-        let (node, error) = (
-            NodeName::new("n1").unwrap(),
-            AttemptError::Later { reason: "the origin says so".into(), after: Duration::ZERO },
-        );
+        let node = NodeName::new("n1").unwrap();
+        let error = AttemptError::Later { reason: "the origin says so".into(), after: Duration::ZERO };
         let later = RouteError::Failed {
             key: key(),
             attempts: vec![Attempt::new(node, error)],

@@ -44,7 +44,8 @@ impl<T> fmt::Debug for Reloadable<T> {
 
 impl<T> Reloadable<T> {
     pub(crate) fn new(files: Vec<PathBuf>, read: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<Self> {
-        let (initial, current) = (fingerprints(&files), ArcSwap::from_pointee(read()?));
+        let initial = fingerprints(&files);
+        let current = ArcSwap::from_pointee(read()?);
         Ok(Self { files, initial, read: Mutex::new(Box::new(read)), current })
     }
 

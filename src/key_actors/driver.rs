@@ -102,7 +102,8 @@ impl<A: KeyActor> Driver<A> {
     }
 
     fn next_step(&self) -> Step {
-        let (place, mut entries) = (self.host.place(&self.key), self.host.entries());
+        let place = self.host.place(&self.key);
+        let mut entries = self.host.entries();
         let entry = entries.get_mut(&self.key).expect(HAS_ENTRY);
         // A caller that is dropped here looks for the host again.
         entry.callers.retain(|caller| place == Place::Here && !caller.is_closed());
@@ -128,7 +129,8 @@ impl<A: KeyActor> Driver<A> {
         let votes = votes.into_iter().map(|vote| vote.unwrap_or(Vote::Busy));
         let votes: Vec<Vote> = votes.chain([legacy_vote, own_vote]).collect();
         if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
-            let (name, Participant { node, version, .. }) = (A::NAME, rival);
+            let name = A::NAME;
+            let Participant { node, version, .. } = rival;
             let reason = format!(
                 "the actor {name} of {} runs as version {version} on {node}; \
                  it changes version when it is idle, or when no node has that version",
@@ -136,7 +138,8 @@ impl<A: KeyActor> Driver<A> {
             );
             self.entry(|entry| entry.answer_callers(&Err(reason)));
         }
-        let (now, random) = (self.shared().context.world.unix_ms(), self.shared().context.rng().random());
+        let now = self.shared().context.world.unix_ms();
+        let random = self.shared().context.rng().random();
         let mut grant = self.entry(|entry| entry.slot.claimed(&votes, now, random))?;
         self.host.discard(&self.key, grant.superseded.take(), SUPERSEDED);
         for (rival, vote) in rivals.iter().zip(&votes) {

@@ -65,7 +65,8 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        let (context, mut attempts) = (&self.client.shared().context, Vec::new());
+        let context = &self.client.shared().context;
+        let mut attempts = Vec::new();
         let asked = Box::pin(self.ask_host(request, &mut attempts));
         match context.stop.run_until_cancelled(tokio::time::timeout(context.config.request_patience, asked)).await {
             Some(Ok(reply)) => reply,
@@ -76,7 +77,9 @@ impl<A: KeyActor> KeyActorHandle<A> {
 
     /// Follows the actor until it replies. `attempts` has the last result of each node.
     async fn ask_host(&self, request: A::Request, attempts: &mut Vec<Attempt>) -> Result<A::Reply, MessageError> {
-        let (shared, mut retry, mut order) = (self.client.shared(), Retry::default(), Order::<A>::Ask(request));
+        let shared = self.client.shared();
+        let mut retry = Retry::default();
+        let mut order = Order::<A>::Ask(request);
         loop {
             let group = Group::new(self.client.view(), &service_id::<A>());
             let Some(node) = group.hosts(&self.key).next().cloned() else {
@@ -95,7 +98,8 @@ impl<A: KeyActor> KeyActorHandle<A> {
             note(attempts, &node, AttemptError::Timeout);
             let deferred = Notify::new();
             let sent = Box::pin(self.send(&group, &node, text_of(&order)?, has_window, &deferred));
-            let (target, is_deferred) = (|| (node.clone(), task_id::<A>(&self.key)), pin!(deferred.notified()));
+            let target = || (node.clone(), task_id::<A>(&self.key));
+            let is_deferred = pin!(deferred.notified());
             let outcome =
                 match deadlock::watch(shared, target, select(sent, is_deferred)).await.map_err(MessageError::Cycle)? {
                     Either::Left((outcome, _)) => outcome,
@@ -149,13 +153,15 @@ impl<A: KeyActor> KeyActorHandle<A> {
 
     /// Returns whether the incarnation of `node` that is in `group` can still be reached.
     fn is_connected(&self, group: &Group, node: &NodeName) -> bool {
-        let (shared, now) = (self.client.shared(), Group::new(self.client.view(), &service_id::<A>()));
+        let shared = self.client.shared();
+        let now = Group::new(self.client.view(), &service_id::<A>());
         *node == shared.context.name || (now.on(node) == group.on(node) && shared.peers.is_connected(node))
     }
 
     /// Fails if no member has this actor type, counting those that may be restarting.
     fn check_type(&self, group: &Group) -> Result<(), MessageError> {
-        let (view, id) = (&group.view, service_id::<A>());
+        let view = &group.view;
+        let id = service_id::<A>();
         let present = view.members().filter(|it| it.state.is_alive() || view.ring().nodes().contains(&it.name));
         let mut hosts = present.filter(|member| !member.observer);
         if group.is(view.me(), MemberState::Joining)
@@ -169,7 +175,8 @@ impl<A: KeyActor> KeyActorHandle<A> {
             return reason.map_or(Ok(()), |reason| Err(failed(&self.key, vec![attempt(reason)])));
         };
         let known: Vec<_> = member.services().map(|(name, version)| format!("{name}/{version}")).collect();
-        let (node, known) = (member.name.clone(), format!("[{}]", known.join(" ")));
+        let node = member.name.clone();
+        let known = format!("[{}]", known.join(" "));
         Err(MessageError::Unknown { node, message: path_of::<Order<A>>(), known })
     }
 

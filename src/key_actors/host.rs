@@ -80,7 +80,8 @@ impl<A: KeyActor> Host<A> {
 
     /// Reports each host that ends without a goodbye. Only that node knew which actors it ran.
     pub(super) async fn report_deaths(self: Arc<Self>) {
-        let (mut views, mut before) = (self.home.shared.lookup.view.subscribe(), self.group());
+        let mut views = self.home.shared.lookup.view.subscribe();
+        let mut before = self.group();
         while views.changed().await.is_ok() {
             let now = self.group();
             for gone in before.rivals().filter(|rival| !now.participants.contains(rival)) {
@@ -127,7 +128,8 @@ impl<A: KeyActor> Host<A> {
     /// Changes the entry of `key`. A new entry gets a driver.
     pub(super) fn with_entry<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Entry<A>) -> T) -> T {
         change(self.entries().entry(key.clone()).or_insert_with(|| {
-            let (shared, changed) = (&self.home.shared, Arc::<Notify>::default());
+            let shared = &self.home.shared;
+            let changed = Arc::<Notify>::default();
             let driver = (self.drive)(self.clone(), key.clone(), changed.clone());
             shared.context.spawn(shared.context.services.holders.track_future(driver));
             Entry { slot: Slot::default(), instance: None, callers: Vec::new(), changed }

@@ -72,8 +72,8 @@ impl<A: KeyActor> Instance<A> {
         actor: A,
         activation: Activation<A::Memory>,
     ) -> Result<(Arc<Self>, JoinHandle<()>), BoxError> {
-        let (progress, task) =
-            (watch::Sender::default(), Task::new(&home.shared, &home.waits, task_id::<A>(&activation.key)));
+        let progress = watch::Sender::default();
+        let task = Task::new(&home.shared, &home.waits, task_id::<A>(&activation.key));
         let observed = Observed { actor, task, progress: progress.clone() };
         let (actor, ended) = match Actor::spawn_linked(None, observed, activation, home.supervisor.clone()).await {
             Err(SpawnErr::StartupFailed(error)) => return Err(error),
@@ -92,11 +92,13 @@ impl<A: KeyActor> Instance<A> {
         let running = progress.borrow().started;
         progress.wait_for(|progress| progress.finished >= running || progress.is_closed).await.ok()?;
         let (port, reply) = oneshot::channel();
-        let (message, mut started_before) = (A::message(request, port.into()), None);
+        let message = A::message(request, port.into());
+        let mut started_before = None;
         // Send under the lock, so that no request can follow the handoff message.
         self.progress.send_modify(|progress| {
             if !progress.is_closed && self.actor.send_message(message).is_ok() {
-                (progress.is_pending, started_before) = (true, Some(progress.started));
+                progress.is_pending = true;
+                started_before = Some(progress.started);
             }
         });
         Some(Delivery { reply, progress, started_before: started_before?, used: self.used.clone() })
@@ -162,7 +164,8 @@ impl<A: KeyActor> Instance<A> {
 impl<A: KeyActor> Delivery<A> {
     /// Completes when the request's handler has returned.
     pub(super) fn handled(&self) -> impl Future<Output = ()> + use<A> {
-        let (mut progress, before) = (self.progress.clone(), self.started_before);
+        let mut progress = self.progress.clone();
+        let before = self.started_before;
         async move { _ = progress.wait_for(|progress| progress.finished > before).await }
     }
 
@@ -202,8 +205,10 @@ struct Observed<A> {
 impl<A> Observed<A> {
     async fn run<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
         self.task.run(isolated(work)).await.map_err(|failure| {
-            self.progress
-                .send_modify(|progress| (progress.is_closed, progress.failure) = (true, Some(failure.clone())));
+            self.progress.send_modify(|progress| {
+                progress.is_closed = true;
+                progress.failure = Some(failure.clone());
+            });
             failure.into()
         })
     }
@@ -211,7 +216,10 @@ impl<A> Observed<A> {
 
 impl<A> Drop for Observed<A> {
     fn drop(&mut self) {
-        self.progress.send_modify(|progress| (progress.is_closed, progress.has_ended) = (true, true));
+        self.progress.send_modify(|progress| {
+            progress.is_closed = true;
+            progress.has_ended = true;
+        });
     }
 }
 
@@ -232,7 +240,10 @@ impl<A: KeyActor> Actor for Observed<A> {
     }
 
     async fn handle(&self, me: ActorRef<A::Msg>, message: A::Msg, state: &mut Self::State) -> Result<(), BoxError> {
-        self.progress.send_modify(|progress| (progress.is_pending, progress.started) = (false, progress.started + 1));
+        self.progress.send_modify(|progress| {
+            progress.is_pending = false;
+            progress.started = progress.started + 1;
+        });
         self.run(self.actor.handle(me, message, state.as_mut().expect(HAS_STATE))).await?;
         self.progress.send_modify(|progress| progress.finished += 1);
         Ok(())

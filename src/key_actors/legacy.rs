@@ -109,7 +109,8 @@ impl<A: KeyActor> Host<A> {
     }
 
     async fn send(&self, node: &NodeName, key: &Key, order: Order<A>) -> Option<Result<Outcome<A>, MessageError>> {
-        let (client, text) = (Client::new(self.home.shared.clone()), text_of(&order).ok()?);
+        let client = Client::new(self.home.shared.clone());
+        let text = text_of(&order).ok()?;
         client.call_at::<Order<A>>(node, key, text).await.ok()
     }
 }

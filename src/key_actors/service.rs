@@ -49,7 +49,8 @@ impl<A: KeyActor> Service for ActorType<A> {
     }
 
     fn register(&self, handlers: Handlers) -> Handlers {
-        let (name, link) = (self.id().name, self.link.clone());
+        let name = self.id().name;
+        let link = self.link.clone();
         let handlers = handlers.on_any_key(move |key, order: Order<A>| match linked(&link) {
             Ok(host) => host.on_order(key, order),
             Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),

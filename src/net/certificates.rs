@@ -30,7 +30,8 @@ pub(super) struct Material {
 impl Material {
     pub(super) fn derive(name: &NodeName, cluster: Option<&str>, secret: &ClusterKey) -> Result<Self, IdentityError> {
         let tls = |error: rcgen::Error| IdentityError::Tls(error.to_string());
-        let (authority_params, mut roots) = (authority_params(), RootCertStore::empty());
+        let authority_params = authority_params();
+        let mut roots = RootCertStore::empty();
         let authority_keys: Result<Vec<KeyPair>, _> =
             secret.derive("certificate authority").map(|seed| ed25519(&seed)).collect();
         let authority_keys = authority_keys.map_err(tls)?;
@@ -75,7 +76,8 @@ impl Material {
             return Err(IdentityError::OtherName { name: name.clone(), names });
         }
         if !is_of(&chain[0], cluster) {
-            let (uri, names) = (cluster.map(|cluster| format!("{CLUSTER_SCHEME}{cluster}")), clusters_in(&chain[0]));
+            let uri = cluster.map(|cluster| format!("{CLUSTER_SCHEME}{cluster}"));
+            let names = clusters_in(&chain[0]);
             return Err(IdentityError::OtherCluster { uri, names });
         }
         let reset_key = ClusterKey::generate().derive("stateless reset").next().expect("there is a secret");

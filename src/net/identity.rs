@@ -321,7 +321,8 @@ pub(super) mod tests {
     fn a_certificate_for_another_name_is_refused_before_it_is_used() {
         let folder = tempfile::tempdir().unwrap();
         let made = rcgen::generate_simple_self_signed(vec!["other".into()]).unwrap();
-        let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let certificate = folder.path().join("cert.pem");
+        let key = folder.path().join("key.pem");
         std::fs::write(&certificate, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
         let credentials = Credentials::Pem { certificate: certificate.clone(), key, authority: certificate };
@@ -330,7 +331,9 @@ pub(super) mod tests {
         let text = made.cert.pem();
         let [key, nothing] = [made.signing_key.serialize_pem(), String::new()];
         let in_memory = |certificate: &str, key: &str| {
-            let (certificate, key, authority) = (certificate.to_owned(), key.to_owned(), text.clone());
+            let certificate = certificate.to_owned();
+            let key = key.to_owned();
+            let authority = text.clone();
             let credentials = Credentials::PemText { certificate, key, authority };
             assert!(!format!("{credentials:?}").contains("PRIVATE"));
             Identity::new(&name("other"), None, &credentials).err().map(|error| error.to_string())
@@ -355,13 +358,16 @@ pub(super) mod tests {
         std::fs::write(&stranger, of_authority.self_signed(&other).unwrap().pem()).unwrap();
         let own_key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(vec!["mine".to_owned()]).unwrap();
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 11), rcgen::date_time_ymd(1970, 1, 21));
+        params.not_before = rcgen::date_time_ymd(1970, 1, 11);
+        params.not_after = rcgen::date_time_ymd(1970, 1, 21);
         let own = params.signed_by(&own_key, &Issuer::from_params(&of_authority, &signer)).unwrap();
         std::fs::write(&certificate, own.pem()).unwrap();
         std::fs::write(&key, own_key.serialize_pem()).unwrap();
 
         let shown = |authority: &PathBuf| {
-            let (certificate, key, authority) = (certificate.clone(), key.clone(), authority.clone());
+            let certificate = certificate.clone();
+            let key = key.clone();
+            let authority = authority.clone();
             Identity::new(&name("mine"), None, &Credentials::Pem { certificate, key, authority }).unwrap().shown
         };
         let mine = shown(&authority);

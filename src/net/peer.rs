@@ -94,7 +94,9 @@ impl Peer {
         let Hello { revision: theirs, name, incarnation, advertise } = hello;
         let revision = revision.min(theirs);
         let rooms = StreamLimits::default();
-        let (since, answered_ms, probed_ms) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
+        let since = Instant::now();
+        let answered_ms = AtomicU64::new(0);
+        let probed_ms = AtomicU64::new(0);
         Self {
             name,
             incarnation,
@@ -129,7 +131,8 @@ impl Peer {
 
     /// Returns true to one caller per `pause`, which then probes the peer.
     pub(crate) fn begin_probe(&self, pause: Duration) -> bool {
-        let (last, now) = (self.probed_ms.load(Ordering::Relaxed), self.age_ms());
+        let last = self.probed_ms.load(Ordering::Relaxed);
+        let now = self.age_ms();
         Duration::from_millis(now.saturating_sub(last)) >= pause
             && self.probed_ms.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }

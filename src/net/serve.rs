@@ -77,7 +77,8 @@ impl Net {
 
     /// Admits a handshake, within the concurrency limit and the rate limit of its address.
     fn admit(&self, incoming: quinn::Incoming) -> Option<(quinn::Incoming, OwnedSemaphorePermit)> {
-        let (from, now) = (subscriber(incoming.remote_address().ip()), Instant::now());
+        let from = subscriber(incoming.remote_address().ip());
+        let now = Instant::now();
         let mut had = self.handshakes_had.lock().expect("no panic under this lock");
         let ahead = had.delay(&from, now);
         let busy = self.handshakes.available_permits() <= HANDSHAKES_MAX / 2 || ahead > HANDSHAKES_AHEAD / 2;

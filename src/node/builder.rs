@@ -243,7 +243,8 @@ impl NodeBuilder {
         let plan =
             Plan { name, config, coordination, credentials, provider, handlers, services, is_offline, world, http };
         let node = Node::new(Box::pin(plan.launch()).await?);
-        let (shared, supervisor) = (node.running.shared.clone(), node.running.supervisor.get_cell());
+        let shared = node.running.shared.clone();
+        let supervisor = node.running.supervisor.get_cell();
         let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };
         self.services.into_iter().for_each(|service| service.start(home.clone()));
         self.clients.resolve(&home.shared);

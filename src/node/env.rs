@@ -40,7 +40,8 @@ struct Env<'a>(&'a dyn Fn(&str) -> Option<OsString>);
 
 impl Env<'_> {
     fn builder(&self) -> Result<NodeBuilder, EnvError> {
-        let (mut config, listen) = (self.config()?, self.read("DATAD_LISTEN", str::parse)?);
+        let mut config = self.config()?;
+        let listen = self.read("DATAD_LISTEN", str::parse)?;
         let (key, default_address) = match self.key()? {
             Some(key) if config.advertise.is_some_and(|it| it.is_ipv6()) => {
                 (key, SocketAddr::from(([0_u16; 8], DEFAULT_PORT)))
@@ -58,8 +59,8 @@ impl Env<'_> {
     }
 
     fn config(&self) -> Result<NodeConfig, EnvError> {
-        let (usual, seeds) =
-            (NodeConfig::default(), self.read("DATAD_SEED", str::parse::<String>)?.unwrap_or_default());
+        let usual = NodeConfig::default();
+        let seeds = self.read("DATAD_SEED", str::parse::<String>)?.unwrap_or_default();
         let profile = |name: &str| Profile::deserialize(StrDeserializer::<serde::de::value::Error>::new(name));
         Ok(NodeConfig {
             seeds: seeds.split(',').map(str::trim).filter(|seed| !seed.is_empty()).map(str::to_owned).collect(),

@@ -22,7 +22,8 @@ pub(crate) fn any_value() -> Memory {
 
 /// Starts the nodes `a`, `b` and so on, and waits until they know each other.
 pub(crate) async fn nodes<const N: usize>(mut config: NodeConfig, providers: [impl Provider; N]) -> [Node; N] {
-    let (secret, mut nodes) = (Credentials::ClusterKey(ClusterKey::generate()), Vec::new());
+    let secret = Credentials::ClusterKey(ClusterKey::generate());
+    let mut nodes = Vec::new();
     for (name, provider) in ('a'..).zip(providers) {
         let builder = Node::builder(NodeName::new(name.to_string()).unwrap()).config(config.clone());
         let node = builder.provider(Arc::new(provider)).credentials(secret.clone()).start().await.unwrap();

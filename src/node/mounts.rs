@@ -144,7 +144,8 @@ impl Cluster for Handle {
 
     async fn has_vanished(&self, missing: &Key) -> bool {
         let Some(shared) = self.shared.upgrade() else { return true };
-        let (parts, activity) = (shared.as_ref().into(), shared.as_ref().into());
+        let parts = shared.as_ref().into();
+        let activity = shared.as_ref().into();
         survey(&parts, &activity, missing, SURVEY_CONCURRENCY).await == Some(Verdict::Vanished)
     }
 
@@ -205,7 +206,8 @@ impl Cluster for Handle {
     async fn replace(&self, key: &Key) {
         let Some(shared) = self.shared.upgrade() else { return };
         if self.is_pinned(key) {
-            let (origins, reason) = (&shared.routing.origins, "its index names another digest, but it is pinned");
+            let origins = &shared.routing.origins;
+            let reason = "its index names another digest, but it is pinned";
             let origin = origins.name_of(key);
             origins.failing().insert(shared.context.uptime(), &origin, key, OriginProblemKind::Conflict, reason);
             return warn!(%key, "the origin has replaced a pinned artifact; keeping the old content");

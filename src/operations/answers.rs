@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Sends `answer` in the background.
 pub(crate) fn share(shared: &Arc<Shared>, key: &Key, answer: Option<&Answer>) {
     for node in other_keepers(shared, key) {
-        let (sender, request) = (shared.clone(), Remember { key: key.clone(), answer: answer.cloned() });
+        let sender = shared.clone();
+        let request = Remember { key: key.clone(), answer: answer.cloned() };
         shared.context.spawn(async move { _ = call(&sender, &node, request).await });
     }
 }

@@ -30,7 +30,9 @@ const SENTINEL: &str = "incarnation";
 /// Audits until the node stops.
 pub(crate) async fn audit(shared: Arc<Shared>) {
     let Some(_) = shared.context.provider else { return };
-    let (mut cursor, mut sentinel, mut handled) = (None, None, 0);
+    let mut cursor = None;
+    let mut sentinel = None;
+    let mut handled = 0;
     let vanished = || shared.disk.integrity.vanished().map_or(0, |(keys, _)| keys);
     loop {
         restore_records(&shared, &mut sentinel).await;
@@ -54,7 +56,8 @@ async fn check(shared: &Arc<Shared>, mut cursor: Option<Key>, keys_min: usize, p
     for _ in 0..pages_max {
         let mut page = page(&shared.ports.registry, cursor, shared.context.limits.slice_keys).await.ok()?;
         page.keys.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there));
-        (checked, cursor) = (checked + page.keys.len(), page.next);
+        checked = checked + page.keys.len();
+        cursor = page.next;
         stream::iter(page.keys).for_each_concurrent(CONCURRENCY, |key| check_key(shared, key)).await;
         if cursor.is_none() || checked >= keys_min {
             break;

@@ -95,7 +95,8 @@ async fn map_at(shared: &Shared, file: &Key, holder: &NodeName) -> Option<(Block
 
 /// Reacts to pins and to updates of split files, for as long as the node runs.
 pub(crate) async fn maintain(shared: Arc<Shared>) {
-    let (queue, all) = (Arc::<Watches>::default(), || About::Prefix(String::new()));
+    let queue = Arc::<Watches>::default();
+    let all = || About::Prefix(String::new());
     let (Some(_), Some(queued), Some(intents)) =
         (&shared.context.provider, queue.join(all()), shared.lookup.intents.join(all()))
     else {
@@ -156,10 +157,12 @@ async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
         sleep(STARTUP_POLL_INTERVAL).await;
     }
     let is_candidate = |key: &Key| {
-        let (lookup, policy) = (&shared.lookup, &shared.lookup.policy);
+        let lookup = &shared.lookup;
+        let policy = &shared.lookup.policy;
         lookup.own_claim(key).is_some() && policy.pinned(key).is_some() && Block::parse(key).is_none()
     };
-    let (mut failed, mut retry) = (BTreeSet::new(), Box::pin(sleep(RETRY_INTERVAL)));
+    let mut failed = BTreeSet::new();
+    let mut retry = Box::pin(sleep(RETRY_INTERVAL));
     loop {
         let files = tokio::select! {
             biased;

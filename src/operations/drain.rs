@@ -192,18 +192,22 @@ pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeo
 /// Waits until other owners vouch for all keys, and publishes the progress. Returns what is left.
 async fn wait_for_replicas(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut deadline: Deadline) -> AtRisk {
     let activity = || (shared.traffic.copied.load(Ordering::Relaxed), shared.disk.scan_found.load(Ordering::Acquire));
-    let (began, mut last_activity) = (shared.context.uptime(), activity());
+    let began = shared.context.uptime();
+    let mut last_activity = activity();
     let mut handover = Handover { began, keys: 0, remaining: 0, unchecked: 0, copied_before: last_activity.0 };
-    let (mut best, mut improved) = ((true, usize::MAX, usize::MAX), Instant::now());
+    let mut best = (true, usize::MAX, usize::MAX);
+    let mut improved = Instant::now();
     let mut at_risk = keys_at_risk(shared, handoff, deadline).await;
     loop {
-        (handover.remaining, handover.unchecked) = (at_risk.only_here.len() as u64, at_risk.unchecked as u64);
+        handover.remaining = at_risk.only_here.len() as u64;
+        handover.unchecked = at_risk.unchecked as u64;
         handover.keys = handover.keys.max(handover.remaining);
         shared.lifecycle.handover.publish(Some(handover).into());
         let work = (!at_risk.is_complete, at_risk.only_here.len(), at_risk.unchecked);
         let is_active = std::mem::replace(&mut last_activity, activity()) != last_activity;
         if work < best {
-            (best, improved) = (work, Instant::now());
+            best = work;
+            improved = Instant::now();
             deadline.extend();
         } else if is_active && improved.elapsed() < COPY_MAX {
             deadline.extend();
@@ -248,7 +252,8 @@ pub(crate) async fn at_peer(
         },
         reply => reply?,
     };
-    let (calls::Drained { left, remaining, keys }, DrainCounts { unchecked, handed_off, evicted }) = (drained, counts);
+    let calls::Drained { left, remaining, keys } = drained;
+    let DrainCounts { unchecked, handed_off, evicted } = counts;
     Ok(Drained { node: node.clone(), left, remaining, keys, unchecked, handed_off, evicted })
 }
 
@@ -300,7 +305,8 @@ pub(crate) async fn retire(shared: &Arc<Shared>, time_limit: Duration) {
 
 /// Hands over each key that only this node has, once. During a scan, keys follow as the node finds them.
 async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
-    let (mut tried, at_once) = (BTreeSet::new(), shared.context.limits.hand_overs);
+    let mut tried = BTreeSet::new();
+    let at_once = shared.context.limits.hand_overs;
     while a_node_may_take_them(shared) {
         let (mut sole, knows_all) = keys_only_here(shared).await;
         sole.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && tried.insert(key.clone()));
@@ -321,8 +327,8 @@ async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
 /// Asks the next node on the ring to copy the key, and returns the key if that fails. One that may be evicted goes only to a
 /// node with space, or each restart in a full cache would displace as many keys as it hands over.
 async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) -> Result<(), Key> {
-    let (view, spacious) =
-        (shared.lookup.view.snapshot(), members_with_space(&shared.context, &shared.lookup, &shared.gossip));
+    let view = shared.lookup.view.snapshot();
+    let spacious = members_with_space(&shared.context, &shared.lookup, &shared.gossip);
     let is_protected = LastCopyGuard::of(shared).rule(&key) == LastCopyRule::Keep;
     let takes = |name: &&NodeName| {
         let accepts = **name != shared.context.name && view.is_staying(name) && view.has_space(name);
@@ -389,7 +395,8 @@ async fn keys_at_risk(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut deadline:
 
 /// Returns the keys that no remaining node holds, and whether the list is complete.
 async fn keys_only_here(shared: &Arc<Shared>) -> (Vec<Key>, bool) {
-    let (mut sole, mut knows_all) = (Vec::new(), shared.disk.scanned.load(Ordering::Acquire));
+    let mut sole = Vec::new();
+    let mut knows_all = shared.disk.scanned.load(Ordering::Acquire);
     let mut pages = pin!(pages(&shared.ports.registry, None, shared.context.limits.page_keys));
     while let Some(page) = pages.next().await {
         knows_all &= page.is_ok() && shared.disk.scanned.load(Ordering::Acquire);

@@ -101,7 +101,8 @@ pub(crate) fn listen(shared: &Arc<Shared>, start: Start, prefix: String) -> Opti
         // Slightly older events may not have reached the previous node in time.
         Start::After(last) => (last.id / 1_000).min(now).saturating_sub(LATE_MS),
     };
-    let (shared, settles) = (shared.clone(), Instant::now() + BACKFILL_TIMEOUT);
+    let shared = shared.clone();
+    let settles = Instant::now() + BACKFILL_TIMEOUT;
     let reader = Reader { shared, position, start, since_ms, settles, prefix, _place: place };
     let parts = stream::unfold((reader, since_ms < now), |(mut reader, is_past)| async move {
         let part = if is_past { reader.past().await } else { reader.next().await };
@@ -264,7 +265,8 @@ pub(crate) async fn history(shared: &Arc<Shared>, key: &Key) -> History {
             }
         }
     });
-    let (mut events, mut unanswered) = (shared.events.own(0, Some(key), usize::MAX), Vec::new());
+    let mut events = shared.events.own(0, Some(key), usize::MAX);
+    let mut unanswered = Vec::new();
     for told in futures::future::join_all(asked).await {
         match told {
             Ok(told) => events.extend(told),

@@ -115,7 +115,8 @@ pub struct Unanswered {
 pub(crate) async fn explain(shared: &Arc<Shared>, key: &Key) -> Explanation {
     let places = places(shared, key);
     let view = shared.lookup.view.snapshot();
-    let (replicas, usual) = (shared.lookup.replicas(&view, key), shared.lookup.policy.replicas(key));
+    let replicas = shared.lookup.replicas(&view, key);
+    let usual = shared.lookup.policy.replicas(key);
     let mut concerned: Vec<NodeName> = places.iter().map(|place| place.node.clone()).collect();
     concerned.extend(shared.lookup.live_holders(key).into_iter().map(|(name, _)| name));
     concerned.push(shared.context.name.clone());
@@ -127,7 +128,8 @@ pub(crate) async fn explain(shared: &Arc<Shared>, key: &Key) -> Explanation {
             if node == shared.context.name { local_report(shared, key).await } else { ask(shared, &node, key).await };
         reply.map_err(|reason| Unanswered { node, reason })
     });
-    let (mut nodes, mut silent) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut silent = Vec::new();
     for reply in futures::future::join_all(asked).await {
         match reply {
             Ok(report) => nodes.push(report),
@@ -147,8 +149,10 @@ pub(crate) async fn explain(shared: &Arc<Shared>, key: &Key) -> Explanation {
 
 fn places(shared: &Shared, key: &Key) -> Vec<RingStep> {
     let view = shared.lookup.view.snapshot();
-    let (owners, replicas) = (shared.lookup.owners(&view, key), shared.lookup.replicas(&view, key));
-    let (mut places, mut met) = (Vec::new(), 0);
+    let owners = shared.lookup.owners(&view, key);
+    let replicas = shared.lookup.replicas(&view, key);
+    let mut places = Vec::new();
+    let mut met = 0;
     let holders = shared.lookup.ready_holders(key);
     let step = |name: &NodeName, owner, why: &str| RingStep {
         node: name.clone(),
@@ -240,7 +244,8 @@ fn with_failure(
     state: Option<HoldingState>,
     mut intention: PlannedAction,
 ) -> PlannedAction {
-    let (now, origins) = (shared.context.uptime(), &shared.routing.origins);
+    let now = shared.context.uptime();
+    let origins = &shared.routing.origins;
     let why = if state == Some(HoldingState::Ready) {
         origins.failing().get(key).map(|(_, reason)| reason.to_owned())
     } else {

@@ -64,7 +64,8 @@ pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, 
 /// Forgets `keys`, except for shared content that other keys still link to.
 async fn forget_unless_shared(parts: &Parts, ack: IntentAck, keys: Vec<Key>) -> Result<IntentAck, IntentError> {
     let (mut shared, own): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| content::id(key).is_some());
-    let (ack, lookup) = (forget_all(parts, ack, &own).await?, &parts.keys.lookup);
+    let ack = forget_all(parts, ack, &own).await?;
+    let lookup = &parts.keys.lookup;
     let links = BTreeSet::from_iter(own.into_iter().filter(|key| content::target(key).is_some()));
     let deadline = Instant::now() + UNLINK_TIMEOUT;
     while Instant::now() < deadline && links.iter().any(|link| !lookup.ready_holders(link).is_empty()) {

@@ -91,7 +91,8 @@ impl<'a> Handoff<'a> {
     /// Returns the local keys that no new owner has or will copy by itself, the most valuable first.
     async fn pending(&self) -> Vec<Key> {
         let Shared { context, lookup, gossip, ports, .. } = self.shared;
-        let (view, spacious) = (lookup.view.snapshot(), members_with_space(context, lookup, gossip));
+        let view = lookup.view.snapshot();
+        let spacious = members_with_space(context, lookup, gossip);
         if view.ring().nodes().iter().all(|node| spacious.contains(node) || !view.is_staying(node)) {
             return Vec::new();
         }
@@ -103,7 +104,8 @@ impl<'a> Handoff<'a> {
                 && !lookup.live_owners(&view, key).iter().any(is_served)
                 && !self.is_released(key)
         };
-        let (mut keys, mut pages) = (Vec::new(), pin!(pages(&ports.registry, None, context.limits.page_keys)));
+        let mut keys = Vec::new();
+        let mut pages = pin!(pages(&ports.registry, None, context.limits.page_keys));
         while let Some(Ok(page)) = pages.next().await {
             keys.extend(page.keys.into_iter().filter(is_pending));
         }
@@ -112,7 +114,8 @@ impl<'a> Handoff<'a> {
     }
 
     async fn hand_off(&self, keys: Vec<Key>) {
-        let (shared, concurrency) = (self.shared, self.shared.context.limits.hand_overs);
+        let shared = self.shared;
+        let concurrency = self.shared.context.limits.hand_overs;
         let offers = stream::iter(keys).map(|key| async move { fits_nowhere(shared, &key).await.then_some(key) });
         let mut declined: Vec<Key> = offers.buffered(concurrency).flat_map(stream::iter).collect().await;
         let stop = shared.context.uptime() + CONFIRM_TIMEOUT;
@@ -180,7 +183,8 @@ pub(crate) async fn consider(shared: &Shared, Offer { key, reads }: Offer) -> Re
         return Err(Rejection::Overloaded);
     }
     traffic.reads().merge(context.uptime(), &key, reads);
-    let (reads, deadline) = (traffic.reads().of(&key), Instant::now() + EVICTION_TIMEOUT);
+    let reads = traffic.reads().of(&key);
+    let deadline = Instant::now() + EVICTION_TIMEOUT;
     let is_worth_it = || disk.accepts() && disk.evicted().admits_handoff(context.uptime(), reads);
     while is_worth_it() && disk.watermarks().excess() > 0 && Instant::now() < deadline {
         sleep(EVICTION_POLL_INTERVAL).await;

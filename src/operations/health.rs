@@ -32,7 +32,8 @@ const INCIDENT_TTL: Duration = Duration::from_secs(3600);
 
 /// Asks all live members for their reports, and returns the findings.
 pub(crate) async fn check(shared: &Shared) -> Vec<Finding> {
-    let (view, deadline) = (shared.lookup.view.snapshot(), Instant::now() + CHECK_TIMEOUT);
+    let view = shared.lookup.view.snapshot();
+    let deadline = Instant::now() + CHECK_TIMEOUT;
     let members: Vec<Member> = view.alive().filter(|member| !member.observer).cloned().collect();
     let asked =
         stream::iter(members).map(|member| async move { (member.name.clone(), ask(shared, &member, deadline).await) });
@@ -48,7 +49,8 @@ pub(crate) async fn check(shared: &Shared) -> Vec<Finding> {
 
 /// Scans the known keys for those in a single zone, until `deadline` at most.
 async fn survey_spread(shared: &Shared, deadline: Instant) -> SpreadSurvey {
-    let (view, mut survey) = (shared.lookup.view.snapshot(), SpreadSurvey::new(shared.context.config.replicas));
+    let view = shared.lookup.view.snapshot();
+    let mut survey = SpreadSurvey::new(shared.context.config.replicas);
     if view.ring().zones().len() < 2 {
         return survey;
     }
@@ -87,9 +89,11 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     let unreachable = unreachable(shared, DIAL_TIMEOUT).await;
     let Summary { tally: mut shortages, saves_space, .. } = shared.ports.balancer.summarize().await.unwrap_or_default();
     shortages.retain(|outlook, _| !(shared.context.is_offline && *outlook == Outlook::NotAtOrigin));
-    let (now, disk) = (shared.context.uptime(), &shared.disk);
+    let now = shared.context.uptime();
+    let disk = &shared.disk;
     let error = |key: &Key| shared.routing.origins.backoff().last_failure(now, key)?.reply.error_text();
-    let (too_large, (damaged, _)) = (too_large(shared), disk.integrity.counts());
+    let too_large = too_large(shared);
+    let (damaged, _) = disk.integrity.counts();
     let last_damage = (*disk.integrity.last_damage.snapshot()).clone();
     Report {
         trouble: shared.lifecycle.degraded_reason(),
@@ -131,7 +135,8 @@ pub(crate) async fn unreachable(shared: &Shared, wait: Duration) -> Vec<NodeName
 
 /// Returns the origin problems of all live members, ordered by member.
 pub(crate) fn origin_problems(shared: &Shared) -> Vec<OriginProblem> {
-    let (gossip, view) = (&shared.gossip, shared.lookup.view.load());
+    let gossip = &shared.gossip;
+    let view = shared.lookup.view.load();
     let mut problems = gossip.origin_problems.snapshot().to_vec();
     problems.retain(|problem| view.is_alive(&problem.node));
     problems.extend_from_slice(&gossip.own_origin_problems.snapshot());

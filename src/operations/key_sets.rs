@@ -69,7 +69,9 @@ pub(crate) async fn find(
     limit: usize,
     filter: impl Fn(&Key) -> bool,
 ) -> Result<Vec<Key>, Gone> {
-    let (mut found, mut after, size) = (Vec::new(), None, parts.context.limits.page_keys);
+    let mut found = Vec::new();
+    let mut after = None;
+    let size = parts.context.limits.page_keys;
     loop {
         let page = parts.registry.keys(which, after, prefix, size).await?;
         after = page.last().filter(|_| page.len() == size).cloned();

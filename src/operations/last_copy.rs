@@ -74,7 +74,8 @@ impl<'a> LastCopyGuard<'a> {
 
     /// Returns whether any member knows that `key` could not be fetched again now.
     fn is_origin_failing(self, key: &Key) -> bool {
-        let (now, origin) = (self.context.uptime(), self.origins.name_of(key));
+        let now = self.context.uptime();
+        let origin = self.origins.name_of(key);
         let applies = |problem: &OriginProblem| problem.origin == origin && problem.is_outage();
         self.origins.health().is_failing(now, &origin)
             || self.origins.backoff().is_limiting(now, &origin)
@@ -85,7 +86,8 @@ impl<'a> LastCopyGuard<'a> {
 
     /// Returns the keys whose last copies may go, after the probes that this takes. None starts after the uptime `stop`.
     pub(crate) async fn confirm(self, keys: Vec<Key>, stop: Duration) -> BTreeSet<Key> {
-        let (mut cleared, mut by_origin) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut cleared = BTreeSet::new();
+        let mut by_origin = BTreeMap::<_, Vec<_>>::new();
         for key in keys {
             match self.rule(&key) {
                 LastCopyRule::Keep => {}
@@ -115,7 +117,8 @@ impl<'a> LastCopyGuard<'a> {
         if !origins.may_probe(key) || self.is_origin_failing(key) {
             return false;
         }
-        let (origin, result) = (origins.name_of(key), probe(context, origins, key).await);
+        let origin = origins.name_of(key);
+        let result = probe(context, origins, key).await;
         origins.backoff().record_probe(context.uptime(), &origin, key, &result);
         if let Err(error @ (UpdateError::Denied(_) | UpdateError::Unavailable(_))) = &result {
             origins.record(key, Some(error));

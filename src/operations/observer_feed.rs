@@ -36,7 +36,8 @@ impl FeedState {
             parts.push(MemberNews { seen: Vec::new(), unseen: Vec::new(), more: true });
         }
         if let Some(last) = parts.last_mut() {
-            (last.unseen, last.more) = (unseen, false);
+            last.unseen = unseen;
+            last.more = false;
         }
         parts
     }
@@ -149,10 +150,12 @@ mod tests {
 
     #[test]
     fn a_node_that_one_member_sees_alive_is_alive_and_the_latest_news_counts() {
-        let (old, new) = (told(vec![seen(1, 1, true, 9)]), told(vec![seen(1, 1, false, 9), seen(2, 1, true, 4)]));
+        let old = told(vec![seen(1, 1, true, 9)]);
+        let new = told(vec![seen(1, 1, false, 9), seen(2, 1, true, 4)]);
         let merged: Vec<Observation> = merge([&old, &new]).into();
         assert_eq!(merged, [seen(1, 1, true, 9), seen(2, 1, true, 4)]);
-        let (behind, ahead) = (told(vec![seen(1, 1, true, 3)]), told(vec![seen(1, 1, true, 5)]));
+        let behind = told(vec![seen(1, 1, true, 3)]);
+        let ahead = told(vec![seen(1, 1, true, 5)]);
         assert_eq!(merge([&behind, &ahead]), merge([&ahead, &behind]));
         let merged: Vec<Observation> = merge([&behind, &ahead]).into();
         assert_eq!(merged[0].facts.ledger.version, 5);
@@ -175,7 +178,8 @@ mod tests {
             moments in proptest::collection::vec(
                 proptest::collection::vec((0..90u8, 1..3u64, any::<bool>(), 0..3u64), 0..120), 1..6),
         ) {
-            let (mut member, mut observer) = (FeedState::default(), FeedState::default());
+            let mut member = FeedState::default();
+            let mut observer = FeedState::default();
             for moment in moments {
                 let now: Vec<Observation> =
                     moment.into_iter().map(|(number, incarnation, alive, version)| seen(number, incarnation, alive, version)).collect();

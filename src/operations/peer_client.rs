@@ -77,7 +77,8 @@ impl PeerFetch for PeerClient {
         let answer = answer?;
         Ok(match self.reason {
             UpdateReason::Repair | UpdateReason::Rebalance => {
-                let (rate, began) = (self.copy_rate.clone(), self.context.began());
+                let rate = self.copy_rate.clone();
+                let began = self.context.began();
                 let limiter = move |bytes| rate.take(began.elapsed(), bytes);
                 answer.map(|body| provider::body(ThrottledBody::new(body, usize::MAX, limiter)))
             }

@@ -72,7 +72,8 @@ pub(crate) fn load(disk: &DiskState, traffic: &Traffic) -> Load {
 
 /// Updates an announced load if the node has become or stopped being crowded, which the others act on.
 pub(crate) fn with_crowding(announced: Option<Load>, disk: &DiskState) -> Option<Load> {
-    let (load, is_crowded) = (announced.unwrap_or_default(), Some(disk.is_crowded()));
+    let load = announced.unwrap_or_default();
+    let is_crowded = Some(disk.is_crowded());
     Some(if load.is_crowded == is_crowded {
         load
     } else {

@@ -61,7 +61,8 @@ pub(crate) async fn save(shared: &Shared) {
     shared.traffic.count_reads();
     let is_due = shared.disk.scanned.load(Ordering::Acquire) && shared.traffic.reads().changes() > 0;
     let Some(disk) = shared.context.world.disk().filter(|_| is_due) else { return };
-    let (mut encoder, mut leased) = (RankEncoder::default(), RankEncoder::default());
+    let mut encoder = RankEncoder::default();
+    let mut leased = RankEncoder::default();
     let mut pages = pin!(pages(&shared.ports.registry, None, shared.context.limits.page_keys));
     while let Some(page) = pages.next().await {
         let Ok(page) = page else { return };

@@ -78,7 +78,8 @@ async fn walk(context: &Context, disk: &DiskState, provider: &dyn Provider, regi
     let keys = provider.keys().map(|key| with_state(disk, provider, key)).buffered(VERSIONS_CONCURRENCY);
     let batches = tokio_stream::StreamExt::chunks_timeout(keys, context.limits.scan_batch_keys, SCAN_BATCH_WAIT);
     let mut batches = std::pin::pin!(batches);
-    let (began, mut logged) = (context.uptime(), context.uptime());
+    let began = context.uptime();
+    let mut logged = context.uptime();
     while let Some(batch) = batches.next().await {
         let keys: Vec<(Key, ClaimState)> = batch
             .into_iter()

@@ -83,7 +83,8 @@ pub(crate) async fn scrub(shared: Arc<Shared>) {
 /// Creates the throttle that all verifications share.
 fn reading(shared: &Arc<Shared>) -> ScrubThrottle {
     let limiter = CopyRateLimiter::new(shared.context.config.scrub_bytes_per_second);
-    let (context, disk) = (shared.context.clone(), shared.disk.clone());
+    let context = shared.context.clone();
+    let disk = shared.disk.clone();
     ScrubThrottle::new(move |bytes| {
         disk.integrity.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         limiter.take(context.uptime(), bytes)
@@ -179,7 +180,8 @@ impl Scrubber {
 
     /// Returns the time until the next key is due, or `None` if periodic scrubbing is off.
     async fn pause(&mut self) -> Option<Duration> {
-        let (now, interval) = (self.shared.context.uptime(), self.shared.context.config.scrub_interval);
+        let now = self.shared.context.uptime();
+        let interval = self.shared.context.config.scrub_interval;
         if interval.is_zero() {
             return None;
         }

@@ -33,7 +33,8 @@ pub(super) async fn run(shared: &Shared) {
 
 fn reports_by_node(shared: &Shared) -> BTreeMap<NodeName, Vec<(Key, ReadReport)>> {
     let reports = shared.traffic.reads().take_reports(shared.context.uptime());
-    let (view, mut by_node) = (shared.lookup.view.load(), BTreeMap::<_, Vec<_>>::new());
+    let view = shared.lookup.view.load();
+    let mut by_node = BTreeMap::<_, Vec<_>>::new();
     for (key, report) in reports {
         let mut nodes = shared.lookup.live_owners(&view, &key);
         nodes.extend(shared.lookup.ready_holders(&key));

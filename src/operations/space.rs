@@ -31,7 +31,8 @@ pub(crate) struct Collected {
 
 /// Asks all live members for the sizes of their keys with `prefix`.
 pub(crate) async fn collect(shared: &Shared, prefix: &str) -> Collected {
-    let (view, mut collected) = (shared.lookup.view.snapshot(), Collected::default());
+    let view = shared.lookup.view.snapshot();
+    let mut collected = Collected::default();
     let mut cursors =
         Vec::from_iter(view.alive().filter(|member| !member.observer).map(|member| (member.name.clone(), None)));
     while !cursors.is_empty() {
@@ -63,10 +64,12 @@ async fn ask(shared: &Shared, node: &NodeName, call: Space) -> Result<SpacePage,
 /// Measures the next of this node's copies.
 pub(crate) async fn local(shared: &Shared, Space { prefix, after }: Space) -> Result<SpacePage, Gone> {
     // Shared content has only its mirror's name in common with its users.
-    let (source, limit) = (prefix.split_inclusive('/').next().unwrap_or_default(), shared.context.limits.page_keys);
+    let source = prefix.split_inclusive('/').next().unwrap_or_default();
+    let limit = shared.context.limits.page_keys;
     let keys = shared.ports.registry.keys(Which::All, after, source, limit).await?;
     let mut page = SpacePage { sizes: Vec::new(), next: keys.last().filter(|_| keys.len() == limit).cloned() };
-    let (began, prefix) = (Instant::now(), &prefix);
+    let began = Instant::now();
+    let prefix = &prefix;
     let mut sizes =
         stream::iter(keys).map(|key| async move { (measure(shared, &key, prefix).await, key) }).buffered(CONCURRENCY);
     while let Some((size, key)) = sizes.next().await {

@@ -51,12 +51,14 @@ pub(crate) async fn survey(
 /// first counts.
 async fn sample(parts: &Parts, missing: &Key) -> Option<Vec<Key>> {
     let Parts { context, lookup, routing, registry } = parts;
-    let (origin, hasher) = (routing.origins.name_of(missing), FixedState::with_seed(context.rng().random()));
+    let origin = routing.origins.name_of(missing);
+    let hasher = FixedState::with_seed(context.rng().random());
     let family = |key: &Key| match context.mount_of(key) {
         Some(mount) => Block::parse(key).is_none().then(|| hasher.hash_one(mount.0.family(key))),
         None => lookup.policy.parent_of(key).is_none().then(|| hasher.hash_one(key)),
     };
-    let (own, mut drawn) = (family(missing), BTreeMap::new());
+    let own = family(missing);
+    let mut drawn = BTreeMap::new();
     let mut pages = pin!(pages(registry, None, context.limits.page_keys));
     while let Some(page) = pages.next().await {
         for key in page.ok()?.keys {

@@ -62,7 +62,8 @@ pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
 
 /// Combines the results for the keys of one package. A deleted tag is no failure while others exist.
 pub(crate) fn merged(results: Vec<Result<Vec<UpdatedReplica>, RouteError>>) -> Result<Vec<UpdatedReplica>, RouteError> {
-    let (exists, mut replicas) = (results.iter().any(Result::is_ok), Vec::new());
+    let exists = results.iter().any(Result::is_ok);
+    let mut replicas = Vec::new();
     for result in results.into_iter().filter(|result| !(exists && matches!(result, Err(RouteError::Deleted { .. })))) {
         replicas.extend(result?);
     }
@@ -127,7 +128,8 @@ pub(crate) async fn update_held(
     holders: Vec<NodeName>,
     timeout: Duration,
 ) -> Option<Result<Vec<UpdatedReplica>, RouteError>> {
-    let (mut holders, mut attempts) = (holders.into_iter(), Vec::new());
+    let mut holders = holders.into_iter();
+    let mut attempts = Vec::new();
     while let Some(first) = holders.next() {
         let attempt = match refresh_at(parts, key, &first, Vec::new(), timeout).await {
             Ok(source) => {
@@ -199,7 +201,8 @@ pub(crate) async fn create_at_leader(shared: &Arc<Shared>, wanted: &Wanted<'_>) 
             Some(Err(error)) => {
                 let after = if let RouteError::Failed { retry_after, .. } = &error { *retry_after } else { RETRY };
                 let retry_after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
-                let (node, reason) = (shared.context.name.clone(), error.to_string());
+                let node = shared.context.name.clone();
+                let reason = error.to_string();
                 return Ok(Ensured::Failed { node, reason, retry_after_ms, kind: error.kind() });
             }
             // The holders have dropped the key in the meantime.
@@ -277,7 +280,8 @@ pub(crate) async fn refresh(
     if !matches!(lookup.own_claim(&key), Some(HolderState::Ready | HolderState::Stale | HolderState::Failed)) {
         return Err(Rejection::NotHeld);
     }
-    let (is_copy, deadline) = (!from.is_empty(), Instant::now() + timeout);
+    let is_copy = !from.is_empty();
+    let deadline = Instant::now() + timeout;
     let failover =
         Failover { lookup, peers, origins: &routing.origins, key: &key, kind: calls::FetchKind::Refresh, deadline };
     let local = || updater.refresh(key.clone(), from.clone());
@@ -299,7 +303,9 @@ mod tests {
     #[tokio::test]
     async fn a_key_that_its_holders_gave_up_comes_back_when_it_is_asked_for_and_not_when_it_is_due() {
         let [node] = nodes(config(1), [any_value()]).await;
-        let (shared, key, me) = (node.shared(), Key::new("k").unwrap(), node.name().clone());
+        let shared = node.shared();
+        let key = Key::new("k").unwrap();
+        let me = node.name().clone();
         let due = update_held(&shared.as_ref().into(), &key, vec![me.clone()], FETCH_MAX).await;
         assert!(due.is_none() && shared.lookup.own_claim(&key).is_none(), "{due:?}");
         assert_eq!(update(shared, &key).await.unwrap(), [UpdatedReplica { node: me, error: None }]);

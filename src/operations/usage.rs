@@ -36,7 +36,8 @@ pub(crate) struct Collected {
 
 /// Asks all members for their usage.
 pub(crate) async fn collect(shared: &Shared) -> Collected {
-    let (view, deadline) = (shared.lookup.view.snapshot(), Instant::now() + COLLECT_TIMEOUT);
+    let view = shared.lookup.view.snapshot();
+    let deadline = Instant::now() + COLLECT_TIMEOUT;
     let others = view.members().filter(|member| member.name != *view.me() && !member.observer);
     let others: Vec<Member> = others.filter(|member| member.state != MemberState::Left).cloned().collect();
     let asked = stream::iter(others).map(|member| async move { (ask(shared, &member, deadline).await, member.name) });
@@ -70,7 +71,8 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Result<Repo
 
 /// Sums the latencies and failures of the last `minutes` over the members that reply.
 pub(crate) async fn collect_service(shared: &Shared, minutes: u8) -> ServiceReport {
-    let (view, deadline) = (shared.lookup.view.snapshot(), Instant::now() + COLLECT_TIMEOUT);
+    let view = shared.lookup.view.snapshot();
+    let deadline = Instant::now() + COLLECT_TIMEOUT;
     let others = view.alive().filter(|member| member.name != *view.me() && !member.observer);
     let others: Vec<NodeName> = others.map(|member| member.name.clone()).collect();
     let asked = stream::iter(others).map(|name| async move {
@@ -89,7 +91,8 @@ pub(crate) fn service_report(shared: &Shared, minutes: u8) -> ServiceReport {
 
 /// Returns this node's usage.
 pub(crate) fn report(shared: &Shared) -> Report {
-    let (now_ms, mut problems) = (shared.context.world.unix_ms(), origin_problems(shared));
+    let now_ms = shared.context.world.unix_ms();
+    let mut problems = origin_problems(shared);
     let sources = shared.traffic.usage.sample(now_ms).into_iter().map(|(name, series)| {
         let problems = problems.remove(&name).unwrap_or_default();
         (name, SourceReport { series, problems })
@@ -99,7 +102,8 @@ pub(crate) fn report(shared: &Shared) -> Report {
 
 /// Returns the [problems](SourceReport::problems) that this node has with the origins of each source.
 pub(crate) fn origin_problems(shared: &Shared) -> BTreeMap<String, BTreeSet<(String, String)>> {
-    let (origins, announced) = (&shared.routing.origins, shared.gossip.own_origin_problems.snapshot());
+    let origins = &shared.routing.origins;
+    let announced = shared.gossip.own_origin_problems.snapshot();
     let limited = origins.backoff().rate_limited_keys(shared.context.uptime());
     let limited = limited.iter().map(|key| (key, "rate_limited".to_owned()));
     let mut problems: BTreeMap<String, BTreeSet<_>> = BTreeMap::new();
@@ -119,7 +123,8 @@ pub(crate) async fn restore(shared: &Shared) {
 
 /// Samples the counters at the start of each minute, and saves the history if they have changed.
 pub(crate) async fn maintain(shared: Arc<Shared>) {
-    let (usage, world) = (&shared.traffic.usage, &shared.context.world);
+    let usage = &shared.traffic.usage;
+    let world = &shared.context.world;
     let mut saved = BTreeMap::new();
     loop {
         tokio::time::sleep(Duration::from_millis(MINUTE_MS - world.unix_ms() % MINUTE_MS)).await;
@@ -135,7 +140,8 @@ pub(crate) async fn maintain(shared: Arc<Shared>) {
 
 /// Saves the history, unless nothing was counted since startup. Best effort.
 pub(crate) async fn save(shared: &Shared) {
-    let (usage, world) = (&shared.traffic.usage, &shared.context.world);
+    let usage = &shared.traffic.usage;
+    let world = &shared.context.world;
     let is_used = usage.totals().values().any(|counts| *counts != Counts::default());
     let Some(disk) = world.disk().filter(|_| is_used) else { return };
     let record = serde_json::to_vec(&usage.sample(world.unix_ms())).expect("numbers and strings are valid JSON");

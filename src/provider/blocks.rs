@@ -146,7 +146,8 @@ impl Block {
     pub(crate) fn parse(key: &Key) -> Option<Self> {
         let (file, name) = key.as_str().split_once(MARKER)?;
         let (version, range) = name.split_once('/')?;
-        let ((size, etag), (start, end)) = (version.split_once('.')?, range.split_once('-')?);
+        let (size, etag) = version.split_once('.')?;
+        let (start, end) = range.split_once('-')?;
         let etag = format!("\"{}\"", percent_decode_str(etag).decode_utf8().ok()?);
         let version = FileVersion::new(Key::new(file).ok()?, size.parse().ok()?, &etag)?;
         let range: Range<u64> = start.parse().ok()?..end.parse().ok()?;

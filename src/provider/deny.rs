@@ -30,7 +30,8 @@ pub(crate) struct Rule {
 
 impl Rule {
     pub(crate) fn new(pattern: Key, reason: Arc<str>) -> Self {
-        let (text, compile) = (pattern.as_str(), WildMatch::new_case_insensitive);
+        let text = pattern.as_str();
+        let compile = WildMatch::new_case_insensitive;
         Self {
             prefix: lowercase(text.split(['*', '?']).next().unwrap_or_default()).as_bytes().into(),
             whole: compile(text),

@@ -141,7 +141,8 @@ impl Handlers {
     {
         let handle = Arc::new(handle);
         let handler = move |key, text: &[u8]| {
-            let (handle, message) = (handle.clone(), serde_json::from_slice::<M>(text)?);
+            let handle = handle.clone();
+            let message = serde_json::from_slice::<M>(text)?;
             let replies = stream::once(async move { handle(key, message) }).flatten();
             let lines = AssertUnwindSafe(replies.map(line)).catch_unwind();
             Ok(lines.map(|line| line.unwrap_or_else(|_| failure(PANICKED)).into()).boxed())

@@ -363,7 +363,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_is_as_old_as_the_response_that_it_was_made_from() {
-        let (key, names) = (Key::new("k").unwrap(), ["9.0", "7.0", "0.0"].map(|name| NodeName::new(name).unwrap()));
+        let key = Key::new("k").unwrap();
+        let names = ["9.0", "7.0", "0.0"].map(|name| NodeName::new(name).unwrap());
         let context = UpdateContext::new(UpdateReason::Repair, names.to_vec(), Arc::new(Named));
         let context = context.asked_at(AskedAt::after(3, DataVersion::UNKNOWN));
         let time = || context.version("x").to_string().split('-').next().unwrap().to_owned();

@@ -208,7 +208,8 @@ mod tests {
 
     #[test]
     fn different_data_that_was_requested_earlier_is_older() {
-        let (old, new) = (version(1, 7), version(2, 8));
+        let old = version(1, 7);
+        let new = version(2, 8);
         assert!(old.is_older_than(new) && !new.is_older_than(old));
         assert!(!version(1, 7).is_older_than(version(2, 7)), "equal data is never old");
         assert!(version(1, 7).is_older_than(version(1, 8)), "all nodes choose the same");

@@ -137,7 +137,8 @@ impl AllowList {
 
 /// Returns whether some string matches both patterns, by dynamic programming over their suffixes.
 fn intersect(one: &str, other: &str) -> bool {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
+    let one: Vec<char> = one.chars().collect();
+    let other: Vec<char> = other.chars().collect();
     // The previous row: the results for the next suffix of `one` and each suffix of `other`.
     let mut below = vec![false; other.len() + 1];
     for row in (0..=one.len()).rev() {
@@ -167,7 +168,8 @@ mod tests {
     #[test]
     fn the_patterns_of_a_running_provider_can_be_replaced() {
         let ours = AllowList::new(["a/*"]);
-        let (theirs, key) = (ours.clone().with_hosts(), |text: &str| Key::new(text).unwrap());
+        let theirs = ours.clone().with_hosts();
+        let key = |text: &str| Key::new(text).unwrap();
         assert!(theirs.allows(&key("a/x")) && !theirs.allows(&key("host/x")));
         ours.replace(["HOST/*"]);
         assert!(theirs.allows(&key("host/x")) && !theirs.allows(&key("a/x")));
@@ -197,7 +199,8 @@ mod tests {
                 last = last.iter().flat_map(|text| [format!("{text}a"), format!("{text}b")]).collect();
                 texts.extend(last.clone());
             }
-            let (first, second) = (WildMatch::new(&one), WildMatch::new(&other));
+            let first = WildMatch::new(&one);
+            let second = WildMatch::new(&other);
             let found = texts.iter().any(|text| first.matches(text) && second.matches(text));
             prop_assert_eq!(intersect(&one, &other), found);
         }

@@ -131,7 +131,8 @@ impl OriginCredentials {
 
     /// Returns the secret for the host of `url`. An entry with a port takes precedence over one without.
     pub(crate) fn of(&self, url: &Url) -> Option<Secret> {
-        let (host, port) = (url.host_str()?, url.port_or_known_default());
+        let host = url.host_str()?;
+        let port = url.port_or_known_default();
         let entries = self.entries.load();
         let matching = entries.iter().filter(|entry| entry.matches(host, port));
         matching.max_by_key(|entry| entry.port.is_some()).map(|entry| entry.secret.clone())
@@ -161,7 +162,8 @@ pub(crate) fn take_user(url: &mut Url) -> Result<Option<HeaderValue>, &'static s
 /// Redacts the user information and the query of every URL in `text`, and the path of a web URL. Each may be a token.
 pub(crate) fn scrub(text: &str) -> String {
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '<' | '>' | '`');
-    let (mut clean, mut rest) = (String::with_capacity(text.len()), text);
+    let mut clean = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(at) = rest.find("://") {
         let (before, after) = rest.split_at(at + 3);
         clean.push_str(before);

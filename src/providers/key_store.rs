@@ -122,7 +122,8 @@ impl KeyStore {
 
     /// Rewrites the key file if it is damaged.
     pub(crate) async fn repair_name(&self, key: &Key) -> io::Result<()> {
-        let (path, name) = (self.key_dir(key).join(KEY_FILE), key.clone());
+        let path = self.key_dir(key).join(KEY_FILE);
+        let name = key.clone();
         let repaired = self.durable.run(move |durable| {
             if durable.read(&path)? != name.as_str().as_bytes() {
                 tracing::warn!(key = %name, "repairing a damaged key file");
@@ -171,7 +172,8 @@ impl KeyStore {
 
     /// Deletes `key` atomically, and returns once its space is free.
     pub(crate) async fn remove(&self, key: &Key) -> io::Result<()> {
-        let (key_dir, trash) = (self.key_dir(key), self.unused("trash"));
+        let key_dir = self.key_dir(key);
+        let trash = self.unused("trash");
         let removed = self.durable.run(move |durable| {
             durable.system().create_folder(trash.parent().expect("it is in the trash folder"))?;
             match durable.system().rename(&key_dir, &trash) {
@@ -303,7 +305,8 @@ impl StagingDir {
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        let (path, durable) = (std::mem::take(&mut self.path), self.durable.clone());
+        let path = std::mem::take(&mut self.path);
+        let durable = self.durable.clone();
         // The task starts immediately and runs detached.
         drop(self.durable.system().run(Box::new(move || {
             if let Err(error) = remove_tree(&durable, &path) {

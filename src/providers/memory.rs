@@ -200,7 +200,8 @@ async fn copy(key: &Key, peer: &NodeName, context: &UpdateContext) -> Result<Byt
     if response.status() != StatusCode::OK {
         return Err(format!("responded with {}", response.status()).into());
     }
-    let (mut body, mut bytes) = (response.into_body(), BytesMut::new());
+    let mut body = response.into_body();
+    let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
         if bytes.len() > VALUE_BYTES_MAX {
@@ -356,7 +357,8 @@ mod tests {
 
     #[tokio::test]
     async fn peers_are_tried_in_order_and_the_origin_is_not_asked() {
-        let (broken, good) = (Memory::default(), Memory::default());
+        let broken = Memory::default();
+        let good = Memory::default();
         good.insert(key("a"), "from a peer");
         broken.fail_serving(Some("disk on fire"));
         let peers = Peers::new([("n1", Arc::new(broken) as Arc<dyn Provider>), ("n2", Arc::new(good))]);

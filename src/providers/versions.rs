@@ -91,13 +91,16 @@ mod tests {
     async fn the_version_of_data_is_known_whenever_the_node_dies() {
         let dir = tempfile::tempdir().unwrap();
         let store = KeyStore::open(dir.path()).unwrap();
-        let (key, key_dir, durable) = (key("a"), store.key_dir(&key("a")), &store.durable);
+        let key = key("a");
+        let key_dir = store.key_dir(&key);
+        let durable = &store.durable;
         let found = async |content: &'static str| store.version(&key, async { Ok(content) }).await.unwrap();
         std::fs::create_dir_all(&key_dir).unwrap();
         let unknown = Some(DataVersion::of_unknown_age("x"));
         assert_eq!(found("x").await, unknown, "as in slots of version 0.1.0");
         let version = |text| alone().asked_at(AskedAt::after(7, DataVersion::UNKNOWN)).version(text);
-        let (one, two) = (version("one"), version("two"));
+        let one = version("one");
+        let two = version("two");
         settle_version(durable, &key_dir, one).unwrap();
         assert_eq!(found("x").await, Some(one), "the data need not be read");
         assert_eq!(store.settled_version(&key).await, Some(one));

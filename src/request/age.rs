@@ -27,8 +27,8 @@ pub(super) fn client_limit(request: &Parts) -> Option<Duration> {
 /// Returns the time since `version` was last validated or, failing that, fetched. A validation is timed by this node's
 /// monotonic clock, so it counts even if the fetch seems more recent.
 pub(super) fn of_version(shared: &Shared, key: &Key, version: DataVersion, mut meta: CacheMeta) -> CopyAge {
-    let (validated, now) =
-        (shared.routing.validations.age(key, version, shared.context.uptime()), shared.context.world.unix_ms());
+    let validated = shared.routing.validations.age(key, version, shared.context.uptime());
+    let now = shared.context.world.unix_ms();
     if validated.is_some() {
         meta.initial_age = Duration::ZERO;
     }
@@ -42,7 +42,8 @@ pub(super) fn of_version(shared: &Shared, key: &Key, version: DataVersion, mut m
 /// Returns the age of the response to a request that arrived at `began`.
 pub(super) fn of_response(shared: &Shared, key: &Key, began: Instant, response: &mut Response<Body>) -> CopyAge {
     let is_fetched = response.extensions().get::<ServedBy>().is_some_and(|served| served.outcome.is_from_origin());
-    let (meta, headers) = (CacheMeta::parse(response.headers()), response.headers_mut());
+    let meta = CacheMeta::parse(response.headers());
+    let headers = response.headers_mut();
     if let Some(version) = version_in(headers) {
         let copy = of_version(shared, key, version, meta);
         // The wait for a fetch also ends if a holder returns with an old copy.

@@ -48,12 +48,14 @@ pub(super) async fn attempt_at(
     if *node == shared.context.name {
         return attempt_here(shared, key, target, request).await;
     }
-    let (purpose, is_timed) = (target.purpose(), target == Target::Provider);
+    let purpose = target.purpose();
+    let is_timed = target == Target::Provider;
     let health = shared.routing.peer_stats.load().health(node).cloned().unwrap_or_default();
     let started = Instant::now();
     let mut guard = Unanswered { shared, health: &health, started, answered: !is_timed };
     let in_flight = health.begin();
-    let (relayed, reached) = (AtomicBool::new(false), AtomicBool::new(false));
+    let relayed = AtomicBool::new(false);
+    let reached = AtomicBool::new(false);
     let asked = async {
         match shared.peers.peer(node).await {
             Ok(peer) => {

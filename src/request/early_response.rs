@@ -86,9 +86,11 @@ async fn begin(
     routing: BoxFuture<'static, Routed>,
 ) -> Routed {
     let Some(provider) = &shared.context.provider else { return routing.await };
-    let (asker, asked) = (shared.clone(), key.clone());
+    let asker = shared.clone();
+    let asked = key.clone();
     let pending = PendingResponse::new(routing, move || {
-        let (shared, key) = (asker.clone(), asked.clone());
+        let shared = asker.clone();
+        let key = asked.clone();
         async move { progress_at(&shared, &key, &fetching(&shared, &key)?).await }.boxed()
     });
     match provider.begin_response(key, request, pending) {

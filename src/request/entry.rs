@@ -112,8 +112,10 @@ fn cache_key(shared: &Shared, key: &Key, router: &Router) -> Option<CacheKey> {
 }
 
 async fn coalesce(shared: &Arc<Shared>, key: &Key, cache_key: &CacheKey, mut router: Router) -> Routed {
-    let (coalescer, known) = (&shared.routing.coalescer, KnownVersions { shared, key });
-    let (method, mut is_own) = (router.parts.method.clone(), false);
+    let coalescer = &shared.routing.coalescer;
+    let known = KnownVersions { shared, key };
+    let method = router.parts.method.clone();
+    let mut is_own = false;
     let send = |uses| {
         is_own = true;
         router.parts.headers.extend(uses);

@@ -108,7 +108,8 @@ impl<'a> Failover<'a> {
 
     /// Asks the next nodes to validate the key until one gets a response from the origin. No call starts after `until`.
     async fn validate(&self, fault: NodeFault, scope: &Scope, max_age: Duration, until: Instant) -> Option<Validated> {
-        let (key, max_age_ms) = (self.key, max_age.as_millis().try_into().unwrap_or(u64::MAX));
+        let key = self.key;
+        let max_age_ms = max_age.as_millis().try_into().unwrap_or(u64::MAX);
         let mut last = None;
         for node in self.next_nodes(fault).into_iter().take_while(|_| Instant::now() < until) {
             if !self.holders().contains(&node) {
@@ -141,7 +142,8 @@ impl<'a> Failover<'a> {
 
     /// Returns the nodes to ask: for a refresh the other holders first, and then the nodes that could take the key.
     fn next_nodes(&self, fault: NodeFault) -> Vec<NodeName> {
-        let (view, holders) = (self.lookup.view.load(), self.holders());
+        let view = self.lookup.view.load();
+        let holders = self.holders();
         let mut nodes = if self.kind == FetchKind::Refresh { holders.clone() } else { Vec::new() };
         // A further copy is wasted if the origin turns out to be down.
         if nodes.is_empty() || fault == NodeFault::Local || self.origins.is_cut_off(self.key) {
@@ -184,7 +186,9 @@ pub(crate) async fn validate(
     scope: &Scope,
     max_age: Duration,
 ) -> Result<Validated, Rejection> {
-    let (started, limit, origins) = (Instant::now(), shared.context.config.request_patience, &shared.routing.origins);
+    let started = Instant::now();
+    let limit = shared.context.config.request_patience;
+    let origins = &shared.routing.origins;
     let own = validate_here(shared, key, scope, max_age).await?;
     let (fault, until) = match &own {
         own if !may_be_own_failure(own) => (None, started),
@@ -214,7 +218,8 @@ fn may_be_own_failure(outcome: &Validated) -> bool {
 /// # Errors
 /// This node takes no new keys, or is stopping.
 pub(crate) async fn fetch_instead(shared: &Shared, call: calls::FetchInstead) -> Result<Ensured, Rejection> {
-    let (calls::FetchInstead { key, kind, timeout_ms }, updater) = (call, &shared.ports.updater);
+    let calls::FetchInstead { key, kind, timeout_ms } = call;
+    let updater = &shared.ports.updater;
     let is_held = shared.lookup.own_claim(&key).is_some_and(HolderState::is_there);
     if !is_held && (shared.lifecycle.is_on_its_way_out() || !shared.disk.accepts()) {
         return Err(Rejection::Overloaded);

@@ -75,8 +75,10 @@ pub(crate) async fn renew(
     holders: Vec<NodeName>,
     timeout: Duration,
 ) -> Result<Renewed, RouteError> {
-    let (until, mut attempts) = (Instant::now() + timeout, Vec::new());
-    let (mut holders, mut failovers) = (VecDeque::from(holders), 0..FAILOVERS_MAX);
+    let until = Instant::now() + timeout;
+    let mut attempts = Vec::new();
+    let mut holders = VecDeque::from(holders);
+    let mut failovers = 0..FAILOVERS_MAX;
     while let Some(node) = holders.pop_front() {
         let timeout = until.saturating_duration_since(Instant::now());
         let outcome = if node == shared.context.name {
@@ -137,8 +139,11 @@ async fn search(
     key: &Key,
     wanted: &AtLeast,
 ) -> Result<Ensured, Rejection> {
-    let (routing, ready) = (&shared.routing, || Ensured::Ready(vec![shared.context.name.clone()]));
-    let (mut registered, mut own_search, mut updates_awaited) = (None, None, 0);
+    let routing = &shared.routing;
+    let ready = || Ensured::Ready(vec![shared.context.name.clone()]);
+    let mut registered = None;
+    let mut own_search = None;
+    let mut updates_awaited = 0;
     let mut tries_by_name = scoped_update::provider(shared, key).is_some_and(|scoped| scoped.fetches_parts(key));
     loop {
         // Only an update that starts after the registration asks the origin for a part by name.

@@ -100,7 +100,8 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
     let fetched = |ensured| Ok(Found::Fetched(ensured));
     let Wanted { key, deadline, hops, .. } = *wanted;
     let apart_from = &mut wanted.apart_from.to_vec();
-    let (started, can_bypass) = (Instant::now(), wanted.interest.demand.can_bypass);
+    let started = Instant::now();
+    let can_bypass = wanted.interest.demand.can_bypass;
     // When a node was last known to work on it.
     let mut seen_to = started;
     loop {
@@ -108,7 +109,8 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
         if !ready.is_empty() {
             return Ok(Found::Held(ready));
         }
-        let (asked_at, mut declined) = (Instant::now(), None);
+        let asked_at = Instant::now();
+        let mut declined = None;
         let answer = match whom_to_ask(shared, key) {
             None => {
                 no_taker(shared).filter(|_| can_bypass && all_are_full(shared) || started.elapsed() >= ROOM_TIMEOUT)
@@ -215,7 +217,8 @@ fn no_taker(shared: &Shared) -> Option<Ensured> {
     } else {
         return None;
     };
-    let (node, reason) = (shared.context.name.clone(), why.to_owned());
+    let node = shared.context.name.clone();
+    let reason = why.to_owned();
     // A misconfigured cluster must not look like a slow cache.
     let kind = if no_node_keeps_keys(shared) { FailureKind::Other } else { FailureKind::NoRoom };
     Some(Ensured::Later { node, reason, retry_after_ms: NO_ROOM_RETRY_MS, kind })
@@ -285,7 +288,8 @@ async fn ask_somehow(
     name: &NodeName,
     seen_to: &mut Instant,
 ) -> Option<Ensured> {
-    let (key, asked_at) = (wanted.key, Instant::now());
+    let key = wanted.key;
+    let asked_at = Instant::now();
     match ask(shared, wanted, name).await {
         Ok(ensured) => Some(ensured),
         Err(error) if error.was_answered() => {
@@ -318,10 +322,13 @@ async fn ask_through_another(
 }
 
 async fn ask(shared: &Arc<Shared>, wanted: &Wanted<'_>, name: &NodeName) -> Result<Ensured, CallError> {
-    let (hops, ring) = (wanted.hops - 1, shared.lookup.view.load().ring().fingerprint());
-    let (interest, is_create) = (&wanted.interest, wanted.origin == OriginAccess::Bypass);
+    let hops = wanted.hops - 1;
+    let ring = shared.lookup.view.load().ring().fingerprint();
+    let interest = &wanted.interest;
+    let is_create = wanted.origin == OriginAccess::Bypass;
     let answer = async {
-        let (peer, mut until_readable) = (shared.peers.peer(name).await?, interest.readable.is_some());
+        let peer = shared.peers.peer(name).await?;
+        let mut until_readable = interest.readable.is_some();
         loop {
             let timeout = wanted.deadline.saturating_duration_since(Instant::now());
             let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
@@ -362,7 +369,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_neither_has_nor_owns_a_key_refuses_when_no_hops_are_left() {
         let [a, b] = nodes(config(1), [any_value(), any_value()]).await;
-        let (shared, theirs) = (a.shared(), b.name().clone());
+        let shared = a.shared();
+        let theirs = b.name().clone();
         let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap());
         let key = { key }.find(|key| shared.lookup.leader(key).as_ref() == Some(&theirs)).unwrap();
         let ring = shared.lookup.view.load().ring().fingerprint();

@@ -58,7 +58,9 @@ pub(crate) async fn serve_peer(
 fn timed_out(shared: &Arc<Shared>, key: &Key) -> Rejection {
     debug!(%key, "a peer's request timed out; verifying the copy");
     shared.disk.integrity.suspect(shared.context.uptime(), key, Why::Failed);
-    let (context, shared, key) = (&shared.context, shared.clone(), key.clone());
+    let context = &shared.context;
+    let shared = shared.clone();
+    let key = key.clone();
     context.spawn(async move {
         let limit = shared.context.config.request_patience;
         if let Some(provider) = &shared.context.provider
@@ -76,7 +78,8 @@ async fn inspect(
     key: &Key,
     request: Request<Body>,
 ) -> Result<(RequestPolicy, Request<Body>), Rejection> {
-    let (provider, (parts, body)) = (shared.context.provider.as_deref(), request.into_parts());
+    let provider = shared.context.provider.as_deref();
+    let (parts, body) = request.into_parts();
     let policy = RequestPolicy::new(provider, &parts);
     let body_matters = policy.is_idempotent && !matches!(parts.method, Method::GET | Method::HEAD);
     let mut body = Replay::new(body, body_matters).await.map_err(|error| Rejection::Malformed(error.to_string()))?;

@@ -185,7 +185,8 @@ pub(crate) async fn serve_part(
     let (parts, body) = request.into_parts();
     let body = all_of(body).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
     let mut readable = shared.routing.running_updates.readable(key).ok_or(Rejection::NotHeld)?;
-    let (request, mut interval) = (Request::from_parts(parts, body), PART_INTERVAL.start);
+    let request = Request::from_parts(parts, body);
+    let mut interval = PART_INTERVAL.start;
     let asked = AssertUnwindSafe(async {
         loop {
             if let Some(served) = provider.serve_part(key, request.clone()).await.transpose() {
@@ -333,7 +334,8 @@ mod tests {
         let key = Key::new("k").unwrap();
         let (node, end, _dropped) = fetching(&key).await;
         let asked = tokio::spawn({
-            let (shared, key) = (node.shared().clone(), key.clone());
+            let shared = node.shared().clone();
+            let key = key.clone();
             async move { serve_part(&shared, &key, get("/never")).await.map(drop) }
         });
         end.send_replace(true);

@@ -46,7 +46,8 @@ pub(crate) async fn deliver_to(
 ) -> Result<Response<Body>, Undelivered> {
     let timeout = shared.context.config.request_patience;
     let (parts, body) = request.into_parts();
-    let (may_repeat, request) = (RequestPolicy::new(None, &parts).is_idempotent, Request::from_parts(parts, body));
+    let may_repeat = RequestPolicy::new(None, &parts).is_idempotent;
+    let request = Request::from_parts(parts, body);
     let (error, may_have_acted) = match tokio::time::timeout(
         timeout,
         attempt_at(shared, node, key, Target::Handler, request, may_repeat),

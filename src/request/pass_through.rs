@@ -39,7 +39,8 @@ pub(super) async fn after(
     if shared.context.is_offline {
         return Err(RouteError::Offline { key: key.clone() });
     }
-    let (node, waited) = (shared.context.name.clone(), shared.context.config.request_patience);
+    let node = shared.context.name.clone();
+    let waited = shared.context.config.request_patience;
     let read = timeout(waited, read(shared, key, request))
         .await
         .map_err(|_| RouteError::Pending { key: key.clone(), waited })?;

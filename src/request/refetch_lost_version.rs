@@ -20,7 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 ///
 /// The origin is asked only if no holder has that version. A forgotten key is not fetched again.
 pub(super) async fn refetch_lost_version(shared: Arc<Shared>, key: Key, lost: DataVersion) {
-    let (wanted, mut pause) = (AtLeast::Version(lost), PAUSE_MIN);
+    let wanted = AtLeast::Version(lost);
+    let mut pause = PAUSE_MIN;
     while pause <= PAUSE_MAX {
         tokio::time::sleep(pause).await;
         pause *= 2;

@@ -25,8 +25,12 @@ pub(super) fn restartable(
     request: &Request<Bytes>,
     response: Response<Body>,
 ) -> Response<Body> {
-    let ((head, body), seed) = (response.into_parts(), shared.context.world.seed());
-    let (shared, key, request, first) = (shared.clone(), key.clone(), request.clone(), head.clone());
+    let (head, body) = response.into_parts();
+    let seed = shared.context.world.seed();
+    let shared = shared.clone();
+    let key = key.clone();
+    let request = request.clone();
+    let first = head.clone();
     let again = async move {
         let again = Router::new(shared, key, request.map(provider::full)).await.ok()?.run().await.ok()?;
         let is_same = |name| first.headers.get(&name).is_none_or(|value| again.headers().get(name) == Some(value));

@@ -47,7 +47,8 @@ impl Resumable {
     ) -> Response<Body> {
         let Some((etag, next, end)) = Self::window(&request, &response) else { return response };
         let (head, body) = response.into_parts();
-        let (resumes_left, resuming) = (RESUMES_MAX, None);
+        let resumes_left = RESUMES_MAX;
+        let resuming = None;
         let resumable = Self { body, request, etag, next, end, resumes_left, refetch, resuming, stall_probe };
         Response::from_parts(head, provider::body(resumable))
     }
@@ -182,7 +183,8 @@ mod tests {
         stall_probe: Option<StallProbe>,
     ) -> (Body, Arc<Mutex<Vec<String>>>) {
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let (log, mut second) = (asked.clone(), Some(second));
+        let log = asked.clone();
+        let mut second = Some(second);
         let refetch: Refetch = Box::new(move |request| {
             log.lock().unwrap().push(request.headers()[header::RANGE].to_str().unwrap().to_owned());
             let answer = second.take().ok_or_else(|| "no holder is left".into());

@@ -65,7 +65,8 @@ async fn call(
 ) -> Result<Validated, CallError> {
     let request = calls::Validate { key: key.clone(), max_age_ms: max_age.as_millis().try_into().unwrap_or(u64::MAX) };
     let reply = async {
-        let (peer, limit) = (shared.peers.peer(node).await?, shared.context.config.request_patience);
+        let peer = shared.peers.peer(node).await?;
+        let limit = shared.context.config.request_patience;
         if scope.is_all() {
             peer.call(request, limit).await
         } else {

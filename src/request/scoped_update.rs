@@ -29,7 +29,9 @@ pub(super) fn provider<'a>(shared: &'a Shared, key: &Key) -> Option<&'a dyn Scop
 
 /// Returns the result of an update that starts after this call. It continues if the caller leaves, so that a retry succeeds.
 pub(super) async fn run(shared: &Arc<Shared>, key: &Key, part: KeyPart) -> Result<DataVersion, UpdateError> {
-    let (node, subject, (sender, result)) = (shared.clone(), (key.clone(), part), oneshot::channel());
+    let node = shared.clone();
+    let subject = (key.clone(), part);
+    let (sender, result) = oneshot::channel();
     let task = async move {
         let update = update(&node, &subject.0, &subject.1).boxed();
         let _ = sender.send(node.routing.validations.scoped_updates.join_next(&subject, update).await);
@@ -40,7 +42,8 @@ pub(super) async fn run(shared: &Arc<Shared>, key: &Key, part: KeyPart) -> Resul
 
 /// Waits for the running update of `part`, if there is one.
 pub(super) async fn finished(shared: &Arc<Shared>, key: &Key, part: KeyPart) {
-    let (updates, subject) = (&shared.routing.validations.scoped_updates, (key.clone(), part));
+    let updates = &shared.routing.validations.scoped_updates;
+    let subject = (key.clone(), part);
     if updates.is_running(&subject) {
         let _ = updates.join_running(&subject, update(shared, key, &subject.1).boxed()).await;
     }
@@ -50,7 +53,9 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
     shared.context.require_online()?;
     let scoped =
         shared.context.provider.as_ref().and_then(|provider| provider.scoped(key)).ok_or(()).map_err(interrupted)?;
-    let (ports, routing, reason) = (&shared.ports, &shared.routing, UpdateReason::Request);
+    let ports = &shared.ports;
+    let routing = &shared.routing;
+    let reason = UpdateReason::Request;
     // The result becomes the newest version, so it must include what other holders have fetched.
     if shared.lookup.own_claim(key) == Some(HolderState::Stale) {
         let copied = ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, reason);

@@ -26,7 +26,9 @@ const USE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn observed(shared: &Arc<Shared>, key: &Key, response: Response<Body>, is_use: bool) -> Response<Body> {
     let is_unchecked = response.extensions().get::<Unchecked>().is_some();
     let damage = DamageCheck { shared: shared.clone(), key: key.clone(), is_unchecked };
-    let (shared, key, mut noted) = (shared.clone(), key.clone(), shared.context.uptime());
+    let shared = shared.clone();
+    let key = key.clone();
+    let mut noted = shared.context.uptime();
     let note_use = move |frame: &Frame<Bytes>| {
         let now = shared.context.uptime();
         if !is_use {
@@ -49,7 +51,9 @@ struct DamageCheck {
 impl DamageCheck {
     fn failed(&self, error: &BodyError) {
         if error.0.is::<Damaged>() {
-            let (shared, key, why) = (self.shared.clone(), self.key.clone(), Rejection::Failed(error.to_string()));
+            let shared = self.shared.clone();
+            let key = self.key.clone();
+            let why = Rejection::Failed(error.to_string());
             self.shared.context.spawn(async move { correct_claim(&shared, &key, &why).await });
         } else {
             self.shared.disk.integrity.suspect(self.shared.context.uptime(), &self.key, Why::Failed);

@@ -51,10 +51,14 @@ pub(super) struct StallProbe {
 impl StallProbe {
     /// Watches a response for `key` that `node` sends, unless that is this node.
     pub(super) fn after(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Option<Self> {
-        let (shared, key, node) = (shared.clone(), key.clone(), node.clone());
+        let shared = shared.clone();
+        let key = key.clone();
+        let node = node.clone();
         (node != shared.context.name).then(|| {
             Self::new(Box::new(move || {
-                let (shared, key, node) = (shared.clone(), key.clone(), node.clone());
+                let shared = shared.clone();
+                let key = key.clone();
+                let node = node.clone();
                 async move { answers(&shared, &key, &node).await || !has_another(&shared, &key, &node) }.boxed()
             }))
         })
@@ -66,7 +70,9 @@ impl StallProbe {
 
     /// Records that data has arrived.
     pub(super) fn reset(&mut self) {
-        (self.waiting, self.probing, self.missed) = (None, None, false);
+        self.waiting = None;
+        self.probing = None;
+        self.missed = false;
     }
 
     /// Completes when the body has stalled and the sender has missed two probes.
@@ -179,7 +185,8 @@ mod tests {
     #[tokio::test]
     async fn a_sender_that_does_not_answer_is_given_up_only_if_another_node_has_the_key() {
         let [node] = nodes(config(1), [any_value()]).await;
-        let (key, sender) = (Key::new("k").unwrap(), NodeName::new("gone").unwrap());
+        let key = Key::new("k").unwrap();
+        let sender = NodeName::new("gone").unwrap();
         let stays = || (StallProbe::after(node.shared(), &key, &sender).unwrap().probe)();
         assert!(stays().await, "no other node has it");
         node.client().update(&key).await.unwrap();

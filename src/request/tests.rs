@@ -84,7 +84,9 @@ async fn a_response_that_breaks_off_again_and_again_is_not_resumed_for_ever() {
     let request = Request::get("/k").body(provider::empty()).unwrap();
     let response = route(asker.shared(), &Key::new("k").unwrap(), request).await.unwrap();
     assert_eq!(response.headers().typed_get(), Some(ContentLength(WHOLE)));
-    let (mut body, mut read, mut broken) = (response.into_body(), 0, false);
+    let mut body = response.into_body();
+    let mut read = 0;
+    let mut broken = false;
     let reading = async {
         while let Some(frame) = body.frame().await {
             match frame {

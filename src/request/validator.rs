@@ -49,7 +49,9 @@ pub(crate) fn validate_here(
     scope: &Scope,
     max_age: Duration,
 ) -> BoxFuture<'static, Result<Validated, Rejection>> {
-    let (shared, key, scope) = (shared.clone(), key.clone(), scope.clone());
+    let shared = shared.clone();
+    let key = key.clone();
+    let scope = scope.clone();
     Box::pin(async move {
         let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
         if shared.context.is_offline {
@@ -79,7 +81,8 @@ struct Check {
 
 impl Validator {
     async fn validate(&self, max_age: Duration) -> Result<Validated, Rejection> {
-        let (state, key) = (&self.shared.routing.validations, &self.key);
+        let state = &self.shared.routing.validations;
+        let key = &self.key;
         let arrival = state.ticket(self.now());
         self.require_copy().await?;
         if !max_age.is_zero() {
@@ -159,7 +162,8 @@ impl Validator {
 
     /// Validates by an update. One that is already running will do if it began within `max_age`.
     async fn reload(&self, arrival: Ticket, max_age: Duration) -> Result<Validated, Rejection> {
-        let (arrived_at, mut update) = (arrival.at, self.join_update().await);
+        let arrived_at = arrival.at;
+        let mut update = self.join_update().await;
         if update.0 < arrival && update.0.at + max_age <= arrived_at {
             update = self.join_update().await;
         }
@@ -187,7 +191,8 @@ impl Validator {
 
     /// Asks the origin, unless its circuit is open.
     async fn check(&self, max_age: Duration) -> Checked {
-        let (state, Self { key, origin, .. }) = (&self.shared.routing.validations, self);
+        let state = &self.shared.routing.validations;
+        let Self { key, origin, .. } = self;
         let passage = state.breaker().admit(self.now(), origin, key);
         if passage != Passage::Allowed {
             if passage == Passage::BlockedStartProbe {
@@ -222,7 +227,8 @@ impl Validator {
     }
 
     fn begin(&self, max_age: Duration) -> Check {
-        let (this, responded) = (self.clone(), CancellationToken::new());
+        let this = self.clone();
+        let responded = CancellationToken::new();
         let on_response = responded.clone();
         let result = Box::pin(async move {
             let Self { shared, key, .. } = &this;
@@ -249,7 +255,8 @@ impl Validator {
 
     /// Finishes `check` and its update without a client. The token is cancelled when the origin responds.
     fn detach(&self, check: Check) -> CancellationToken {
-        let (this, arrival) = (self.clone(), self.shared.routing.validations.ticket(self.now()));
+        let this = self.clone();
+        let arrival = self.shared.routing.validations.ticket(self.now());
         self.shared.context.spawn(async move {
             if let Ok(Comparison { validation: Validation::Changed(target), .. }) = check.result.await {
                 let _ = this.apply_change(arrival, target).await;
@@ -262,7 +269,8 @@ impl Validator {
     fn start_probe(&self, key: Key, overdue: Option<CancellationToken>) {
         let probe = Self { key, ..self.clone() };
         self.shared.context.spawn(async move {
-            let (state, Self { shared, key, origin, .. }) = (&probe.shared.routing.validations, &probe);
+            let state = &probe.shared.routing.validations;
+            let Self { shared, key, origin, .. } = &probe;
             let is_needed = || state.breaker().needs_probe(probe.now(), origin, key);
             let mut long = overdue.map(|responded| (responded, probe.now()));
             while is_needed() && probe.require_copy().await.is_ok() && probe.pace().await.is_ok() {
@@ -299,7 +307,9 @@ impl Validator {
 
     async fn ask_origin(&self, max_age: Duration) -> Checked {
         let Self { shared, provider, key, origin, scope } = self;
-        let (state, origins, started) = (&shared.routing.validations, &shared.routing.origins, self.now());
+        let state = &shared.routing.validations;
+        let origins = &shared.routing.origins;
+        let started = self.now();
         let call = shared.routing.tiers.origin_call(key, Some(max_age));
         let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
             Some(scoped) => scoped.validate_scope(key, scope),

@@ -67,7 +67,8 @@ pub(crate) fn receive(shared: &Shared, reads: Vec<(Key, u8)>) {
     if shared.lookup.view.load().brake().is_some() {
         return;
     }
-    let (now, mut copies) = (shared.context.uptime(), shared.traffic.zone_copies());
+    let now = shared.context.uptime();
+    let mut copies = shared.traffic.zone_copies();
     let mut wanted = Vec::new();
     for (key, count) in reads.into_iter().take(BATCH_KEYS_MAX) {
         copies.count_reads(now, &key, count);

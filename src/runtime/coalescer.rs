@@ -84,7 +84,8 @@ impl Default for RequestCoalescer {
 impl RequestCoalescer {
     /// Returns the cached response to an identical request, if it is still valid.
     pub(crate) fn cached(&self, key: &CacheKey, validator: &impl CacheValidator) -> Option<Response<Body>> {
-        let (mut cache, now) = (locked(&self.cache), Instant::now());
+        let mut cache = locked(&self.cache);
+        let now = Instant::now();
         let Cached::Response { head, body, changes, expires, hits } = cache.get_mut(key, now)? else { return None };
         (now < *expires && *changes == validator.changes() && validator.is_fresh(head)).then(|| {
             *hits += 1;
@@ -107,12 +108,15 @@ impl RequestCoalescer {
         if matches!(locked(&self.cache).get(key, Instant::now()), Some(Cached::Pass)) {
             return send(None).await;
         }
-        let (unsent, mut unshared) = (Mutex::new(Some(send)), None);
+        let unsent = Mutex::new(Some(send));
+        let mut unshared = None;
         let shared = {
-            let (unsent, unshared) = (&unsent, &mut unshared);
+            let unsent = &unsent;
+            let unshared = &mut unshared;
             let mut flight = pin!(self.flights.join_next_counted(key, move |clients| async move {
                 let send = locked(unsent).take()?;
-                let (uses, changes) = (clients + self.take_hits(key), validator.changes());
+                let uses = clients + self.take_hits(key);
+                let changes = validator.changes();
                 let buffered = match send((uses > 1).then(|| (USES, uses.into()))).await {
                     Ok(response) => self.store(limits, key, validator, changes, response).await.map_err(Ok),
                     Err(error) => Err(Err(error)),
@@ -152,7 +156,9 @@ impl RequestCoalescer {
     ) -> Result<(Parts, Bytes), Response<Body>> {
         let (head, body) = response.into_parts();
         let buffered = buffer(&head, body, limits).await;
-        let (mut cache, now, overhead) = (locked(&self.cache), Instant::now(), 2 * key.bytes() + ENTRY_BYTES);
+        let mut cache = locked(&self.cache);
+        let now = Instant::now();
+        let overhead = 2 * key.bytes() + ENTRY_BYTES;
         match buffered {
             Ok(body) => {
                 if validator.is_fresh(&head) {
@@ -220,7 +226,8 @@ mod tests {
 
     impl Holder {
         async fn ask(&self, coalescer: &RequestCoalescer, name: &str, length: usize) -> Result<(usize, usize), ()> {
-            let (limits, key) = (Limits::default(), CacheKey::of(name));
+            let limits = Limits::default();
+            let key = CacheKey::of(name);
             if let Some(response) = coalescer.cached(&key, &self.value) {
                 return Self::read(response).await;
             }
@@ -245,9 +252,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_crowd_costs_a_few_requests_and_nobody_gets_what_was_there_before_they_asked() {
-        let (holder, coalescer) = (Holder::default(), RequestCoalescer::default());
+        let holder = Holder::default();
+        let coalescer = RequestCoalescer::default();
         let asks = (0..200_u64).map(|number| {
-            let (holder, coalescer) = (&holder, &coalescer);
+            let holder = &holder;
+            let coalescer = &coalescer;
             async move {
                 tokio::time::sleep(Duration::from_millis(number)).await;
                 // Each client has just seen the value change.
@@ -265,18 +274,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn while_a_key_stays_as_it_is_its_holder_is_asked_once_a_second_and_told_of_all_clients() {
-        let (holder, coalescer) = (Holder::default(), RequestCoalescer::default());
+        let holder = Holder::default();
+        let coalescer = RequestCoalescer::default();
         for _ in 0..300 {
             tokio::time::sleep(Duration::from_millis(10)).await;
             holder.ask(&coalescer, "a", 10).await.unwrap();
         }
-        let (asked, uses) = (holder.asked.load(Ordering::SeqCst), holder.uses.load(Ordering::SeqCst));
+        let asked = holder.asked.load(Ordering::SeqCst);
+        let uses = holder.uses.load(Ordering::SeqCst);
         assert!(asked <= 4 && uses >= 200, "{asked} requests for {uses} clients");
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_responses_and_different_requests_are_not_shared() {
-        let (holder, coalescer) = (Holder::default(), RequestCoalescer::default());
+        let holder = Holder::default();
+        let coalescer = RequestCoalescer::default();
         let large = SIZE_FACTOR * Limits::default().hold_back_bytes + 1;
         let asks = (0..20).map(|number| holder.ask(&coalescer, if number % 2 == 0 { "a" } else { "b" }, large));
         assert!(join_all(asks).await.into_iter().all(|read| read.unwrap().1 == large));
@@ -285,7 +297,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waits_long_for_the_requests_of_others_if_the_holder_hangs() {
-        let (coalescer, limits, delay) = (RequestCoalescer::default(), Limits::default(), Duration::from_secs(30));
+        let coalescer = RequestCoalescer::default();
+        let limits = Limits::default();
+        let delay = Duration::from_secs(30);
         let validator = AtomicUsize::new(0);
         let key = CacheKey::of("a");
         let began = Instant::now();
@@ -301,7 +315,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn when_the_client_goes_whose_request_is_for_all_the_others_send_their_own() {
-        let (holder, coalescer) = (Holder::default(), RequestCoalescer::default());
+        let holder = Holder::default();
+        let coalescer = RequestCoalescer::default();
         let mut first: Vec<_> = (0..3).map(|_| Box::pin(holder.ask(&coalescer, "a", 10))).collect();
         for ask in &mut first {
             assert!(futures::poll!(ask).is_pending());

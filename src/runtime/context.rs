@@ -57,7 +57,9 @@ impl Context {
         provider: Option<Arc<dyn Provider>>,
         handlers: Handlers,
     ) -> Self {
-        let (stop, tasks, limits) = (CancellationToken::new(), TaskTracker::new(), world.limits());
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
+        let limits = world.limits();
         let present = watch::Sender::new(Changeable::of(&config));
         let (services, has_ended) = Default::default();
         Self {

@@ -124,9 +124,11 @@ impl DiskState {
     /// Stores a measurement of the free space. Returns whether the other members have to learn of it.
     pub(crate) fn observe(&self, seen: Option<Capacity>, refused: bool) -> bool {
         let mut watermarks = self.watermarks.lock().expect("no panic under this lock");
-        let (was_full, was_crowded) = (watermarks.pressure() == DiskPressure::Full, watermarks.is_crowded());
+        let was_full = watermarks.pressure() == DiskPressure::Full;
+        let was_crowded = watermarks.is_crowded();
         watermarks.observe(self.context.uptime(), seen, refused);
-        let (is_full, is_crowded) = (watermarks.pressure() == DiskPressure::Full, watermarks.is_crowded());
+        let is_full = watermarks.pressure() == DiskPressure::Full;
+        let is_crowded = watermarks.is_crowded();
         drop(watermarks);
         if is_full != was_full {
             self.events.note(&What::Full(is_full));

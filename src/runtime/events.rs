@@ -153,7 +153,8 @@ impl Events {
     /// nodes. `None` if there are too many.
     pub(crate) fn join(&self) -> Option<(OwnedSemaphorePermit, u64, bool)> {
         let place = self.places.clone().try_acquire_owned().ok()?;
-        let (known, mut feed) = (self.known(), self.feed());
+        let known = self.known();
+        let mut feed = self.feed();
         let is_first = feed.is_none();
         let feed = feed.get_or_insert_with(|| {
             let mut feed = Feed::default();
@@ -207,7 +208,8 @@ impl Events {
 
     /// Persists events for as long as it is polled. A crash loses those of the last second.
     pub(crate) async fn write_down(&self) {
-        let (mut newest, mut pause) = (self.newest.subscribe(), WRITE_PAUSE);
+        let mut newest = self.newest.subscribe();
+        let mut pause = WRITE_PAUSE;
         // There were some before.
         newest.mark_changed();
         while newest.changed().await.is_ok() {

@@ -68,7 +68,8 @@ impl Integrity {
         let Some(disk) = context.world.disk() else { return };
         let read = disk.read(RECORD).await.ok().flatten();
         let keys: Vec<Key> = read.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
-        let (now, mut damaged) = (context.uptime(), self.damaged());
+        let now = context.uptime();
+        let mut damaged = self.damaged();
         keys.iter().for_each(|key| damaged.set(key, now));
     }
 

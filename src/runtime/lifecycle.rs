@@ -127,7 +127,9 @@ impl Lifecycle {
     /// Explains why this node has not joined its cluster, according to `view`.
     pub(crate) fn lacking(&self, view: &View) -> Vec<Explained> {
         let rejection = self.peers.net.certificate_rejection(self.context.world.unix_ms());
-        let (seeds, alive, expected) = (&self.seeds.load(), view.alive().count(), self.context.config.expect_members);
+        let seeds = &self.seeds.load();
+        let alive = view.alive().count();
+        let expected = self.context.config.expect_members;
         Joining { seeds, alive, expected, rejection }.lacking()
     }
 

@@ -65,7 +65,8 @@ mod tests {
         let shedder = LoadShedder::default();
         shedder.set_quota(Some(1));
         assert!(shedder.admit().await);
-        let (mut second, mut third) = (pin!(shedder.admit()), pin!(shedder.admit()));
+        let mut second = pin!(shedder.admit());
+        let mut third = pin!(shedder.admit());
         assert_eq!([poll!(&mut second), poll!(&mut third)], [Poll::Pending; 2]);
         shedder.set_quota(Some(1));
         assert_eq!([poll!(&mut third), poll!(second)], [Poll::Pending, Poll::Ready(true)]);

@@ -168,7 +168,8 @@ impl Lookup {
 
     /// Returns the node that may keep an extra copy of `key` for this node's zone, if that zone has no owner.
     pub(crate) fn zone_keeper(&self, key: &Key) -> Option<NodeName> {
-        let (zone, view) = (self.context.config.zone.as_ref()?, self.view.load());
+        let zone = self.context.config.zone.as_ref()?;
+        let view = self.view.load();
         let is_in_zone = |name: &NodeName| view.zone_of(name) == Some(zone);
         if !view.ring().zones().contains(zone) || self.owners(&view, key).iter().any(is_in_zone) {
             return None;

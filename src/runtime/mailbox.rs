@@ -129,7 +129,8 @@ impl<R: 'static> Mailbox<R> {
     /// time, which is lost.
     pub(crate) fn panic(&self, at_request_within: Option<Duration>) -> Result<(), Gone> {
         let Some(within) = at_request_within else { return self.deliver(Envelope::Panic) };
-        let (deliver, end) = (self.actor.load_full().ok_or(Gone)?, Instant::now() + within);
+        let deliver = self.actor.load_full().ok_or(Gone)?;
+        let end = Instant::now() + within;
         let trap = move |request| deliver(if Instant::now() < end { Envelope::Panic } else { request });
         // A successor gets all its requests, for the supervisor fills the mailbox anew.
         self.actor.store(Some(Arc::new(Box::new(trap))));

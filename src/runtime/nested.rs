@@ -71,7 +71,8 @@ impl Dependents {
     /// Returns the dependents within the cluster of `lookup`. A key of another cluster is a different key.
     pub(crate) fn of_task(lookup: &Lookup) -> Self {
         let within = |update: &Enclosing| {
-            let (own, other) = (update.lookup.view.load(), lookup.view.load());
+            let own = update.lookup.view.load();
+            let other = lookup.view.load();
             (own.member(own.me())?.address == other.member(own.me())?.address).then(|| update.dependents.clone())
         };
         Self(CURRENT.try_with(within).ok().flatten())

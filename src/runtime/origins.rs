@@ -70,7 +70,8 @@ impl Origins {
 
     /// Returns the remaining time of the rate limit that the origin has imposed on `key`, if any.
     pub(crate) fn rate_limit(&self, key: &Key) -> Option<Duration> {
-        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        let now = self.context.uptime();
+        let origin = self.name_of(key);
         self.backoff().rate_limit(now, &origin, key).map(|limit| limit.until - now)
     }
 
@@ -81,7 +82,8 @@ impl Origins {
 
     /// Records the result of an update or a validation at the origin. `None` is a success.
     pub(crate) fn record(&self, key: &Key, error: Option<&UpdateError>) {
-        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        let now = self.context.uptime();
+        let origin = self.name_of(key);
         self.backoff().record_response(now, &origin, key, error);
         match error {
             Some(error @ (UpdateError::Unavailable(_) | UpdateError::Loop(_))) => {
@@ -162,7 +164,8 @@ impl Origins {
 
     /// Records a failed HEAD request. Only a rate limit carries over to fetches: some origins refuse HEAD but allow GET.
     pub(crate) fn record_failed_head(&self, key: &Key, error: &UpdateError) {
-        let (now, origin) = (self.context.uptime(), self.name_of(key));
+        let now = self.context.uptime();
+        let origin = self.name_of(key);
         self.backoff().record_response(now, &origin, key, Some(error));
         if matches!(error, UpdateError::NotFound | UpdateError::Forbidden(_) | UpdateError::Denied(_)) {
             self.backoff().suspend(now, key, Query::Head, self.context.config.not_found_ttl);

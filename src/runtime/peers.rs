@@ -120,7 +120,8 @@ impl Peers {
     }
 
     async fn confirm_relay(&self, relay: NodeName, target: &NodeName) -> Option<NodeName> {
-        let (peer, timeout) = (self.peer(&relay).await.ok()?, self.context.config.profile.hedge_after);
+        let peer = self.peer(&relay).await.ok()?;
+        let timeout = self.context.config.profile.hedge_after;
         peer.call(Reaches { node: target.clone() }, timeout).await.ok()?.then_some(relay)
     }
 }

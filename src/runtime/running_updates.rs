@@ -102,7 +102,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_tasks_of_updates_end_with_them() {
-        let (running_updates, running) = (RunningUpdates::default(), CancellationToken::new());
+        let running_updates = RunningUpdates::default();
+        let running = CancellationToken::new();
         let ends = running.clone().drop_guard();
         let task = tokio::spawn(async move {
             let _ends = ends;

@@ -61,7 +61,8 @@ impl Traffic {
     /// Records that a client requested `key` here.
     pub(crate) fn note_use(&self, key: &Key) {
         self.uses.fetch_add(1, Ordering::Relaxed);
-        let (now, rate) = (self.context.uptime(), self.context.config.hot_rate);
+        let now = self.context.uptime();
+        let rate = self.context.config.hot_rate;
         let hits = self.last_access.touch(key, now);
         if self.last_access.add_read(key) {
             self.read_keys.of(key).push(key.clone());
@@ -74,7 +75,8 @@ impl Traffic {
     /// Moves the latest reads into the history.
     pub(crate) fn count_reads(&self) {
         let keys: Vec<_> = self.read_keys.each().flat_map(|mut keys| std::mem::take(&mut *keys)).collect();
-        let (now, mut history) = (self.context.uptime(), self.reads());
+        let now = self.context.uptime();
+        let mut history = self.reads();
         for key in keys {
             history.count_reads(now, &key, self.last_access.take_reads(&key));
         }
@@ -102,7 +104,8 @@ impl Traffic {
 
     /// How many requests a minute there were since this was last called.
     pub(crate) fn measure(&self) -> u64 {
-        let (now, uses) = (self.context.uptime(), self.uses.load(Ordering::Relaxed));
+        let now = self.context.uptime();
+        let uses = self.uses.load(Ordering::Relaxed);
         let mut measured = self.measured.lock().expect("no panic under this lock");
         let (since, before) = std::mem::replace(&mut *measured, (now, uses));
         let seconds = (now - since).as_secs().max(1);

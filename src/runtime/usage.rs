@@ -96,7 +96,8 @@ impl Meter {
 
     fn read(&self) -> Counts {
         let [hits, misses, errors, others] = self.requests.each_ref().map(|count| count.load(Relaxed));
-        let (served_bytes, fetched_bytes) = (self.served_bytes.load(Relaxed), self.fetched_bytes.load(Relaxed));
+        let served_bytes = self.served_bytes.load(Relaxed);
+        let fetched_bytes = self.fetched_bytes.load(Relaxed);
         Counts { requests: hits + misses + errors + others, hits, misses, errors, served_bytes, fetched_bytes }
     }
 }

@@ -89,7 +89,8 @@ pub(crate) async fn send<C: Call>(
     when_full: WhenFull,
 ) -> Result<C::Reply, BoxError> {
     let exchange = Box::pin(async {
-        let (bytes, mut retry) = (encode(call), Retry::default());
+        let bytes = encode(call);
+        let mut retry = Retry::default();
         let response = loop {
             // Each method counts as a client of its own, so that slow calls cannot take all streams from quick ones.
             let request = Request::post(path::<C>(to.service, to.version)).header(CLIENT, C::METHOD);

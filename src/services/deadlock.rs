@@ -109,7 +109,8 @@ impl Task {
 
     /// Returns the shortest path from `first` back to this task.
     async fn search(&self, first: &Edge) -> Option<Vec<Edge>> {
-        let (mut paths, mut visited) = (VecDeque::from([vec![first.clone()]]), BTreeSet::new());
+        let mut paths = VecDeque::from([vec![first.clone()]]);
+        let mut visited = BTreeSet::new();
         let timeout = self.shared.context.config.profile.idle_timeout;
         while let Some(path) = paths.pop_front().filter(|_| visited.len() < TASKS_MAX) {
             let Edge { node, target, .. } = path.last()?;

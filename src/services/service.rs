@@ -43,7 +43,8 @@ impl CurrentGroup {
     }
 
     pub(crate) fn load(&self, shared: &Shared) -> Arc<Group> {
-        let (view, last) = (shared.lookup.view.load(), self.last.load_full());
+        let view = shared.lookup.view.load();
+        let last = self.last.load_full();
         if Arc::ptr_eq(&view, &last.view) {
             return last;
         }

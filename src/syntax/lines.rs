@@ -119,7 +119,8 @@ impl<'t> Line<'t> {
         let bare = self.rest.split_whitespace().next()?;
         let bare = bare.strip_suffix(',').filter(|_| dialect == Dialect::List).unwrap_or(bare);
         let quoted = unquote(self.rest, dialect);
-        let (is_quoted, column) = (quoted.is_some(), self.column);
+        let is_quoted = quoted.is_some();
+        let column = self.column;
         let (text, rest) = quoted.unwrap_or_else(|| (bare.to_owned(), &self.rest[bare.len()..]));
         let after_comma = rest.strip_prefix(',');
         self.skip_to(after_comma.unwrap_or(rest));
@@ -138,7 +139,9 @@ fn is_blank(text: &str) -> bool {
 
 /// Returns the content of the quoted word at the start of `text`, and the text after it.
 fn unquote(text: &str, dialect: Dialect) -> Option<(String, &str)> {
-    let (mut chars, mut content, is_netrc) = (text.chars(), String::new(), dialect == Dialect::Netrc);
+    let mut chars = text.chars();
+    let mut content = String::new();
+    let is_netrc = dialect == Dialect::Netrc;
     let first = chars.next().filter(|first| !is_netrc || *first == '"')?;
     let (_, close) = QUOTES.into_iter().find(|(open, _)| *open == first)?;
     loop {

@@ -79,7 +79,8 @@ async fn holds_what_was_updated(suite: &ProviderSuite) -> Result<(), BrokenRule>
 async fn warn_of_hidden_provider(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     const WARNING: &str = "warning: this provider wraps Git or Mirror but does not implement Provider::inner. Unless it \
         forwards every method, including freshness, validate and mount_of, it loses validation and serves outdated data.";
-    let (opened, context) = (suite.open_empty().await?, from_origin());
+    let opened = suite.open_empty().await?;
+    let context = from_origin();
     let _ = opened.update(&suite.keys[0], context.clone()).await?;
     if context.validates() && opened.provider.inner().is_none() && !suite.is_built_in {
         // The test harness would capture `eprintln!`.
@@ -89,7 +90,8 @@ async fn warn_of_hidden_provider(suite: &ProviderSuite) -> Result<(), BrokenRule
 }
 
 async fn may_be_repeated(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    let (opened, key) = (suite.open_empty().await?, &suite.keys[0]);
+    let opened = suite.open_empty().await?;
+    let key = &suite.keys[0];
     let repeated = async {
         opened.remove(key).await?;
         for _ in 0..2 {
@@ -111,7 +113,8 @@ async fn stays(opened: &Opened<'_>, key: &Key) -> Result<(), BrokenRule> {
 }
 
 async fn fails_without_trace(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    let (opened, key) = (suite.open_empty().await?, &suite.keys[0]);
+    let opened = suite.open_empty().await?;
+    let key = &suite.keys[0];
     for is_held in [false, true] {
         if is_held {
             opened.fetch(key).await?;
@@ -134,7 +137,9 @@ async fn fails_without_trace(suite: &ProviderSuite) -> Result<(), BrokenRule> {
 }
 
 async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    let (source, copy, key) = (suite.open_empty().await?, suite.open_empty().await?, &suite.keys[0]);
+    let source = suite.open_empty().await?;
+    let copy = suite.open_empty().await?;
+    let key = &suite.keys[0];
     let absent = suite.within("export()", source.provider.export(key, (suite.ask)(key))).await?;
     let seen = || absent.as_ref().map_or_else(ToString::to_string, |response| format!("status {}", response.status()));
     let expected = || format!("ServeError::NotHeld from export({key}), which is not here");
@@ -148,7 +153,8 @@ async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     expect(peers.requests() > 0, Rule::CopiesFromPeers, expected, || "none".to_owned())?;
     stays(&copy, key).await.under(Rule::CopiesFromPeers, "after a copy")?;
     rejects_partial_copies(suite, &source, key).await?;
-    let (here, there) = (source.version(key).await?, copy.version(key).await?);
+    let here = source.version(key).await?;
+    let there = copy.version(key).await?;
     let is_same =
         here.is_none() && there.is_none() || here.zip(there).is_some_and(|(here, there)| here.is_same_data(there));
     let expected = || format!("{there:?} of a copy of {key} is a version of the same data as {here:?}");
@@ -157,7 +163,8 @@ async fn copies_from_peers(suite: &ProviderSuite) -> Result<(), BrokenRule> {
 
 /// Checks a copy from a peer that dies during every response.
 async fn rejects_partial_copies(suite: &ProviderSuite, source: &Opened<'_>, key: &Key) -> Result<(), BrokenRule> {
-    let (copy, peers) = (suite.open_empty().await?, Peers::dying("dies", source.provider.clone()));
+    let copy = suite.open_empty().await?;
+    let peers = Peers::dying("dies", source.provider.clone());
     let copied = copy.update(key, from_peers(&["dies"], &peers)).await?;
     let is_here = copy.is_here(key).await.under(Rule::CopiesFromPeers, "after a peer has died during a copy")?;
     let expected = || format!("has({key}) matches the result of a copy from a dying peer: {copied:?}");
@@ -165,7 +172,8 @@ async fn rejects_partial_copies(suite: &ProviderSuite, source: &Opened<'_>, key:
 }
 
 async fn serves_during_updates(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    let (opened, key) = (suite.open_empty().await?, &suite.keys[0]);
+    let opened = suite.open_empty().await?;
+    let key = &suite.keys[0];
     opened.fetch(key).await?;
     for _ in 0..UPDATES {
         let reading = async {
@@ -241,7 +249,8 @@ async fn survives_crashes(suite: &ProviderSuite) -> Result<(), BrokenRule> {
     if suite.is_volatile {
         return Ok(());
     }
-    let (opened, removed) = (suite.open_empty().await?, &suite.keys[0]);
+    let opened = suite.open_empty().await?;
+    let removed = &suite.keys[0];
     for key in &suite.keys {
         opened.fetch(key).await?;
     }
@@ -249,7 +258,8 @@ async fn survives_crashes(suite: &ProviderSuite) -> Result<(), BrokenRule> {
         let crashed = suite.open_on(left).await.under(Rule::SurvivesCrashes, "after a crash")?;
         for key in &suite.keys {
             stays(&crashed, key).await.under(Rule::SurvivesCrashes, "after updates and a crash")?;
-            let (before, after) = (opened.version(key).await?, crashed.version(key).await?);
+            let before = opened.version(key).await?;
+            let after = crashed.version(key).await?;
             let expected = || format!("the version of {key} is {before:?} also after a crash");
             expect(before == after, Rule::KeepsVersions, expected, || format!("{after:?}"))?;
         }

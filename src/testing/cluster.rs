@@ -52,7 +52,8 @@ impl Cluster {
         config: NodeConfig,
         setup: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
-        let (setup, key) = (Box::new(setup), ClusterKey::generate());
+        let setup = Box::new(setup);
+        let key = ClusterKey::generate();
         let mut cluster = Self { setup, config, key, running: BTreeMap::new(), added: 0 };
         cluster.add_many(nodes).await?;
         Ok(cluster)

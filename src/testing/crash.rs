@@ -23,7 +23,9 @@ pub(super) async fn stop_at<T, S>(
     update: impl Future<Output = T>,
     stopped: impl FnOnce() -> S,
 ) -> Result<(T, usize), S> {
-    let (mut update, mut stopped, mut waited) = (pin!(update), Some(stopped), 0);
+    let mut update = pin!(update);
+    let mut stopped = Some(stopped);
+    let mut waited = 0;
     std::future::poll_fn(move |context| match update.as_mut().poll(context) {
         Poll::Ready(done) => Poll::Ready(Ok((done, waited))),
         Poll::Pending if waited < awaits => {
@@ -94,7 +96,9 @@ fn files(folder: &Path) -> io::Result<BTreeMap<PathBuf, Fingerprint>> {
 fn copy_into(folder: &Path, copy: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let (kind, from, to) = (entry.file_type()?, entry.path(), copy.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let from = entry.path();
+        let to = copy.join(entry.file_name());
         if kind.is_dir() {
             fs::create_dir(&to)?;
             copy_into(&from, &to)?;

@@ -86,7 +86,8 @@ mod tests {
             now in 0..50u64,
             limit in 0..12usize,
         ) {
-            let (mut timers, mut model) = (ExpiryMap::default(), BTreeMap::new());
+            let mut timers = ExpiryMap::default();
+            let mut model = BTreeMap::new();
             for (number, time) in steps {
                 let key = Key::new(format!("k{number}")).unwrap();
                 match time {

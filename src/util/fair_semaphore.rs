@@ -74,7 +74,8 @@ impl<K: Ord + Hash + Clone> FairSemaphore<K> {
 
     /// As [`try_acquire`](Self::try_acquire), with a limit for this caller.
     pub(crate) fn try_acquire_within(&self, caller: &K, most: usize) -> Result<Permit<K>, Full> {
-        let (mut by, permits) = (self.0.by.of(caller), self.0.permits.load(Relaxed));
+        let mut by = self.0.by.of(caller);
+        let permits = self.0.permits.load(Relaxed);
         let own = by.get(caller).copied().unwrap_or(0);
         if own >= most {
             return Err(Full::ForCaller);

@@ -102,7 +102,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keys_beyond_the_bound_share_one_limiter() {
-        let (mut limiter, second) = (KeyedRateLimiter::default(), Duration::from_secs(1));
+        let mut limiter = KeyedRateLimiter::default();
+        let second = Duration::from_secs(1);
         for number in 0..KEYS_MAX {
             assert_eq!(limiter.acquire(&number, second, Instant::now()), second);
         }

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_full_cache_evicts_what_expires_first() {
-        let (mut map, now) = (TtlMap::new(10), Duration::ZERO);
+        let mut map = TtlMap::new(10);
+        let now = Duration::ZERO;
         for (key, weight, ttl) in [("late", 4, 9), ("soon", 4, 2), ("late", 4, 9), ("new", 4, 1), ("huge", 11, 9)] {
             map.insert_weighted(key, (), weight, now, ttl * SECOND);
         }

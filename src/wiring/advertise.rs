@@ -34,7 +34,8 @@ pub(super) async fn address(world: &dyn World, config: &NodeConfig) -> Result<Op
     if config.seeds.is_empty() {
         return fail("it is a wildcard address, and there is no seed to choose an interface by".to_owned());
     }
-    let (mut found, mut reasons) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut reasons = Vec::new();
     for seed in &config.seeds {
         let resolved = tokio::net::lookup_host(seed).await.and_then(|mut addresses| {
             let target = addresses.find(|address| address.is_ipv4() || wanted.is_ipv6());

@@ -22,7 +22,8 @@ pub(crate) async fn next(world: &dyn World) -> std::io::Result<u64> {
 async fn next_after(world: &dyn World, last: u64) -> std::io::Result<u64> {
     let Some(disk) = world.disk() else { return Ok(world.unix_ms().max(last + 1)) };
     let written = disk.read(RECORD).await?.and_then(|bytes| parse(&bytes)).unwrap_or(0);
-    let (now, after) = (world.unix_ms(), written.max(last) + 1);
+    let now = world.unix_ms();
+    let after = written.max(last) + 1;
     let next = now.max(after);
     match disk.replace(RECORD, Bytes::from(next.to_string())).await {
         // A node has to be able to start on a full disk, and the clock keeps the order while it is

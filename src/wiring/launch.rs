@@ -79,7 +79,8 @@ impl Plan {
         let mut context = Context::new(self.name, self.config, world, self.provider, self.handlers);
         context.services.announced = self.services;
         context.is_offline = self.is_offline;
-        let (shared, coordination) = (Shared::new(context, net, seeds), self.coordination);
+        let shared = Shared::new(context, net, seeds);
+        let coordination = self.coordination;
         shared.disk.integrity.recall(&shared.context).await;
         shared.events.recall().await;
         usage::restore(&shared).await;

@@ -60,7 +60,8 @@ impl PeerService for PeerServer {
             return Err(HelloRefusal::NameInUse { name: hello.name.clone(), at: known.address });
         }
         if hello.incarnation < known.incarnation {
-            let (name, incarnation) = (hello.name.clone(), known.incarnation);
+            let name = hello.name.clone();
+            let incarnation = known.incarnation;
             return Err(HelloRefusal::Outdated { name, incarnation });
         }
         Ok(())
@@ -74,7 +75,8 @@ impl PeerService for PeerServer {
     }
 
     async fn call(&self, from: &Peer, call: Call) -> Reply {
-        let (shared, ports) = (&self.0, &self.0.ports);
+        let shared = &self.0;
+        let ports = &self.0.ports;
         let whole = |call, may_fail_over| calls::ValidateScope { call, scope: Scope::all(), may_fail_over };
         match call {
             Call::Ensure(calls::Ensure { key, timeout_ms, hops, ring }) => {

@@ -84,7 +84,8 @@ impl Actor for Supervisor {
 
     async fn pre_start(&self, myself: ActorRef<()>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { shared, coordination, incarnation, http, ended } = args;
-        let (children, restarts) = (BTreeMap::new(), VecDeque::new());
+        let children = BTreeMap::new();
+        let restarts = VecDeque::new();
         let mut state = State { shared, coordination, incarnation, http, ended, children, restarts };
         state.start_all(&myself).await?;
         Ok(state)
@@ -221,22 +222,26 @@ impl State {
     }
 
     async fn start_updater(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
-        let (arguments, port) = (self.shared.as_ref().into(), self.shared.ports.updater.clone());
+        let arguments = self.shared.as_ref().into();
+        let port = self.shared.ports.updater.clone();
         self.start(ActorKind::Updater, Updater, arguments, &port, myself).await
     }
 
     async fn start_catalog(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
-        let (arguments, port) = (self.shared.as_ref().into(), self.shared.ports.catalog.clone());
+        let arguments = self.shared.as_ref().into();
+        let port = self.shared.ports.catalog.clone();
         self.start(ActorKind::Catalog, CatalogKeeper, arguments, &port, myself).await
     }
 
     async fn start_balancer(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
-        let (arguments, port) = (self.shared.as_ref().into(), self.shared.ports.balancer.clone());
+        let arguments = self.shared.as_ref().into();
+        let port = self.shared.ports.balancer.clone();
         self.start(ActorKind::Balancer, Balancer, arguments, &port, myself).await
     }
 
     async fn start_router(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
-        let (arguments, port) = (self.shared.as_ref().into(), self.shared.ports.router.clone());
+        let arguments = self.shared.as_ref().into();
+        let port = self.shared.ports.router.clone();
         self.start(ActorKind::Router, Router, arguments, &port, myself).await
     }
 
@@ -288,7 +293,8 @@ impl State {
 
     fn facts(&self) -> NodeInfo {
         let read = |flag: &std::sync::atomic::AtomicBool| flag.load(Ordering::Acquire);
-        let (draining, leaving) = (read(&self.shared.lifecycle.draining), read(&self.shared.lifecycle.leaving));
+        let draining = read(&self.shared.lifecycle.draining);
+        let leaving = read(&self.shared.lifecycle.leaving);
         NodeInfo {
             state: match (draining, leaving) {
                 (true, _) => AdvertisedState::Draining,

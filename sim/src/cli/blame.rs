@@ -49,7 +49,8 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
     };
     println!("The cause is most likely at {:.3} s: {why}.", cause.as_secs_f64());
     if let Some(inevitable) = inevitable {
-        let (before, after) = (cause.saturating_sub(AROUND), cause + AROUND);
+        let before = cause.saturating_sub(AROUND);
+        let after = cause + AROUND;
         plot(&inevitable);
         show(&whole, &violation.detail, before, after);
         violation.key().into_iter().for_each(|key| show_key(&whole, key, before, after));
@@ -66,7 +67,8 @@ fn plot(Inevitable { shares, between: (before, after) }: &Inevitable) {
     if before.is_zero() {
         println!("It was inevitable from the beginning: what every run does leads to it.");
     } else {
-        let (before, after) = (before.as_secs_f64(), after.as_secs_f64());
+        let before = before.as_secs_f64();
+        let after = after.as_secs_f64();
         println!("It could be avoided at {before:.3} s, and not at {after:.3} s any more.");
     }
 }
@@ -86,7 +88,8 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
     }
     list("Faults at the time of the cause", faults.values().map(ToString::to_string));
     list("Claims at that time", claims.iter().map(|((key, machine), state)| format!("{machine} {state} ({key})")));
-    let (mut sent, mut story) = (BTreeMap::new(), Vec::new());
+    let mut sent = BTreeMap::new();
+    let mut story = Vec::new();
     for event in so_far.into_iter().filter(|event| event.at > before) {
         match &event.what {
             Happened::Datagram { from, to, .. } => *sent.entry((from.ip(), to.ip())).or_insert(0) += 1,

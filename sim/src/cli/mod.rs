@@ -222,7 +222,8 @@ impl What {
     /// The shape of the scripts that are drawn.
     fn shape(&self) -> draw::Shape {
         let usual = draw::Shape::default();
-        let (nodes, lasts) = (self.nodes.map_or(usual.nodes, usize::from), self.lasts().unwrap_or(usual.lasts));
+        let nodes = self.nodes.map_or(usual.nodes, usize::from);
+        let lasts = self.lasts().unwrap_or(usual.lasts);
         // Both real providers take the same scripts.
         draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git || self.files, dense: self.dense }
     }
@@ -292,7 +293,8 @@ impl What {
 
 /// The drawn parameters of a seed, for people.
 fn drawn(script: &Script) -> String {
-    let (node, network) = (&script.node, &script.network);
+    let node = &script.node;
+    let network = &script.network;
     let mut kinds: Vec<&str> = script.faults.iter().map(|fault| fault.kind.name()).collect();
     kinds.sort_unstable();
     kinds.dedup();

@@ -15,7 +15,9 @@ const SEEDS: usize = 3;
 
 pub(crate) fn tell(nodes: usize, seed: u64, plaintext: bool) -> anyhow::Result<u8> {
     let mut script = Script::default();
-    (script.cluster.nodes, script.cluster.seeds, script.cluster.plaintext) = (nodes, SEEDS, plaintext);
+    script.cluster.nodes = nodes;
+    script.cluster.seeds = SEEDS;
+    script.cluster.plaintext = plaintext;
     script.cluster.lean = true;
     script.data.fetch_max = Duration::from_millis(50);
     script.check()?;
@@ -31,7 +33,8 @@ pub(crate) fn tell(nodes: usize, seed: u64, plaintext: bool) -> anyhow::Result<u
 
 /// Prints the results. Shows the steps between them on a terminal, and elsewhere one of them now and then.
 fn show(news: impl Iterator<Item = Progress>) {
-    let (bar, mut told) = (ProgressBar::new_spinner(), Duration::ZERO);
+    let bar = ProgressBar::new_spinner();
+    let mut told = Duration::ZERO;
     for progress in news {
         match progress {
             Progress::At(step, now) if bar.is_hidden() && bar.elapsed() - told >= PROGRESS_EVERY => {

@@ -114,7 +114,8 @@ pub(crate) fn sweep(what: &What, seeds: Range<u64>, how: &How) -> anyhow::Result
     let plain = seeds.clone().filter(|seed| !how.guided && !known.contains(seed));
     let next = Mutex::new(guide.into_iter().flatten().chain(plain).enumerate());
     let coverage = Arc::<Mutex<Coverage>>::default();
-    let (sum, enough) = (Mutex::new(sum), Arc::new(AtomicBool::new(false)));
+    let sum = Mutex::new(sum);
+    let enough = Arc::new(AtomicBool::new(false));
     // The first Ctrl-C ends the sweep with its summary; a second one ends it at once.
     flag::register_conditional_shutdown(SIGINT, 128 + SIGINT, enough.clone())?;
     flag::register(SIGINT, enough.clone())?;
@@ -196,8 +197,10 @@ fn one(
     bar.inc(1);
     if bar.is_hidden() && bar.elapsed() - sum.told >= PROGRESS_EVERY {
         sum.told = bar.elapsed();
-        let (done, all) = (bar.position(), bar.length().unwrap_or_default());
-        let (took, left) = (HumanDuration(bar.elapsed()), HumanDuration(bar.eta()));
+        let done = bar.position();
+        let all = bar.length().unwrap_or_default();
+        let took = HumanDuration(bar.elapsed());
+        let left = HumanDuration(bar.eta());
         eprintln!("{done} of {all} seeds in {took}, {left} to go, {} failed", sum.failures());
     }
     status
@@ -213,7 +216,8 @@ fn keep(seed: u64, script: &Script) -> anyhow::Result<String> {
 fn tell(sum: &Sum, what: &What, took: Duration) -> u8 {
     let list = |counts: Vec<String>| if counts.is_empty() { "none".to_owned() } else { counts.join(", ") };
     let seconds = |time: fn(&Ran) -> f64| sum.ran.iter().map(time).sum::<f64>();
-    let (virtual_s, wall_s) = (seconds(|ran| ran.virtual_s), seconds(|ran| ran.wall_s));
+    let virtual_s = seconds(|ran| ran.virtual_s);
+    let wall_s = seconds(|ran| ran.wall_s);
     let speed = virtual_s / wall_s.max(f64::EPSILON);
     println!(
         "{} seeds in {took:.0?}, {virtual_s:.0} virtual s, {speed:.0} times real time on each core, {} repeated",

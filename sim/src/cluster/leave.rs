@@ -32,13 +32,17 @@ impl Cluster {
         let node = running.node.lock().expect("nothing panics while it holds this lock").take();
         let Some(Ok(node)) = node else { return self.stop(number) };
         let node = Arc::new(node);
-        (running.client, running.handing_over) = (None, Arc::downgrade(&node));
+        running.client = None;
+        running.handing_over = Arc::downgrade(&node);
         let done = Slot::<()>::default();
         running.leaving = Some((now, done.clone()));
-        (machine.drains_since, machine.lost_elsewhere) = (drains.then_some(now), lost);
+        machine.drains_since = drains.then_some(now);
+        machine.lost_elsewhere = lost;
         machine.stops_in_calm =
             self.oracle.truth().linked_since.take().is_some_and(|since| !drains && now >= since + CALM);
-        let (client, name, drained) = (node.client(), machine.name.clone(), running.drained.clone());
+        let client = node.client();
+        let name = machine.name.clone();
+        let drained = running.drained.clone();
         running.process.spawn(async move {
             if !drains {
                 node.retire(HANDOFF).await;
@@ -71,7 +75,8 @@ impl Cluster {
 
     /// Checks a node that began to stop at `since`, and has now.
     pub(super) fn judge_stop(&self, number: usize, since: Duration) -> Result<(), Violation> {
-        let (truth, this) = (self.oracle.truth(), &self.machines[number]);
+        let truth = self.oracle.truth();
+        let this = &self.machines[number];
         let mut others = self.machines.iter().filter(|other| other.is_node && other.name != this.name);
         let is_alone_in_that = others.clone().all(|other| other.is_well() || other.gone.is_none_or(|at| at < since));
         let accepts = |other: &Machine| {
@@ -91,7 +96,8 @@ impl Cluster {
 
     /// The keys that this node has, and no other one that is alive, or was until recently.
     fn only_there<'t>(&'t self, truth: &'t Truth, number: usize) -> impl Iterator<Item = Key> + 't {
-        let (now, this) = (self.clock.now(), &self.machines[number]);
+        let now = self.clock.now();
+        let this = &self.machines[number];
         let lives = move |other: &usize| {
             let machine = &self.machines[*other];
             // A node that drained already has not vouched. One that began later answers for its keys itself.

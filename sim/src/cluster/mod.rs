@@ -316,8 +316,10 @@ impl Cluster {
 
     /// An actor of this machine's node fails now, or may do so.
     pub fn may_fail(&mut self, number: usize, actor: Actor) {
-        let (machine, now) = (&mut self.machines[number], self.clock.now());
-        (machine.begun, machine.unwell) = (now, now);
+        let machine = &mut self.machines[number];
+        let now = self.clock.now();
+        machine.begun = now;
+        machine.unwell = now;
         if matches!(actor, Actor::Registry | Actor::Membership) {
             machine.rejoined = now;
         }
@@ -326,13 +328,16 @@ impl Cluster {
 
     /// Has the first node that serves remove this node, which is gone, from the list of members.
     pub fn remove(&mut self, number: usize) {
-        let (name, slot) = (self.machines[number].name.clone(), self.machines[number].removed.clone());
+        let name = self.machines[number].name.clone();
+        let slot = self.machines[number].removed.clone();
         let others =
             self.machines.iter_mut().enumerate().filter(|(other, machine)| *other != number && machine.is_node);
         let mut running = others.filter_map(|(other, machine)| Some((other, machine.process.as_mut()?)));
         let Some((by, running)) = running.find(|(_, running)| running.client.is_some()) else { return };
-        let (client, trace) = (running.client.clone().expect("it was found by that"), self.trace.clone());
-        let (removed, clock) = (slot, self.clock.clone());
+        let client = running.client.clone().expect("it was found by that");
+        let trace = self.trace.clone();
+        let removed = slot;
+        let clock = self.clock.clone();
         running.process.spawn(async move {
             if client.remove_member(&name).await.is_ok() {
                 *removed.lock().expect("nothing panics while it holds this lock") = Some((clock.now(), by));
@@ -431,7 +436,8 @@ impl Cluster {
         if !serving || running.served {
             return;
         }
-        let (started, held) = (running.started, running.held_at_start);
+        let started = running.started;
+        let held = running.held_at_start;
         let mut truth = self.oracle.truth();
         if held > 0 && started > Duration::ZERO {
             truth.probes.hit("resumed");

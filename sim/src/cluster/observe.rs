@@ -23,7 +23,8 @@ impl Cluster {
             let slot = running.status.clone();
             let oracle = self.oracle.clone();
             running.process.spawn(async move {
-                let (status, pins) = (client.status().await, client.pins().await);
+                let status = client.status().await;
+                let pins = client.pins().await;
                 if status.repairs_paused.is_some() {
                     oracle.truth().probes.hit("repairs held back");
                 }

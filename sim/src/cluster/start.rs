@@ -65,7 +65,8 @@ impl Cluster {
         if !self.machines[number].is_node {
             return Ok(None);
         }
-        let (trap, provider) = (self.machines[number].disk.trap.clone(), self.data.provider(number)?);
+        let trap = self.machines[number].disk.trap.clone();
+        let provider = self.data.provider(number)?;
         let provider = self.oracle.watch(number, trap, provider);
         // A user's provider may be new at every start.
         self.oracle.look_at_start(number, &*self.data);
@@ -93,11 +94,14 @@ impl Cluster {
         if machine.started_unix.is_some_and(|last| unix < last) {
             self.oracle.truth().probes.hit("clock went back");
         }
-        (machine.started_unix, machine.replicas) = (Some(unix), config.replicas);
+        machine.started_unix = Some(unix);
+        machine.replicas = config.replicas;
         let mut process = Process::start(machine.name.as_str(), self.rng.next_u64(), self.clock.clone(), now);
         (0..machine.stops).for_each(|_| process.stop());
         process.set_every(machine.every, now);
-        let (fabric, clock, skew) = (self.fabric.clone(), self.clock.clone(), machine.skew.clone());
+        let fabric = self.fabric.clone();
+        let clock = self.clock.clone();
+        let skew = machine.skew.clone();
         let seed = self.rng.next_u64();
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
@@ -130,7 +134,8 @@ impl Cluster {
         self.oracle.starts(number, &*self.data);
         let held_at_start = self.oracle.truth().held_by(number);
         machine.process = Some(Running::new(process, node, front, now, held_at_start));
-        (machine.begun, machine.drains_since) = (now, None);
+        machine.begun = now;
+        machine.drains_since = None;
         machine.met = false;
         let machine = machine.name.to_string();
         self.begun.push(now);

@@ -124,7 +124,8 @@ impl Builtin {
         let disk_bytes = disk_bytes.unwrap_or(DISK_BYTES);
         let shelves = disks.iter().map(|_| shelf(disk_bytes)).collect();
         let replaced = disks.iter().map(|_| Replaced::default()).collect();
-        let (habits, acted) = (Habits::default(), Acted::default());
+        let habits = Habits::default();
+        let acted = Acted::default();
         Self { upstream, shelves, replaced, disks, disk_bytes, habits, acted }
     }
 
@@ -179,7 +180,8 @@ impl Data for Builtin {
     }
 
     fn provider(&mut self, machine: usize) -> io::Result<Arc<dyn Provider>> {
-        let (shelf, disk) = (self.shelves[machine].clone(), self.disks[machine].clone());
+        let shelf = self.shelves[machine].clone();
+        let disk = self.disks[machine].clone();
         // A node that starts takes what it finds for what it has.
         self.replaced[machine].lock().back.clear();
         Ok(Arc::new(Shelf {
@@ -477,7 +479,8 @@ async fn copy(key: &Key, context: &UpdateContext) -> Result<Bytes, UpdateError> 
             if response.status() != StatusCode::OK {
                 return Err(response.status().to_string().into());
             }
-            let (mut body, mut bytes) = (response.into_body(), BytesMut::new());
+            let mut body = response.into_body();
+            let mut bytes = BytesMut::new();
             while let Some(frame) = body.frame().await {
                 bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
             }

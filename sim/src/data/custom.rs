@@ -70,7 +70,8 @@ impl Data for Custom {
 
     fn provider(&mut self, machine: usize) -> io::Result<Arc<dyn Provider>> {
         let (current, left) = &mut self.machines[machine];
-        let (disk, files) = (Records::new(&self.disks[machine]), self.disks[machine].files());
+        let disk = Records::new(&self.disks[machine]);
+        let files = self.disks[machine].files();
         let made = (self.own.make)(Place { machine, left: std::mem::take(left), disk, files });
         *current = Some(made.clone());
         Ok(made)

@@ -61,7 +61,8 @@ pub fn write_directory(files: &dyn FileSystem, key: &Key, value: &[u8]) -> io::R
         "modified": 0, "content_type": "application/octet-stream", "validator": "",
     });
     let manifest = json!({ "format": 1, "key": key, "objects": { "": object } }).to_string();
-    let (folder, blob) = (directory_of(key), format!("contents/{}", sha256(value)));
+    let folder = directory_of(key);
+    let blob = format!("contents/{}", sha256(value));
     files.create_folder(&folder.join("contents"))?;
     for (name, mut bytes) in
         [(&*blob, value), ("datad-key", key.as_str().as_bytes()), ("manifest.json", manifest.as_bytes())]
@@ -106,7 +107,8 @@ fn content_of(record: &Bytes, key: &Key) -> Option<Bytes> {
 
 /// Returns the last content of `key` in the journal.
 fn logged(files: &dyn FileSystem, key: &Key) -> Option<Bytes> {
-    let (folder, mut last) = (Path::new(FOLDER).join("journal"), None);
+    let folder = Path::new(FOLDER).join("journal");
+    let mut last = None;
     for segment in files.list(&folder).ok()? {
         let mut frames = read(files, &folder.join(segment.name))?;
         while let (Ok(length), Ok(_checksum)) = (frames.try_get_u32(), frames.try_get_u32())

@@ -53,7 +53,9 @@ impl WebOrigin {
     pub(super) fn mirror(&self, folder: &str, disk: Arc<dyn FileSystem>) -> io::Result<Mirror> {
         let mut config = MirrorConfig::new(MirrorKind::Files, FilesConfig::new("https://origin.example", folder));
         let mut blocks = BlockConfig::default();
-        (config.name, blocks.threshold_bytes, blocks.block_bytes) = (None, Some(0), BlockConfig::BLOCK_BYTES_MIN);
+        config.name = None;
+        blocks.threshold_bytes = Some(0);
+        blocks.block_bytes = BlockConfig::BLOCK_BYTES_MIN;
         let mirror = Mirror::open_on(config, disk, Some(Arc::new(self.clone()))).map_err(io::Error::other)?;
         Ok(mirror.with_storage(|files| files.with_blocks(blocks).with_memory_bytes(0)))
     }

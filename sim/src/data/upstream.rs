@@ -64,8 +64,12 @@ impl Upstream {
         let value = |number| vec![value(seed, number, 0, value_bytes_max, &measured)];
         let values = numbers.iter().map(|(key, number)| (key.clone(), value(*number))).collect();
         let rng = StdRng::seed_from_u64(seed);
-        let (lacks, hangs, limits) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (retry_after, delay, down) = (Duration::ZERO, Duration::ZERO, 0);
+        let lacks = BTreeMap::new();
+        let hangs = BTreeMap::new();
+        let limits = BTreeMap::new();
+        let retry_after = Duration::ZERO;
+        let delay = Duration::ZERO;
+        let down = 0;
         Self(Arc::new(Mutex::new(State {
             rng,
             clock,
@@ -264,7 +268,8 @@ impl Upstream {
                 return Err(UpdateError::NotFound);
             }
             if state.limits.get(key).is_some_and(|(faults, _)| *faults > 0) {
-                let (reason, after) = ("too many requests".into(), state.retry_after);
+                let reason = "too many requests".into();
+                let after = state.retry_after;
                 return Err(UpdateError::Later { reason, after });
             }
             state.values.get(key).and_then(|values| values.last()).cloned()

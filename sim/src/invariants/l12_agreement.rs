@@ -14,10 +14,12 @@ use crate::model::{CoreSeen, Violation};
 /// They do not agree yet.
 pub fn check(core: &CoreSeen) -> Result<(), Violation> {
     let behind = |detail: String| Err(Violation::liveness(12, detail));
-    let (nodes, keys) = (&core.nodes, &core.keys);
+    let nodes = &core.nodes;
+    let keys = &core.keys;
     let mut first = None;
     for node in core.all()? {
-        let (name, view) = (&node.name, &node.view);
+        let name = &node.name;
+        let view = &node.view;
         if view.ring().nodes() != *nodes {
             return behind(format!("the ring of {name} is {:?}, the core is {nodes:?}", view.ring().nodes()));
         }
@@ -35,7 +37,9 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
             return behind(format!("{name} sees {members:?}, another {members_of_first:?}"));
         }
         if let Some(at) = (0..keys.len()).find(|&at| holders_of_first[at] != holders[at]) {
-            let (key, here, there) = (&keys[at], &holders[at], &holders_of_first[at]);
+            let key = &keys[at];
+            let here = &holders[at];
+            let there = &holders_of_first[at];
             return behind(format!("{name} sees {here:?} of {key}, another {there:?}"));
         }
     }

@@ -23,7 +23,8 @@ pub fn check(
         }
         for name in &core.nodes {
             if let Some(born) = born(name, &forget.key).filter(|born| *born < forget.began) {
-                let (key, began) = (&forget.key, forget.began);
+                let key = &forget.key;
+                let began = forget.began;
                 let detail = format!("{name} has a copy of {key} from {born:?}, and it was forgotten at {began:?}");
                 return Err(Violation::liveness(12, detail).since(began));
             }

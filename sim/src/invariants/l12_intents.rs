@@ -24,7 +24,8 @@ pub fn check(core: &CoreSeen, intents: &[Intended]) -> Result<(), Violation> {
     for node in core.all()? {
         for (key, located) in core.keys.iter().zip(&node.located) {
             if located.pinned != pins.keys().any(|pinned| covers(pinned, key)) {
-                let (name, pinned) = (&node.name, located.pinned);
+                let name = &node.name;
+                let pinned = located.pinned;
                 return differ(format!("{name} says that {key} is pinned: {pinned}, but the pins are {pins:?}"));
             }
         }

@@ -49,7 +49,8 @@ pub(crate) fn check_rationed(
     let seen = core.all()?;
     for (at, (key, have)) in core.keys.iter().zip(&core.holders).enumerate() {
         for node in seen {
-            let (name, located) = (&node.name, &node.located[at]);
+            let name = &node.name;
+            let located = &node.located[at];
             let ready: BTreeSet<NodeName> = node.ready(at).cloned().collect();
             // Nodes of the version before this one do not bring what is old here up to date.
             if ready != *have && !core.is_mixed {

@@ -20,7 +20,8 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
                 holding.node == *name && matches!(holding.state, HoldingState::Ready | HoldingState::Stale)
             });
             if held.get(&located.key).is_some_and(|held| *held != claims) {
-                let (told, key) = (if claims { "lost" } else { "has" }, &located.key);
+                let told = if claims { "lost" } else { "has" };
+                let key = &located.key;
                 return Err(Violation::liveness(25, format!("by its events {name} {told} {key}, which is not so")));
             }
         }

@@ -12,14 +12,16 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
     for (name, read) in &core.read {
         let Some(node) = core.seen.iter().find(|seen| seen.name == *name) else { continue };
         for located in &node.located {
-            let (key, known) = (&located.key, &located.holders);
+            let key = &located.key;
+            let known = &located.holders;
             let holders = read.holders.get(key).map_or(&[][..], Vec::as_slice);
             if holders != known.as_slice() {
                 let detail =
                     format!("who watches {name} has read that {key} is at {holders:?}, and it is at {known:?}");
                 return Err(Violation::liveness(28, detail));
             }
-            let (owned, owners) = (read.owned.contains(key), &located.owners);
+            let owned = read.owned.contains(key);
+            let owners = &located.owners;
             if known.iter().any(|holding| holding.state != HoldingState::Failed) && owned != owners.contains(name) {
                 let detail = format!("{name} has told that it owns {key}: {owned}, and the owners are {owners:?}");
                 return Err(Violation::liveness(28, detail));

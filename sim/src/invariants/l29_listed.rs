@@ -8,7 +8,8 @@ use crate::model::{CoreSeen, Violation};
 /// A key is missing, or there is one too many.
 pub fn check(core: &CoreSeen) -> Result<(), Violation> {
     for node in &core.seen {
-        let (name, listed) = (&node.name, core.listed.iter().find(|(name, _)| *name == node.name));
+        let name = &node.name;
+        let listed = core.listed.iter().find(|(name, _)| *name == node.name);
         let Some((_, listed)) = listed else {
             return Err(Violation::liveness(29, format!("{name} does not list its keys")));
         };

@@ -21,7 +21,9 @@ impl NoGoingBack {
             for member in node.view.members() {
                 let last = self.0.insert((node.machine, node.started, member.name.clone()), member.incarnation);
                 if let Some(last) = last.filter(|last| *last > member.incarnation) {
-                    let (who, of, now) = (&node.name, &member.name, member.incarnation);
+                    let who = &node.name;
+                    let of = &member.name;
+                    let now = member.incarnation;
                     let detail = format!("{who} saw incarnation {last} of {of}, and now {now}");
                     return Err(Violation::safety(1, detail));
                 }

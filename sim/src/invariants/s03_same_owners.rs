@@ -41,7 +41,8 @@ impl SameOwners {
             if self.looked_at.get(&node.machine).is_some_and(|other| Arc::ptr_eq(other, view)) {
                 continue;
             }
-            let (members, zones) = (members_of(view), zones_of(view));
+            let members = members_of(view);
+            let zones = zones_of(view);
             if self
                 .looked_at
                 .insert(node.machine, view.clone())

@@ -21,7 +21,8 @@ impl FewMove {
     /// A key moved for no reason.
     pub fn check(&mut self, seen: &Snapshot, keys: &[Key]) -> Result<(), Violation> {
         for node in &seen.nodes {
-            let (view, before) = (&node.view, self.0.insert(node.machine, node.view.clone()));
+            let view = &node.view;
+            let before = self.0.insert(node.machine, node.view.clone());
             let Some(before) = before.filter(|before| !Arc::ptr_eq(before.ring(), view.ring())) else { continue };
             let weight = |view: &View, name: &NodeName| view.member(name).map(|member| member.weight);
             // A node that takes more keys than before, or fewer, moves some as well.
@@ -50,7 +51,8 @@ fn moved_for_nothing<'a>(before: &Ring, after: &Ring, keys: &'a [Key], replicas:
     }
     keys.iter().find(|key| {
         let owners = |ring: &Ring| -> Vec<NodeName> { ring.owners(key, replicas).cloned().collect() };
-        let (before, after) = (owners(before), owners(after));
+        let before = owners(before);
+        let after = owners(after);
         let new = after.iter().filter(|name| !before.contains(name) && !come.contains(name)).count();
         let old = before.iter().filter(|name| !after.contains(name) && !gone.contains(name)).count();
         // A node that joins displaces at most one owner; for a node that leaves, at most one
@@ -77,7 +79,8 @@ mod tests {
     #[test]
     fn a_ring_of_other_names_moves_keys_and_a_joining_node_does_not() {
         let keys: Vec<Key> = (0..200).map(|number| Key::new(format!("key/{number}")).unwrap()).collect();
-        let (before, after) = (ring(&["a", "b", "c"]), ring(&["a", "b", "c", "d"]));
+        let before = ring(&["a", "b", "c"]);
+        let after = ring(&["a", "b", "c", "d"]);
         assert_eq!(moved_for_nothing(&before, &after, &keys, 2), None);
         assert_eq!(moved_for_nothing(&after, &before, &keys, 2), None);
         let few = RingOptions { virtual_nodes: 1, ..RingOptions::default() };

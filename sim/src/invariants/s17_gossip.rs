@@ -21,7 +21,8 @@ pub fn check(seen: &Snapshot, begun: usize) -> Result<(), Violation> {
     for machine in seen.machines.iter().filter(|machine| machine.is_well && machine.unwell + TOLD_FOR <= seen.now) {
         let Some((_, status)) = machine.status.as_ref().filter(|(asked, _)| *asked >= lately) else { continue };
         if status.gossip_identities > most {
-            let (name, identities) = (&machine.name, status.gossip_identities);
+            let name = &machine.name;
+            let identities = status.gossip_identities;
             let detail = format!("{name} gossips of {identities} identities, though there are {most} at most");
             return Err(Violation::safety(17, detail).belated());
         }

@@ -96,8 +96,8 @@ impl InPlace {
         let is_listed = |since: &Duration| *at < *since + config.dead_kept;
         let others = || absences.gone.iter().filter(|(gone, _)| gone != machine).map(|(_, since)| *since);
         let is_overdue = absences.gone.iter().any(|(_, since)| *at >= *since + config.repair_delay);
-        let (lost, forgotten) =
-            (others().filter(is_listed).count(), others().filter(|since| !is_listed(since)).count());
+        let lost = others().filter(is_listed).count();
+        let forgotten = others().filter(|since| !is_listed(since)).count();
         let is_mass = lost as f64 > config.mass_failure_share * (absences.nodes - forgotten) as f64
             && others().all(|since| *at >= since + NEWS && *at < since + config.mass_failure_pause);
         // A node may not know who was there before it started: it can be new, or have lost its saved ring.
@@ -139,7 +139,9 @@ mod tests {
         };
         let gone: Vec<_> = gone.iter().map(|(number, since)| (*number, seconds(*since))).collect();
         let mut config = NodeConfig::default();
-        (config.repair_delay, config.mass_failure_pause, config.dead_kept) = (seconds(10), seconds(60), seconds(90));
+        config.repair_delay = seconds(10);
+        config.mass_failure_pause = seconds(60);
+        config.dead_kept = seconds(90);
         in_place.check(&begun, Duration::ZERO, Absences { gone: &gone, returned: None, nodes: 5 }, &config).is_ok()
     }
 

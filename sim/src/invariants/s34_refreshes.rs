@@ -83,7 +83,8 @@ impl Refreshes {
     /// The last one was too recent.
     pub fn check_begin(&self, node: &str, key: &Key, now: Duration) -> Result<(), Violation> {
         let Some(last) = self.asked.get(key) else { return Ok(()) };
-        let (passed, least) = (now.saturating_sub(*last), self.least(key));
+        let passed = now.saturating_sub(*last);
+        let least = self.least(key);
         if passed >= least {
             return Ok(());
         }

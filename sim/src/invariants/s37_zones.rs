@@ -19,7 +19,8 @@ pub fn check_owners(node: &NodeSeen) -> Result<(), Violation> {
     let with_space: BTreeSet<&Zone> =
         members().filter(|member| member.accepting).filter_map(|member| member.zone.as_ref()).collect();
     for located in &node.located {
-        let (key, owners) = (&located.key, &located.owners);
+        let key = &located.key;
+        let owners = &located.owners;
         let used: BTreeSet<&Zone> = owners.iter().filter_map(|owner| node.view.zone_of(owner)).collect();
         if let Some(unused) = with_space.difference(&used).next().filter(|_| used.len() < owners.len()) {
             return Err(Violation::safety(37, format!("{} puts {key} on {owners:?}, and not in {unused}", node.name)));

@@ -51,7 +51,8 @@ struct Listener;
 
 impl<S: Subscriber> Layer<S> for Listener {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (mut key, mut words) = (None, Vec::new());
+        let mut key = None;
+        let mut words = Vec::new();
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             let value = format!("{value:?}");
             if field.name() == "key" {

@@ -18,7 +18,8 @@ pub fn collect() {
     HOOK.call_once(|| {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            let (text, is_of_node) = (info.to_string(), tokio::task::try_id().is_some());
+            let text = info.to_string();
+            let is_of_node = tokio::task::try_id().is_some();
             let taken = SEEN.try_with(|seen| match seen.try_borrow_mut().as_deref_mut() {
                 Ok(Some(seen)) if is_of_node => {
                     seen.push(text);

@@ -42,7 +42,8 @@ struct Config(NodeName);
 
 impl Config {
     fn session(&self, side: Side, parameters: &TransportParameters) -> Box<dyn Session> {
-        let (mut hello, mut encoded) = (Vec::new(), Vec::new());
+        let mut hello = Vec::new();
+        let mut encoded = Vec::new();
         parameters.write(&mut encoded);
         put_field(&mut hello, self.0.as_str().as_bytes());
         put_field(&mut hello, &encoded);
@@ -94,7 +95,8 @@ struct Plaintext {
 impl Plaintext {
     /// The peer's field at this position, once it has arrived whole.
     fn field(&self, position: usize) -> Option<&[u8]> {
-        let (mut field, mut rest) = (&[][..], self.received.as_slice());
+        let mut field = &[][..];
+        let mut rest = self.received.as_slice();
         for _ in 0..=position {
             let (length, after) = rest.split_first()?;
             (field, rest) = after.split_at_checked(usize::from(*length))?;

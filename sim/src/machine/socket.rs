@@ -62,7 +62,9 @@ impl AsyncUdpSocket for FabricSocket {
                     let length = bytes.len().min(buffers[count].len());
                     buffers[count][..length].copy_from_slice(&bytes[..length]);
                     meta[count] = RecvMeta::default();
-                    (meta[count].addr, meta[count].len, meta[count].stride) = (from, length, length);
+                    meta[count].addr = from;
+                    meta[count].len = length;
+                    meta[count].stride = length;
                     meta[count].dst_ip = Some(self.address.ip());
                     count += 1;
                 }

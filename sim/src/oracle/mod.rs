@@ -394,7 +394,8 @@ impl Oracle {
     }
 
     fn begin(&self, machine: usize, key: &Key, context: &UpdateContext) -> Guard {
-        let (upstream, reason) = (context.peers().is_empty(), context.reason());
+        let upstream = context.peers().is_empty();
+        let reason = context.reason();
         let truth = &mut *self.truth();
         let now = truth.clock.now();
         if truth.running.iter().all(|update| update.machine != machine) {
@@ -457,7 +458,8 @@ impl Oracle {
 
     fn ended(&self, guard: &mut Guard, reason: UpdateReason, outcome: &Result<(), UpdateError>) {
         guard.has_ended = true;
-        let (truth, id) = (&mut *self.truth(), guard.id);
+        let truth = &mut *self.truth();
+        let id = guard.id;
         let Some(running) = truth.running.iter().find(|running| running.id == id).cloned() else { return };
         let Running { key, machine, upstream, by_itself, began, .. } = running;
         truth.busy.entry(machine).or_default().until = truth.clock.now();

@@ -91,7 +91,8 @@ impl Truth {
     /// Checks that the node of this machine may begin to get the key.
     pub(super) fn may_take(&self, machine: usize, key: &Key) -> Result<(), Violation> {
         let passed = |since: &Duration| self.clock.now().saturating_sub(*since);
-        let (name, has_it) = (&self.names[machine], self.is_believed(machine, key));
+        let name = &self.names[machine];
+        let has_it = self.is_believed(machine, key);
         s08_full_takes_nothing::check(name, key, self.levels.above_high.get(&machine).map(passed), has_it)?;
         s08_full_takes_nothing::check_drain(name, key, self.draining.get(&machine).copied(), self.clock.now(), has_it)
     }
@@ -123,7 +124,8 @@ impl Truth {
     pub(super) fn note_use(&mut self, machine: usize, key: &Key) {
         let now = self.clock.now();
         let (since, last) = self.uses.entry((machine, key.clone())).or_insert((now, now));
-        (*since, *last) = (if now > *last + IN_USE { now } else { *since }, now);
+        *since = if now > *last + IN_USE { now } else { *since };
+        *last = now;
     }
 
     /// Whether clients have used the key at this machine ever since its disk is full.
@@ -199,7 +201,9 @@ impl Truth {
     /// Checks that the node of this machine heeds what the upstream has said of a key for which it asks now. `demanded`: a
     /// client demands an update; `fetched`: a client reads.
     pub(super) fn heeds(&mut self, machine: usize, key: &Key, demanded: bool, fetched: bool) -> Result<(), Violation> {
-        let (name, place, now) = (&self.names[machine], (machine, key.clone()), self.clock.now());
+        let name = &self.names[machine];
+        let place = (machine, key.clone());
+        let now = self.clock.now();
         let judged = s06_waits::check(name, key, now, self.told_to_wait(machine, key).filter(|_| !demanded));
         let changed = self.arrived(machine, key).max(self.forgotten.get(key).copied().unwrap_or_default());
         match self.waits.get(&place) {
@@ -302,7 +306,8 @@ impl Truth {
 
     /// The upstream lacks a key that this machine holds. In the end, its node forgets the key as a client would.
     fn found_deleted(&mut self, machine: usize, key: &Key) {
-        let (now, is_pinned) = (self.clock.now(), self.pinned.get(key).is_some_and(|known| known.contains(&machine)));
+        let now = self.clock.now();
+        let is_pinned = self.pinned.get(key).is_some_and(|known| known.contains(&machine));
         if self.refreshes.lacks(key, now) && !is_pinned {
             self.forgotten.insert(key.clone(), now);
             self.probes.hit("deleted for long");

@@ -63,7 +63,8 @@ impl Watched {
 
     /// Whether the node has recently found the key's origin down, and has had the time to act on that.
     fn knows_outage(&self, key: &Key) -> bool {
-        let (now, failed) = (self.oracle.truth().clock.now(), self.outages().get(&self.origin_of(key)).copied());
+        let now = self.oracle.truth().clock.now();
+        let failed = self.outages().get(&self.origin_of(key)).copied();
         failed.is_some_and(|at| (at + OUTAGE_KNOWN.start..at + OUTAGE_KNOWN.end).contains(&now))
     }
 
@@ -106,7 +107,8 @@ impl Provider for Watched {
         if context.peers().is_empty() {
             self.reach_origin()?;
         }
-        let (reason, is_fetch) = (context.reason(), context.peers().is_empty());
+        let reason = context.reason();
+        let is_fetch = context.peers().is_empty();
         let mut guard = self.oracle.begin(self.machine, key, &context);
         let blocks = blocks_of(&*self.inner, key).await;
         let outcome = self.inner.update(key, context).await;

@@ -140,7 +140,9 @@ fn failures(of: u32, fails: &(impl Fn(u32) -> bool + Sync)) -> u32 {
 
 /// Bisects `moments`, at whose end the run has failed, and begins with `hints`. `share` makes runs from a moment on.
 fn search(moments: Range<Duration>, hints: &[Duration], share: &mut dyn FnMut(Duration) -> Share) -> Inevitable {
-    let (mut shares, mut before, mut after) = (Vec::new(), moments.start, moments.end);
+    let mut shares = Vec::new();
+    let mut before = moments.start;
+    let mut after = moments.end;
     while after > before + EXACT {
         let hint = hints.iter().find(|hint| before < **hint && **hint < after);
         let middle = share(hint.copied().unwrap_or((before + after) / 2));
@@ -158,7 +160,8 @@ mod tests {
     #[test]
     fn the_moment_is_found_at_which_a_failure_becomes_inevitable() {
         for (cause_ms, end_ms) in [(0, 10_000), (7_300, 60_000), (59_900, 60_000), (31_000, 200_000)] {
-            let (cause, mut runs) = (Duration::from_millis(cause_ms), 0);
+            let cause = Duration::from_millis(cause_ms);
+            let mut runs = 0;
             let found = search(Duration::ZERO..Duration::from_millis(end_ms), &[Duration::from_secs(59)], &mut |at| {
                 let of = 8;
                 runs += of;

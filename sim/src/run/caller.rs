@@ -131,7 +131,8 @@ async fn get(
         Ok(response) => {
             front::note(received, response.headers());
             let status = response.status();
-            let (mut body, mut bytes) = (response.into_body(), BytesMut::new());
+            let mut body = response.into_body();
+            let mut bytes = BytesMut::new();
             while let Some(frame) = body.frame().await {
                 received.has_moved.store(true, Ordering::Relaxed);
                 match frame {

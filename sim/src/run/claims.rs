@@ -64,7 +64,8 @@ impl Claims {
                     }
                 }
                 drop(truth);
-                let (machine, key) = (node.name.to_string(), key.to_string());
+                let machine = node.name.to_string();
+                let key = key.to_string();
                 cluster.trace.tell(What::Claim { machine, key, state });
             }
         }

@@ -58,18 +58,20 @@ impl Counters {
     /// What nodes need to take part. In an orderly mass join, some newcomers have a later version of the actor or none,
     /// until a restart rolls them back.
     pub(super) fn program(&self, script: &Script, seed: u64) -> Program {
-        let (counters, pause_max) =
-            (self.clone(), script.node.request_patience.min(Duration::from_secs(60)) / PAUSE_SHARE);
+        let counters = self.clone();
+        let pause_max = script.node.request_patience.min(Duration::from_secs(60)) / PAUSE_SHARE;
         self.seen().request_timeout = script.node.request_patience;
         let first_nodes = script.cluster.nodes - script.cluster.later;
         let is_mixed = script.is_orderly() && script.cluster.later > first_nodes;
         let equip = move |machine: usize, builder: datad_gossip::NodeBuilder| {
-            let (handling, counting) = (counters.clone(), counters.clone());
+            let handling = counters.clone();
+            let counting = counters.clone();
             let handlers = Handlers::new().on(move |key, order| {
                 handling.handle(&key, &order);
                 async move { Ok::<u64, BoxError>(order.0) }
             });
-            let (builder, is_first_start) = (builder.handlers(handlers), counters.seen().started.insert(machine));
+            let builder = builder.handlers(handlers);
+            let is_first_start = counters.seen().started.insert(machine);
             let may_differ = is_mixed && is_first_start && machine >= first_nodes;
             match StdRng::seed_from_u64(seed.rotate_left(8) ^ machine as u64).random_range(0..4) {
                 0 if may_differ => builder,
@@ -99,7 +101,8 @@ impl Counters {
                 Answer::Replied
             }
             Err(error) => {
-                let (view, mut seen) = (client.view(), self.seen());
+                let view = client.view();
+                let mut seen = self.seen();
                 if seen.is_orderly && view.member(view.me()).is_some_and(|me| me.state == MemberState::Serving) {
                     let timeout = seen.request_timeout;
                     seen.blame(s30_one_actor::check_failure(key, &error, began.elapsed(), timeout));

@@ -237,15 +237,20 @@ impl Faults {
 
     /// Records whether a sickness is present. Properties other than 36 treat it as a failing disk.
     pub(super) fn note_sickness(&mut self, number: usize, sickness: &Sickness, is_present: bool, cluster: &Cluster) {
-        let (number, now) = (FIRST_SICKNESS + number, cluster.clock.now());
+        let number = FIRST_SICKNESS + number;
+        let now = cluster.clock.now();
         if self.active.contains_key(&number) == is_present {
             return;
         }
-        (self.changed, self.harmed, self.disturbed, self.has_harmed_disks) = (now, now, true, true);
+        self.changed = now;
+        self.harmed = now;
+        self.disturbed = true;
+        self.has_harmed_disks = true;
         if self.active.remove(&number).is_some() {
             return cluster.trace.tell(What::Over { number });
         }
-        let (kind, node) = (sickness.kind.name(), sickness.node.clone());
+        let kind = sickness.kind.name();
+        let node = sickness.node.clone();
         *self.counts.entry(kind).or_default() += 1;
         cluster.trace.tell(What::Fault { number, kind, machines: vec![node.clone()], detail: format!("{sickness:?}") });
         let fault = Fault { at: now, lasts: sickness.lasts, kind: FaultKind::DiskFails { node } };
@@ -278,7 +283,8 @@ impl Faults {
     /// Ends a fault.
     pub(super) fn end(&mut self, number: usize, cluster: &mut Cluster) {
         let Some(active) = self.active.remove(&number) else { return };
-        (self.changed, self.harmed) = (cluster.clock.now(), cluster.clock.now());
+        self.changed = cluster.clock.now();
+        self.harmed = cluster.clock.now();
         match &active.fault.kind {
             FaultKind::Crash { nodes, .. } | FaultKind::Leave { nodes } | FaultKind::Drain { nodes } => {
                 nodes.iter().for_each(|name| cluster.restore(cluster.number(name)));
@@ -312,7 +318,8 @@ impl Faults {
                 } else {
                     cut(*number, &active.fault.kind, cluster)
                 }
-                (*next, *is_cut) = (now + *every, !*is_cut);
+                *next = now + *every;
+                *is_cut = !*is_cut;
             }
             if let FaultKind::CrashBetween { node, disk, .. } = &active.fault.kind
                 && cluster.trap(node).is_reached()
@@ -320,7 +327,9 @@ impl Faults {
                 cluster.trap(node).set(None);
                 cluster.crash(cluster.number(node), *disk);
                 cluster.oracle.truth().probes.hit("crash between two steps");
-                (active.crashed, self.changed, self.harmed) = (true, now, now);
+                active.crashed = true;
+                self.changed = now;
+                self.harmed = now;
             }
             if let FaultKind::LoseRequest { node, actor } = &active.fault.kind {
                 cluster.may_fail(cluster.number(node), *actor);
@@ -454,7 +463,8 @@ fn cut(number: usize, kind: &FaultKind, cluster: &Cluster) {
     if from.is_empty() || to.is_empty() {
         return;
     }
-    let (from, to) = (ips(from, cluster), ips(to, cluster));
+    let from = ips(from, cluster);
+    let to = ips(to, cluster);
     let there = Layer { from: from.clone(), to: to.clone(), what: Effect::Cut };
     cluster.fabric.lay(layer_number(number), there);
     if !one_way {

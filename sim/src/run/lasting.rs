@@ -51,7 +51,8 @@ impl Run {
     /// The pairs of nodes that are linked, directly or through two thirds of the others: a node picks its relays by chance.
     fn pairs_in_reach<'s>(&self, seen: &'s Snapshot) -> Vec<(&'s NodeSeen, &'s NodeSeen)> {
         let nodes = || seen.nodes.iter().filter(|node| node.is_node);
-        let (ip, has_cut) = (|node: &NodeSeen| seen.machines[node.machine].address.ip(), self.faults.has_cut());
+        let ip = |node: &NodeSeen| seen.machines[node.machine].address.ip();
+        let has_cut = self.faults.has_cut();
         let linked = |one, other| !has_cut || self.cluster.fabric.is_linked(ip(one), ip(other));
         let reaches = |&(node, peer): &(&'s NodeSeen, &'s NodeSeen)| {
             let relays = || nodes().filter(|relay| linked(node, relay) && linked(relay, peer)).count();
@@ -62,7 +63,8 @@ impl Run {
 
     /// Checks that nodes replace copies that are away.
     pub(super) fn repairs_go_on(&mut self, seen: &Snapshot) -> Result<(), Violation> {
-        let (node, truth) = (&self.cluster.config, self.cluster.oracle.truth());
+        let node = &self.cluster.config;
+        let truth = self.cluster.oracle.truth();
         let nodes = || self.cluster.machines.iter().enumerate().filter(|(_, machine)| machine.is_node);
         let here: Vec<usize> = nodes().filter(|(_, machine)| machine.is_well()).map(|(number, _)| number).collect();
         let joined = nodes().filter(|(_, machine)| machine.has_joined()).count();

@@ -56,7 +56,8 @@ pub(super) fn state(cluster: &Cluster, max_age: Option<Duration>, headers: &mut 
 /// Checks a response that has the version `got`.
 pub(super) fn judge(cluster: &Cluster, asked: &Asked, got: usize, has_wrong_clocks: bool) -> Result<(), Violation> {
     let (Some(max_age), Some(upstream)) = (asked.max_age, cluster.data.upstream()) else { return Ok(()) };
-    let (name, mut truth) = (cluster.machines[asked.machine].name.as_str(), cluster.oracle.truth());
+    let name = cluster.machines[asked.machine].name.as_str();
+    let mut truth = cluster.oracle.truth();
     if let Some(reason) = asked.received.validation.get().filter(|mark| *mark != "fresh") {
         truth.probes.hit("served stale");
         return s35_max_age::check_stale(name, &asked.key, reason, truth.failed_validations);

@@ -126,7 +126,9 @@ fn warm_up_libraries() {
     for (git, etcd, files) in [(false, false, false), (true, false, false), (false, true, true)] {
         let lasts = Duration::from_millis(500);
         let mut script = script::draw::draw(0, &script::draw::Shape { nodes: 2, lasts, git, etcd, dense: false });
-        (script.data.keys, script.data.files, script.requests) = (2, files, Vec::new());
+        script.data.keys = 2;
+        script.data.files = files;
+        script.requests = Vec::new();
         // Its log would look like a part of the run that was asked for.
         let quietly = |run| with_default(NoSubscriber::new(), || judge(run));
         let _ = on_seeded_thread(&Options::new(0, script), quietly);
@@ -134,7 +136,8 @@ fn warm_up_libraries() {
 }
 
 fn on_own_thread(options: &Options) -> Outcome {
-    let (seed, scenario) = (options.seed, options.script.name.clone());
+    let seed = options.seed;
+    let scenario = options.script.name.clone();
     let stuck = |now| Outcome { violation: Some(Violation::stuck(now)), virtual_time: now, ..Outcome::default() };
     Outcome { seed, scenario, ..on_seeded_thread(options, judge).unwrap_or_else(stuck) }
 }
@@ -158,7 +161,8 @@ fn on_seeded_thread<T: Send + 'static>(
 }
 
 fn judge(mut run: Run) -> Outcome {
-    let (clock, trace) = (run.cluster.clock.clone(), run.cluster.trace.clone());
+    let clock = run.cluster.clock.clone();
+    let trace = run.cluster.trace.clone();
     let violation = run.whole().err();
     match &violation {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
@@ -168,7 +172,8 @@ fn judge(mut run: Run) -> Outcome {
     let Run { cluster, keys, requests, .. } = &run;
     let history = history::collect(cluster, keys, &requests.reads, core.as_ref(), &requests.intents);
     let truth = run.cluster.oracle.truth();
-    let (updates, probes) = (truth.counts, truth.probes.clone());
+    let updates = truth.counts;
+    let probes = truth.probes.clone();
     drop(truth);
     Outcome {
         violation,
@@ -353,7 +358,8 @@ impl Run {
     }
 
     fn costs_so_far(&self) -> Costs {
-        let (requests::Counts { asked, waited, .. }, truth) = (self.requests.counts, self.cluster.oracle.truth());
+        let requests::Counts { asked, waited, .. } = self.requests.counts;
+        let truth = self.cluster.oracle.truth();
         let oracle::Counts { fetches, copies, .. } = truth.counts;
         Costs { requests: asked, waited, fetched: fetches, copied: copies }
     }

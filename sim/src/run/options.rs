@@ -136,7 +136,8 @@ impl Outcome {
     pub fn line(&self) -> String {
         let verdict = self.violation.as_ref().map_or_else(|| "ok".to_owned(), |found| format!("VIOLATION {found}"));
         let Self { seed, scenario, virtual_time, wall_time, hash, .. } = self;
-        let (virtual_s, wall_s) = (virtual_time.as_secs_f64(), wall_time.as_secs_f64());
+        let virtual_s = virtual_time.as_secs_f64();
+        let wall_s = wall_time.as_secs_f64();
         format!(
             "seed {seed} scenario {scenario}: {verdict} virtual {virtual_s:.3}s wall {wall_s:.2}s trace {hash:016x}"
         )

@@ -60,7 +60,8 @@ impl Run {
 
     /// Checks the first fetches of keys that clients have only read.
     fn unwanted_fetches(&self, now: Duration) -> Result<(), Violation> {
-        let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
+        let machines = &self.cluster.machines;
+        let truth = self.cluster.oracle.truth();
         let may_progress = !self.script.data.fetch_long.is_zero()
             || self.script.data.git
             || self.script.data.files
@@ -81,7 +82,9 @@ impl Run {
     /// Checks the copies that a node has given up a moment ago, if its full disk is the first fault of the run.
     fn least_used_first(&self, now: Duration) -> Result<(), Violation> {
         let Some(FaultKind::DiskFull { node }) = self.faults.only_one() else { return Ok(()) };
-        let (config, truth, machine) = (&self.cluster.config, self.cluster.oracle.truth(), self.cluster.number(node));
+        let config = &self.cluster.config;
+        let truth = self.cluster.oracle.truth();
+        let machine = self.cluster.number(node);
         // Surplus copies go first, however much they are used.
         let has_surplus = config.hot_rate < NodeConfig::default().hot_rate
             || !self.requests.intents.is_empty()
@@ -105,7 +108,8 @@ impl Run {
         if !self.faults.are_restarts() || self.cluster.upgrade || self.script.data.disk_bytes.is_some() {
             return Ok(());
         }
-        let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
+        let machines = &self.cluster.machines;
+        let truth = self.cluster.oracle.truth();
         for (number, key) in truth.drops(now, CHECK_INTERVAL).filter(|(_, key)| !truth.forgotten.contains_key(*key)) {
             let this = &machines[number];
             let Some(started) = this.started().filter(|started| *started >= self.faults.harmed) else { continue };

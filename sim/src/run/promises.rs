@@ -25,7 +25,8 @@ const NEWS: Duration = Duration::from_secs(4);
 
 /// Hot keys get more replicas, and full disks and new zones move keys.
 fn keys_may_move(script: &Script, machines: usize) -> bool {
-    let (rate, usual) = (script.node.hot_rate, NodeConfig::default().hot_rate);
+    let rate = script.node.hot_rate;
+    let usual = NodeConfig::default().hot_rate;
     rate < usual || machines >= rate as usize || script.data.disk_bytes.is_some() || script.cluster.zoneless > 0
 }
 
@@ -43,7 +44,8 @@ impl Run {
         let is_zone_lost =
             self.cluster.config.mass_failure_share < 1.0 && self.is_a_zone_down(cluster::Machine::is_off);
         let paused = is_zone_lost.then(|| NodeConfig { mass_failure_share: 0.0, ..self.cluster.config.clone() });
-        let (scan, in_place) = (self.longest_scan(), &mut self.checks.in_place);
+        let scan = self.longest_scan();
+        let in_place = &mut self.checks.in_place;
         let has_zone_copies = self.script.cluster.zones > 0 && !self.script.node.zone_copy_ttl.is_zero();
         let were_short_absences = self.faults.were_short_absences();
         if keys_may_move(&self.script, self.cluster.machines.len()) || !were_short_absences {
@@ -85,7 +87,8 @@ impl Run {
             let holder = holder.filter(had);
             // A node goes on asking for the version of a damaged copy long after it has replaced that with an older one.
             let may_regain = |name: &&NodeName| {
-                let (data, holder) = (&self.cluster.data, self.cluster.number(name.as_str()));
+                let data = &self.cluster.data;
+                let holder = self.cluster.number(name.as_str());
                 self.faults.has_harmed_disks && data.version_at(holder, &begun.key) < data.version(&begun.key)
             };
             in_place.check_fetch(&begun, holder.filter(|name| !may_regain(name)))?;
@@ -138,7 +141,8 @@ impl Run {
 
     /// Checks that restarts of others make no node forget where copies are.
     pub(super) fn remembered(&mut self, seen: &Snapshot) -> Result<(), Violation> {
-        let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
+        let machines = &self.cluster.machines;
+        let truth = self.cluster.oracle.truth();
         let is_calm = self.absences_since.is_some_and(|since| seen.now >= since + CALM);
         // The version before this one, and etcd, forget claims with their node.
         if !is_calm || self.cluster.upgrade || self.cluster.etcd.is_some() {
@@ -160,7 +164,8 @@ impl Run {
         if self.cluster.etcd.is_some() {
             return Ok(());
         }
-        let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
+        let machines = &self.cluster.machines;
+        let truth = self.cluster.oracle.truth();
         // The others learn a moment later that a machine has gone.
         let seems_here = |machine: &cluster::Machine| machine.started().is_some() || seen.now < machine.unwell + NEWS;
         self.checks.departures.check(seen, |name| {

@@ -37,7 +37,8 @@ impl Pushes {
     /// # Errors
     /// One was.
     pub(super) fn check(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        let (truth, machines) = (cluster.oracle.truth(), &cluster.machines);
+        let truth = cluster.oracle.truth();
+        let machines = &cluster.machines;
         let now = cluster.clock.now();
         self.idle_since = if truth.running().is_empty() { self.idle_since.or(Some(now)) } else { None };
         self.open.retain(|key, (machine, at)| {

@@ -38,7 +38,8 @@ impl Run {
     /// Waits until all properties hold. Nodes that are still to be restarted get their time first.
     pub(super) fn recover(&mut self) -> Result<(), Violation> {
         let began = self.cluster.clock.now();
-        let (mut healing, mut to_restart) = (began, self.faults.to_restart());
+        let mut healing = began;
+        let mut to_restart = self.faults.to_restart();
         loop {
             match self.liveness(began) {
                 Ok(()) => return Ok(()),
@@ -49,7 +50,8 @@ impl Run {
                 }
             }
             if self.faults.to_restart() != to_restart {
-                (healing, to_restart) = (self.cluster.clock.now(), self.faults.to_restart());
+                healing = self.cluster.clock.now();
+                to_restart = self.faults.to_restart();
             }
         }
     }
@@ -86,7 +88,8 @@ impl Run {
 
     /// Waits for copies with a limited rate where nodes have one updater: these cannot leave one to requests.
     fn free_only_updaters(&mut self) -> Result<(), Violation> {
-        let (node, core) = (&self.script.node, self.script.core());
+        let node = &self.script.node;
+        let core = self.script.core();
         let may_block = node.updaters == 1 && node.repair_bytes_per_second > 0;
         let is_busy = |cluster: &Cluster| {
             let truth = cluster.oracle.truth();
@@ -113,7 +116,8 @@ impl Run {
     }
 
     pub(super) fn expected(&self) -> Result<(), Violation> {
-        let (expect, updates) = (self.script.expect, self.cluster.oracle.truth().counts);
+        let expect = self.script.expect;
+        let updates = self.cluster.oracle.truth().counts;
         let is_removed = |machine: &&cluster::Machine| {
             machine.removed.lock().expect("nothing panics while it holds this lock").is_some()
         };

@@ -93,7 +93,8 @@ impl Reporter {
     pub fn look(&mut self, cluster: &Cluster, keys: &[Key], requests: requests::Counts) {
         let live: Vec<usize> = (0..self.nodes).filter(|number| cluster.machines[*number].started().is_some()).collect();
         let wanted = cluster.config.replicas.min(live.len());
-        let (mut short, mut none) = (0, 0);
+        let mut short = 0;
+        let mut none = 0;
         let truth = cluster.oracle.truth();
         for key in keys {
             let replicas = live.iter().filter(|number| truth.holds(**number, key)).count();

@@ -160,8 +160,12 @@ impl Requests {
             demanded: demand.as_ref().map(|(_, version)| *version),
             received: Arc::default(),
         };
-        let (received, patience) = (asked.received.clone(), patience(cluster, sent) + self.transfer);
-        let (id, key, ended, clock) = (self.next, key.clone(), self.ended.clone(), cluster.clock.clone());
+        let received = asked.received.clone();
+        let patience = patience(cluster, sent) + self.transfer;
+        let id = self.next;
+        let key = key.clone();
+        let ended = self.ended.clone();
+        let clock = cluster.clock.clone();
         let mut request = cluster.data.request(&key, sent.is_over_http());
         if let Some((version, _)) = demand {
             request.headers_mut().insert(AT_LEAST, version);
@@ -179,7 +183,8 @@ impl Requests {
             self.intents.push(Intended { id, key: key.clone(), kind, began: cluster.clock.now(), ended: None });
         }
         let Some(process) = cluster.machines[machine].process() else { return };
-        let (counters, replicas) = (self.counters.clone(), cluster.pin_replicas);
+        let counters = self.counters.clone();
+        let replicas = cluster.pin_replicas;
         process.spawn(async move {
             let deadline = Instant::now() + patience;
             let answered = answer(client, (&front, &counters), id, key, (sent, request, replicas), &received);
@@ -304,7 +309,8 @@ impl Requests {
     /// # Errors
     /// Such a request has not ended.
     pub(super) fn judge_waiting(&mut self, cluster: &Cluster, pace: Pace) -> Result<(), Violation> {
-        (self.is_smooth, self.transfer) = (pace.smooth, waiting::transfer(cluster, self.under_way.len(), pace));
+        self.is_smooth = pace.smooth;
+        self.transfer = waiting::transfer(cluster, self.under_way.len(), pace);
         let mut reads = self.under_way.values_mut().filter(|asked| asked.kind.is_read());
         reads.try_for_each(|asked| {
             let served = self.read.get(&(asked.machine, asked.key.clone())).map(|(_, version)| *version);
@@ -335,7 +341,8 @@ impl Requests {
 
     fn judge_one(&mut self, cluster: &Cluster, asked: &Asked, at: Duration, answer: &Answer) -> Result<(), Violation> {
         let Asked { machine, key, began, .. } = asked;
-        let (name, took) = (cluster.machines[*machine].name.to_string(), at - *began);
+        let name = cluster.machines[*machine].name.to_string();
+        let took = at - *began;
         let may_lack = wishes::may_lack(cluster, asked, took);
         let lacking = answer.is_not_found() && may_lack;
         let good = answer.is_good() || lacking;
@@ -443,7 +450,8 @@ impl Requests {
             if asked.kind == K::HttpNewest
                 && let Some(value) = cluster.data.upstream().and_then(|upstream| upstream.first_with(key, bytes))
             {
-                let (register, ended) = (format!("data {key}"), Some(at));
+                let register = format!("data {key}");
+                let ended = Some(at);
                 self.reads.push(Operation { register, writes: false, value, began: *began, ended });
             }
         }
@@ -468,7 +476,8 @@ impl Requests {
             && let Some((holder, _)) = asked.known.and_then(still)
             && let Some((_, version)) = asked.known
         {
-            let (name, holder) = (&cluster.machines[*machine].name, &cluster.machines[holder].name);
+            let name = &cluster.machines[*machine].name;
+            let holder = &cluster.machines[holder].name;
             s23_not_older::check_known(name.as_ref(), key, version, now, holder).map_err(|old| old.since(*began))?;
         }
         self.read.insert((*machine, key.clone()), (at, now));

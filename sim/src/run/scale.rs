@@ -86,7 +86,8 @@ struct Measuring<P> {
 
 impl<P: Fn(Progress)> Measuring<P> {
     fn whole(&mut self) -> Result<Measured, Violation> {
-        let (nodes, latency) = (self.run.script.cluster.nodes, self.run.script.network.latency);
+        let nodes = self.run.script.cluster.nodes;
+        let latency = self.run.script.network.latency;
         (0..nodes).for_each(|number| self.run.cluster.join(number));
         let formed = self.spread("the cluster forms", nodes, MEMBERS_INTERVAL, |client| {
             client.view().members().filter(|member| member.state == MemberState::Serving).count() == nodes

@@ -26,7 +26,8 @@ pub fn smallest(options: &Options, violation: &Violation, tried: &mut dyn FnMut(
         same
     };
     let mut small = shrink::shrink(script, &mut fails);
-    (small.seed, small.name) = (Some(options.seed), format!("seed-{}", options.seed));
+    small.seed = Some(options.seed);
+    small.name = format!("seed-{}", options.seed);
     small.about = violation.to_string();
     small
 }

@@ -117,7 +117,8 @@ fn state_of(cluster: &Cluster, machine: &Machine, seen: Option<&NodeSeen>) -> Ma
     };
     let others = cluster.machines.iter().filter(|other| other.is_node && other.name != machine.name);
     let misses = others.filter(|other| seen.is_some() && !counts(other)).map(|other| other.name.clone()).collect();
-    let (status, disk) = (machine.status().map(|(_, status)| status), machine.disk.condition());
+    let status = machine.status().map(|(_, status)| status);
+    let disk = machine.disk.condition();
     MachineState {
         does: machine.does(),
         misses,

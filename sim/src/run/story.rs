@@ -62,7 +62,9 @@ mod tests {
     #[test]
     fn the_first_request_that_has_failed_alike_is_blamed() {
         let failed = |(began, answer): (u64, &str)| {
-            let (machine, key, answer) = ("n1".into(), "key/1".into(), answer.into());
+            let machine = "n1".into();
+            let key = "key/1".into();
+            let answer = answer.into();
             event(began + 2, What::Request { machine, key, began: Duration::from_secs(began), good: false, answer })
         };
         let story = [(3, "n1: no answer"), (10, "n2: waited 2.5s"), (60, "n3: waited 12s")].map(failed);

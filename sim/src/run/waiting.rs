@@ -43,7 +43,8 @@ pub(super) fn judge(
     pace: Pace,
     transfer: Duration,
 ) -> Result<(), Violation> {
-    let (now, has_begun) = (cluster.clock.now(), asked.received.version.get().is_some());
+    let now = cluster.clock.now();
+    let has_begun = asked.received.version.get().is_some();
     let has_moved = asked.received.has_moved.swap(false, Ordering::Relaxed);
     let machine = &cluster.machines[asked.machine];
     // Only a mirror that makes progress lets a request wait longer.
@@ -75,7 +76,8 @@ pub(super) fn judge(
     asked.hanging = asked.hanging.max(hanging);
     // It may first have waited for an answer that another client gets.
     let excused = 3 * pace.pause + HEDGE * asked.hanging + STALL * u32::from(has_begun);
-    let (asker, holder) = (&cluster.machines[asked.machine].name, &cluster.machines[number].name);
+    let asker = &cluster.machines[asked.machine].name;
+    let holder = &cluster.machines[number].name;
     let judged = s21_answered_soon::check(now, asker, &asked.key, holder, way, since + excused, transfer);
     // The check gives a holder that has just started more time than nodes usually need.
     let begun = cluster.machines[number].begun;

@@ -33,7 +33,8 @@ pub(super) struct Pace {
 /// How the node of machine `asked` reaches that of `holder`, if that one has `key` and the first knows
 /// it.
 pub(super) fn way(cluster: &Cluster, asked: usize, holder: usize, key: &Key) -> Option<Way> {
-    let (asker, other) = (&cluster.machines[asked], &cluster.machines[holder]);
+    let asker = &cluster.machines[asked];
+    let other = &cluster.machines[holder];
     let settled = |machine: &Machine| {
         let quiet_since = machine.unwell.max(machine.begun);
         machine.is_well() && machine.is_serving() && quiet_since + RECONNECT <= cluster.clock.now()

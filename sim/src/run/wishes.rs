@@ -37,7 +37,8 @@ pub(super) fn demanded(
     kind: RequestKind,
     best: Option<&(HeaderValue, usize)>,
 ) -> Option<(HeaderValue, usize)> {
-    let (data, named) = (&cluster.data, |part: String| part.parse().ok());
+    let data = &cluster.data;
+    let named = |part: String| part.parse().ok();
     match kind {
         // The version before this one does not know of demands.
         _ if cluster.upgrade => None,
@@ -58,7 +59,8 @@ pub(super) fn may_wait(cluster: &Cluster, key: &Key, took: Duration) -> bool {
 
 /// Whether "not found" is a right answer to a request that ended after `took`.
 pub(super) fn may_lack(cluster: &Cluster, asked: &Asked, took: Duration) -> bool {
-    let (config, Asked { key, kind, began, .. }) = (&cluster.config, asked);
+    let config = &cluster.config;
+    let Asked { key, kind, began, .. } = asked;
     // An update asks the upstream whatever a node remembers, and so does a holder that lacks a demanded version.
     let reaches_holder = asked.demanded.is_some() && !asked.is_cold && !asked.holder_gone;
     let asks_anew = matches!(kind, K::Update | K::HttpPush) || (*kind == K::HttpAtLeast && reaches_holder);
@@ -96,7 +98,8 @@ pub(super) fn judge_update(
     let (Answer::Updated(good, _, unnamed), Some(version)) = (answer, asked.version) else { return Ok(()) };
     // A node that has given up its copy does not count, even if the asked node still lists it.
     let holds = |node: &&NodeName| {
-        let (number, truth) = (cluster.number(node.as_str()), cluster.oracle.truth());
+        let number = cluster.number(node.as_str());
+        let truth = cluster.oracle.truth();
         let claims =
             cluster.machines[number].client().is_none_or(|client| client.nodes_for_key(&asked.key).contains(node));
         claims && truth.has_kept(number, &asked.key, Duration::ZERO) && !truth.forgotten.contains_key(&asked.key)
@@ -126,7 +129,8 @@ pub(super) fn judge_intent(
     disturbed: bool,
 ) -> Result<(), Violation> {
     let Answer::Recorded { confirmed, unnamed, holds } = answer else { return Ok(()) };
-    let (Asked { key, began, .. }, name) = (asked, cluster.machines[asked.machine].name.as_str());
+    let Asked { key, began, .. } = asked;
+    let name = cluster.machines[asked.machine].name.as_str();
     s18_all_named::check(name, key, unnamed)?;
     for node in confirmed {
         let number = cluster.number(node.as_str());

@@ -19,7 +19,8 @@ impl Run {
             return Ok(());
         }
         seen.nodes.iter().try_for_each(s37_zones::check_owners)?;
-        let (machines, truth) = (&self.cluster.machines, self.cluster.oracle.truth());
+        let machines = &self.cluster.machines;
+        let truth = self.cluster.oracle.truth();
         let is_calm = truth.calm_since.is_some_and(|since| seen.now >= since + AFTERMATH);
         let zones: Option<Vec<_>> = machines.iter().map(|machine| machine.zone.as_ref()).collect();
         let Some(zones) = zones.filter(|_| is_calm && only_trims(&self.script)) else { return Ok(()) };

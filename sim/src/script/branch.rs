@@ -99,7 +99,8 @@ impl Coverage {
 impl Strike {
     /// Adds this strike on the node of `decision` to `script`. Returns whether it fits there.
     pub fn add(self, script: &mut Script, decision: &Decision, at: Duration) -> bool {
-        let (node, nodes) = (decision.machine.clone(), vec![decision.machine.clone()]);
+        let node = decision.machine.clone();
+        let nodes = vec![decision.machine.clone()];
         let kind = match self {
             Self::Crash => FaultKind::Crash { nodes, disk: Left::Synced },
             Self::Cut => FaultKind::cut_off(&node, script.machines(), false),
@@ -138,7 +139,8 @@ mod tests {
     fn a_situation_meets_every_strike_and_then_ever_fewer() {
         let mut coverage = Coverage::default();
         let mut strikes = |times| (0..times).filter_map(|_| coverage.meet(("a", "serves"), Duration::MAX)).collect();
-        let (early, late): (Vec<Strike>, Vec<Strike>) = (strikes(100), strikes(100));
+        let early: Vec<Strike> = strikes(100);
+        let late: Vec<Strike> = strikes(100);
         assert!(STRIKES.iter().all(|strike| early.contains(strike)), "{early:?}");
         assert!(late.len() <= 2, "{late:?}");
     }

@@ -284,7 +284,8 @@ mod tests {
     #[test]
     fn episodes_ask_nothing_that_the_limits_of_their_script_rightly_refuse() {
         let shape = Shape { dense: true, ..Shape::default() };
-        let (mut with_clients, mut with_upstream) = (0, 0);
+        let mut with_clients = 0;
+        let mut with_upstream = 0;
         for (script, topics) in (0..300).map(|seed| with_topics(seed, &shape)) {
             let Some(episodes) = topics.episodes else { continue };
             if script.cluster.client_new_keys > 0 {
@@ -309,7 +310,8 @@ mod tests {
     fn scripts_about_etcd_can_be_run_and_differ_only_in_that() {
         let usual = Shape::default();
         for seed in 0..100 {
-            let (mut with, without) = (draw(seed, &Shape { etcd: true, ..usual }), draw(seed, &usual));
+            let mut with = draw(seed, &Shape { etcd: true, ..usual });
+            let without = draw(seed, &usual);
             with.check().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             with.cluster.etcd = false;
             with.faults.retain(|fault| without.faults.contains(fault));

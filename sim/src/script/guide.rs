@@ -133,7 +133,8 @@ mod tests {
             drawn.flat_map(|(script, topics)| pairs(&script, topics)).collect::<BTreeSet<_>>().len()
         };
         let chosen: Vec<u64> = Guide::new(1, shape).take(4).collect();
-        let (guided, plain) = (pairs_of(&chosen), pairs_of(&[1, 2, 3, 4]));
+        let guided = pairs_of(&chosen);
+        let plain = pairs_of(&[1, 2, 3, 4]);
         assert!(guided * 4 > plain * 5, "{guided} and {plain}");
         assert_eq!(chosen, Guide::new(1, shape).take(4).collect::<Vec<_>>());
     }

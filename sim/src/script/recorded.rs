@@ -246,7 +246,8 @@ impl Recording {
 
     fn requests(&self, machines: &Machines, keys: &BTreeMap<usize, String>, absences: &[Fault]) -> Vec<Request> {
         let asked: BTreeSet<usize> = self.lines.iter().filter_map(asked_for).collect();
-        let (mut requests, mut intended) = (Vec::new(), BTreeMap::new());
+        let mut requests = Vec::new();
+        let mut intended = BTreeMap::new();
         let mut ask = |at_ms: u64, node: &NodeName, key: usize, what| {
             // A node that is back has to join first.
             let is_on = |fault: &&Fault| {

@@ -42,7 +42,8 @@ mod tests {
         let mut options = Options::random(3);
         let mut script = Script::clone(&options.script);
         script.about = "</script><b>".into();
-        (script.lasts, options.keep) = (std::time::Duration::from_secs(2), Keep::Story);
+        script.lasts = std::time::Duration::from_secs(2);
+        options.keep = Keep::Story;
         options.script = script.into();
         let outcome = run(&options);
         let page = page(&options.script, &outcome, &outcome.events);

@@ -95,14 +95,16 @@ impl Actor for Balancer {
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
         myself.send_interval(TICK, || Message::Tick);
         // One updater is reserved for requests.
-        let (config, limits) = (&parts.context.config, &parts.context.limits);
+        let config = &parts.context.config;
+        let limits = &parts.context.limits;
         let queue = Queue::new(config.repairs.min(config.updaters.saturating_sub(1)).max(1), limits.queue_keys);
         let readiness = Readiness::new(&parts.context.config, &parts.lookup.view.load());
         let saved_ring = SavedRing::open(&parts.context).await;
         let absentees = Absentees::new(&parts.context.name, saved_ring.members(), config.repair_delay);
         let sweep = Sweep::new(parts.context.uptime(), parts.context.config.balance_interval);
         let rng = parts.context.rng();
-        let (demands, room) = (spawn_evictor(&parts, &myself), parts.disk.watermarks());
+        let demands = spawn_evictor(&parts, &myself);
+        let room = parts.disk.watermarks();
         Ok(State {
             parts,
             myself,
@@ -154,7 +156,8 @@ impl Actor for Balancer {
 
 /// Starts the evictor, which ends with the returned sender. Only one update at a time demands space.
 fn spawn_evictor(parts: &Parts, actor: &ActorRef<Message>) -> mpsc::Sender<Demand> {
-    let ((sender, demands), actor) = (mpsc::channel(1), actor.clone());
+    let (sender, demands) = mpsc::channel(1);
+    let actor = actor.clone();
     let run = AssertUnwindSafe(evictor::run(parts.clone(), actor.clone(), demands)).catch_unwind();
     parts.context.spawn(async move {
         if run.await.is_err() {
@@ -235,7 +238,8 @@ impl State {
     }
 
     fn ask_for_keys(&self, after: Option<Key>) {
-        let (registry, myself) = (self.parts.registry.clone(), self.myself.clone());
+        let registry = self.parts.registry.clone();
+        let myself = self.myself.clone();
         let slice = self.parts.context.limits.slice_keys;
         self.parts.context.spawn(async move {
             let page = page(&registry, after.clone(), slice).await.unwrap_or_default();
@@ -266,7 +270,8 @@ impl State {
     }
 
     fn tick(&mut self) {
-        let (now, slice) = (self.parts.context.uptime(), self.parts.context.limits.slice_keys);
+        let now = self.parts.context.uptime();
+        let slice = self.parts.context.limits.slice_keys;
         let over = [self.paused_until.take_due(now, slice), self.fetch_at.take_due(now, slice)].concat();
         // Due keys stay until they are checked. Keys without holders are dropped here, because no sweep visits them.
         let due: Vec<Key> = self.trim_at.due(now).take(slice).cloned().collect();
@@ -310,7 +315,8 @@ impl State {
 
     /// Returns the member that has not returned since this node's start, and whose replica of `key` it would replace.
     fn absent_owner(&mut self, key: &Key) -> Option<NodeName> {
-        let (lookup, view) = (&self.parts.lookup, self.parts.lookup.view.load());
+        let lookup = &self.parts.lookup;
+        let view = self.parts.lookup.view.load();
         self.absentees.replaced_owner(&view, key, lookup.replicas(&view, key), |name| lookup.has(name, key))
     }
 
@@ -340,7 +346,8 @@ impl State {
 
     /// Returns whether repairs may start. After a member loss, each node waits for a random delay.
     fn may_begin(&mut self) -> bool {
-        let (view, now) = (self.parts.lookup.view.snapshot(), self.parts.context.uptime());
+        let view = self.parts.lookup.view.snapshot();
+        let now = self.parts.context.uptime();
         self.readiness.may_begin(&view, now, || self.rng.random())
     }
 
@@ -453,8 +460,10 @@ impl State {
 
     /// Returns whether this node waits for `key` because another owner gets it first, and gives it to this one.
     fn is_relayed(&mut self, key: &Key) -> bool {
-        let (parts, now) = (&self.parts, self.parts.context.uptime());
-        let (view, holders) = (parts.lookup.view.snapshot(), parts.lookup.live_holders(key));
+        let parts = &self.parts;
+        let now = self.parts.context.uptime();
+        let view = parts.lookup.view.snapshot();
+        let holders = parts.lookup.live_holders(key);
         let owners = parts.lookup.live_owners(&view, key);
         if !owners.contains(&parts.context.name) {
             // A stand-in gives the owner that failed time for a retry.
@@ -508,7 +517,8 @@ impl State {
 
     fn explain(&mut self, key: &Key) -> PlannedAction {
         let absent_owner = self.absent_owner(key);
-        let (now, parts) = (self.parts.context.uptime(), &self.parts);
+        let now = self.parts.context.uptime();
+        let parts = &self.parts;
         let observation = KeyObservation::of(parts, key);
         let unhindered =
             PlanInput { scanned: true, room: DiskPressure::Low, ..observation.situation(parts, Backoff::Nothing) };
@@ -587,7 +597,8 @@ impl State {
 
     /// Returns the victims that the policy still allows to go. The actor decides this, so that it cannot vouch in between.
     fn approve(&mut self, mut victims: Vec<Candidate>, until: Duration, scope: Scope) -> Vec<Candidate> {
-        let (now, parts) = (self.parts.context.uptime(), &self.parts);
+        let now = self.parts.context.uptime();
+        let parts = &self.parts;
         if now >= until || !self.may_drop() {
             return Vec::new();
         }

@@ -40,7 +40,8 @@ pub(super) enum Busy {
 
 /// Returns all candidates, and the number of held keys.
 pub(super) async fn scan(parts: &Parts, scope: Scope) -> (Vec<Candidate>, usize) {
-    let (mut found, mut held) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut held = 0;
     let mut pages = pin!(pages(&parts.registry, None, parts.context.limits.slice_keys));
     while let Some(Ok(page)) = pages.next().await {
         for key in page.keys.iter().filter(|key| parts.lookup.own_claim(key).is_some_and(HolderState::is_there)) {
@@ -68,7 +69,8 @@ fn candidate(parts: &Parts, key: &Key, scope: Scope, promised: Option<PromisedTo
         LastCopyRule::Confirm if !parts.routing.origins.may_probe(key) => LastCopyRule::Keep,
         rule => rule,
     };
-    let (observation, is_pinned) = (KeyObservation::of(parts, key), parts.lookup.policy.pinned(key).is_some());
+    let observation = KeyObservation::of(parts, key);
+    let is_pinned = parts.lookup.policy.pinned(key).is_some();
     let reason = observation.situation(parts, Backoff::Nothing).eviction_reason(is_pinned, last_copy, promised)?;
     Some(Candidate { key: key.clone(), reason, reads: parts.traffic.reads().of(key) })
 }
@@ -80,9 +82,11 @@ pub(super) fn guard(parts: &Parts) -> LastCopyGuard<'_> {
 
 /// Returns why a client may still need the copy, if so.
 pub(super) fn busy(parts: &Parts, Candidate { key, reason, reads }: &Candidate) -> Option<Busy> {
-    let (now, config) = (parts.context.uptime(), &parts.context.config);
+    let now = parts.context.uptime();
+    let config = &parts.context.config;
     let used = parts.traffic.last_use(key).filter(|_| *reason == EvictionReason::LastCopy)?;
-    let (unused, unread) = (now.saturating_sub(used), reads.idle(now));
+    let unused = now.saturating_sub(used);
+    let unread = reads.idle(now);
     // A long download keeps using a key after its read was counted.
     let is_new = reads.count() <= 1 && unread <= unused + NEW_FILE && parts.disk.space.can_pass_through(key);
     let is_busy = match config.last_copies {

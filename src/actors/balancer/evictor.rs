@@ -110,7 +110,8 @@ struct Evictor<'a> {
 impl Evictor<'_> {
     /// Evicts one batch if the disk is above its target. Returns whether to continue at once.
     async fn step(&mut self) -> bool {
-        let (parts, before) = (self.parts, self.parts.disk.watermarks());
+        let parts = self.parts;
+        let before = self.parts.disk.watermarks();
         if before.excess() == 0 {
             (self.backoff, self.paused_until) = Default::default();
             return false;
@@ -127,7 +128,8 @@ impl Evictor<'_> {
         if batch.is_empty() {
             return false;
         }
-        let (evicted, after) = (self.evict(batch, scope).await, parts.disk.watermarks());
+        let evicted = self.evict(batch, scope).await;
+        let after = parts.disk.watermarks();
         if after.pressure() != DiskPressure::Full || after.excess() < before.excess() {
             self.backoff = Duration::ZERO;
         } else if evicted > 0 {
@@ -151,12 +153,14 @@ impl Evictor<'_> {
     }
 
     async fn rank(&mut self, scope: Scope) {
-        let (parts, began) = (self.parts, self.parts.context.uptime());
+        let parts = self.parts;
+        let began = self.parts.context.uptime();
         let (mut found, held) = candidates::scan(parts, scope).await;
         let now = parts.context.uptime();
         self.refused.take_due(now, usize::MAX);
         found.retain(|one| !self.is_blocked(one));
-        (self.ranked, self.held) = (victims(now, found, held, held.div_ceil(RANKED_SHARE)).into(), held);
+        self.ranked = victims(now, found, held, held.div_ceil(RANKED_SHARE)).into();
+        self.held = held;
         self.ranked_until = now + RANKING_TTL + Duration::from_millis(parts.lookup.index.len() as u64);
         if self.ranked.is_empty() {
             self.paused_until = now + ((now - began) * IDLE_FACTOR).min(BACKOFF_MAX);
@@ -224,7 +228,8 @@ impl Evictor<'_> {
         let (free, blocked): (Vec<_>, Vec<_>) =
             victims(now, found, held, held).into_iter().partition(|one| !self.is_blocked(one));
         let mut ranked = free.into_iter().chain(blocked);
-        let (mut chosen, mut bytes) = (Vec::new(), 0_u64);
+        let mut chosen = Vec::new();
+        let mut bytes = 0_u64;
         while bytes < wanted
             && let Some(next) = ranked.next()
         {
@@ -241,15 +246,18 @@ impl Evictor<'_> {
 
     /// Evicts the candidates that are confirmed and approved, and returns their number.
     async fn evict(&mut self, batch: Vec<Candidate>, scope: Scope) -> usize {
-        let (parts, until) = (self.parts, vouching::relied_on_until(self.parts));
+        let parts = self.parts;
+        let until = vouching::relied_on_until(self.parts);
         let requests = vouching::requests(parts, batch.iter().map(|one| (one.key.clone(), one.reason)));
         let last_copies = batch.iter().filter(|one| one.reason == EvictionReason::LastCopy).map(|one| one.key.clone());
         // Probing stops in time for the first confirmations to be used.
-        let (guard, stop) = (candidates::guard(parts), (parts.context.uptime() + until) / 2);
+        let guard = candidates::guard(parts);
+        let stop = (parts.context.uptime() + until) / 2;
         let (vouched, confirmed) =
             join(vouching::vouched(parts, &requests), guard.confirm(last_copies.collect(), stop)).await;
         let is_cleared = |one: &&Candidate| vouched.contains(&one.key) || confirmed.contains(&one.key);
-        let (victims, (reply, approved)) = (batch.iter().filter(is_cleared).cloned().collect(), oneshot::channel());
+        let victims = batch.iter().filter(is_cleared).cloned().collect();
+        let (reply, approved) = oneshot::channel();
         let _ = self.actor.send_message(Message::Approve { victims, until, scope, reply });
         let approved = approved.await.unwrap_or_default();
         remove(parts, &approved).await;

@@ -90,7 +90,8 @@ impl KeyObservation {
 
     /// Classifies an under-replicated key. `saves_space` means that this node keeps its space for new keys instead.
     pub(super) fn outlook(&self, parts: &Parts, key: &Key, saves_space: bool) -> Outlook {
-        let (me, view) = (&parts.context.name, parts.lookup.view.load());
+        let me = &parts.context.name;
+        let view = parts.lookup.view.load();
         let is_pinned = parts.lookup.policy.pinned(key).is_some();
         let is_held = self.live.iter().any(|(_, state)| state.has_it());
         // Offline, nobody can fetch a missing key, and data is often carried to a single node.

@@ -39,7 +39,9 @@ pub(super) fn ask_owners(parts: &Parts, actor: &ActorRef<Message>, keys: Vec<Key
         return;
     }
     let questions = requests(parts, keys.into_iter().map(|key| (key, EvictionReason::Surplus)));
-    let (context, parts, actor) = (&parts.context, parts.clone(), actor.clone());
+    let context = &parts.context;
+    let parts = parts.clone();
+    let actor = actor.clone();
     context.spawn(async move {
         // Work in batches, because promises expire.
         for part in questions.chunks(parts.context.limits.vouch_keys) {
@@ -117,7 +119,8 @@ pub(super) fn vouch(parts: &Parts, peer: &NodeName, keys: Vec<Key>, promises: &m
 
 /// Withdraws the claim, then removes the data. With etcd, the withdrawal takes time and may fail.
 pub(super) fn drop_replica(parts: &Parts, key: Key) {
-    let (context, parts) = (&parts.context, parts.clone());
+    let context = &parts.context;
+    let parts = parts.clone();
     context.spawn(async move {
         if withdraw(&parts, &key, EvictionReason::Surplus).await {
             parts.updater.remove(key);

@@ -440,7 +440,8 @@ impl State {
         if !all_agree || self.journal.damage().is_some() {
             return;
         }
-        let (wall, physical) = (self.parts.context.world.unix_ms(), self.physical());
+        let wall = self.parts.context.world.unix_ms();
+        let physical = self.physical();
         let far = self.parts.gossip.clocks.load();
         let others = far.iter().map(|other| wall.saturating_add_signed(other.ahead_seconds.saturating_mul(1_000)));
         // The clock of intents does not follow a jump, so it may still be wrong when the wall clock has been set.

@@ -88,7 +88,8 @@ impl Journal {
                 Entry::Floor(floor) => drop(catalog.collect(*floor)),
             }
         }
-        let (entries, is_coarse) = (found.entries.len(), found.is_coarse);
+        let entries = found.entries.len();
+        let is_coarse = found.is_coarse;
         let broken = found.torn + found.damaged > 0;
         Ok((Self { disk, entries, slack, broken, rewrite_from: 0, is_coarse, damage }, catalog))
     }
@@ -147,7 +148,8 @@ impl Journal {
         let Some(disk) = &self.disk else { return Ok(()) };
         self.broken = true;
         self.entries = self.write_compacted(disk, catalog).await?;
-        (self.broken, self.rewrite_from) = (false, 0);
+        self.broken = false;
+        self.rewrite_from = 0;
         Ok(())
     }
 
@@ -248,10 +250,13 @@ mod tests {
             let (mut again, mut found) = Journal::open(Some(disk.clone()), SLACK).await.unwrap();
             assert_eq!(found, catalog);
             if keep % 2 == 0 {
-                (journal, catalog) = (again, found);
+                journal = again;
+                catalog = found;
             } else {
-                (again, found) = (journal, catalog);
-                (journal, catalog) = (again, found);
+                again = journal;
+                found = catalog;
+                journal = again;
+                catalog = found;
             }
             add(&mut journal, &mut catalog, 4).await.unwrap();
             assert_eq!(Journal::open(Some(disk), SLACK).await.unwrap().1, catalog);

@@ -73,18 +73,21 @@ impl Actor for Membership {
 
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { parts, incarnation, facts, inbox, mark } = args;
-        let (identity, profile) =
-            (own_identity(&parts.context.name, &parts.peers.net, incarnation), &parts.context.config.profile);
+        let identity = own_identity(&parts.context.name, &parts.peers.net, incarnation);
+        let profile = &parts.context.config.profile;
         let identities = Identities::new(identity.clone(), gossip_memory(profile));
         let transport = QuicTransport::new(parts.peers.net.clone(), inbox, identities);
         let pairs = facts.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let chitchat = spawn_chitchat(chitchat_config(identity, profile), pairs, &transport).await?;
         let interval = parts.context.config.profile.gossip_interval;
-        let (health, suspicions) = (LocalHealth::new(parts.context.uptime(), interval), Suspicions::default());
+        let health = LocalHealth::new(parts.context.uptime(), interval);
+        let suspicions = Suspicions::default();
         myself.send_after(interval, || Message::Tick);
         let rng = parts.context.rng();
         let local_view = LocalView::new(parts, incarnation, facts, mark);
-        let (seed_discovery, departed, reaper) = (SeedDiscovery::default(), DepartedSync::default(), Reaper::default());
+        let seed_discovery = SeedDiscovery::default();
+        let departed = DepartedSync::default();
+        let reaper = Reaper::default();
         let mut state =
             State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper, health, suspicions };
         state.poll().await;

@@ -51,7 +51,8 @@ impl DepartedSync {
         let differing = local_view.roster.remembering_others(local_view.parts.context.uptime());
         let Some(name) = differing.choose(rng).cloned() else { return };
         self.under_way = true;
-        let (myself, peers) = (myself.clone(), local_view.parts.peers.clone());
+        let myself = myself.clone();
+        let peers = local_view.parts.peers.clone();
         local_view.parts.context.spawn(async move {
             let asked = async {
                 let peer = peers.peer(&name).await.ok()?;

@@ -98,7 +98,9 @@ impl Identities {
 
     /// Drops identities that chitchat does not gossip any more.
     fn forget_silent(&mut self, now: Duration) {
-        let (gossip_ttl, mut bytes, mut waiting) = (self.gossip_ttl, self.bytes, self.waiting);
+        let gossip_ttl = self.gossip_ttl;
+        let mut bytes = self.bytes;
+        let mut waiting = self.waiting;
         self.seen.retain(|id, seen| {
             let keep = now < seen.grew.saturating_add(gossip_ttl);
             if !keep && seen.admitted {
@@ -108,7 +110,8 @@ impl Identities {
             }
             keep
         });
-        (self.bytes, self.waiting) = (bytes, waiting);
+        self.bytes = bytes;
+        self.waiting = waiting;
     }
 
     fn lets_in(&mut self, now: Duration, from: SocketAddr, id: &ChitchatId, heartbeat: u64) -> bool {
@@ -121,11 +124,13 @@ impl Identities {
             Some((_, seen)) => {
                 let grew = heartbeat > seen.heartbeat;
                 if grew {
-                    (seen.heartbeat, seen.grew) = (heartbeat, now);
+                    seen.heartbeat = heartbeat;
+                    seen.grew = now;
                 }
                 let speaks = id.gossip_advertise_addr == from;
                 if !seen.admitted && !is_superseded && (grew || speaks) && size(id) <= room {
-                    (seen.admitted, seen.grew) = (true, now);
+                    seen.admitted = true;
+                    seen.grew = now;
                     self.bytes += size(id);
                     self.waiting -= 1;
                 }

@@ -37,7 +37,8 @@ impl LocalView {
     pub(super) fn new(parts: Parts, incarnation: u64, facts: NodeInfo, mark: Arc<SharedMark>) -> Self {
         let roster = Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
             .serving(facts.serves.clone());
-        let (clocks, clock_announced) = (Clocks::default(), Duration::ZERO);
+        let clocks = Clocks::default();
+        let clock_announced = Duration::ZERO;
         Self { parts, incarnation, facts, roster, mark, clocks, clock_announced }
     }
 

@@ -153,7 +153,8 @@ impl State {
     fn poll(&mut self) {
         let told: Vec<_> = self.followed.values().map(|followed| followed.told.borrow()).collect();
         if told.iter().any(|told| told.is_some()) {
-            (self.seen, self.lost) = (merge(told.iter().filter_map(|told| told.as_ref())), 0);
+            self.seen = merge(told.iter().filter_map(|told| told.as_ref()));
+            self.lost = 0;
         } else if self.lost < LOST_ROUNDS {
             self.lost += 1;
         } else {

@@ -38,7 +38,8 @@ pub(super) struct Reaper {
 impl Reaper {
     /// Runs a check, if it is due and the node knows enough.
     pub(super) fn poll(&mut self, local_view: &LocalView) {
-        let (parts, now) = (&local_view.parts, local_view.parts.context.uptime());
+        let parts = &local_view.parts;
+        let now = local_view.parts.context.uptime();
         let kept = parts.context.config.dead_kept;
         let busy = self.under_way.as_ref().is_some_and(|task| !task.is_finished());
         if busy || now < self.looked + check_interval(kept) {

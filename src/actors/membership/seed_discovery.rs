@@ -70,7 +70,9 @@ impl SeedDiscovery {
             return others;
         }
         self.trying = true;
-        let (context, net, myself) = (parts.context.clone(), parts.peers.net.clone(), myself.clone());
+        let context = parts.context.clone();
+        let net = parts.peers.net.clone();
+        let myself = myself.clone();
         parts.context.spawn(async move {
             let seeds = context.config.seeds.iter().zip(resolved);
             let seeds = join_all(seeds.map(|(seed, resolved)| try_seed(&net, seed, resolved))).await;

@@ -48,7 +48,8 @@ impl Actor for Updater {
         *parts.routing.origins.limits() = limits;
         let lanes = Lanes::new(&parts.context.config, parts.context.world.resources());
         myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
-        let (running, tickets) = (BTreeMap::new(), BTreeMap::new());
+        let running = BTreeMap::new();
+        let tickets = BTreeMap::new();
         Ok(State { parts, flights, lanes, running, tickets, dispatch_at: None, myself, rng })
     }
 
@@ -91,7 +92,8 @@ impl State {
             Request::Ensure { key, origin, reason, reply } => self.admit(key, Work::Ensure { origin }, reason, reply),
             Request::Refresh { key, from, reason, reply } => self.admit(key, Work::Refresh { from }, reason, reply),
             Request::RefreshChanged { key, reply } => {
-                let (now, work) = (self.parts.context.uptime(), Work::Refresh { from: Vec::new() });
+                let now = self.parts.context.uptime();
+                let work = Work::Refresh { from: Vec::new() };
                 let admitted = self.flights.admit(now, &key, work, UpdateReason::Request, Some(reply));
                 self.follow_up(&key, admitted);
             }

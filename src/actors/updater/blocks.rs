@@ -17,7 +17,8 @@ pub(super) fn update(
     key: Key,
     context: UpdateContext,
 ) -> impl Future<Output = Result<(), UpdateError>> + use<> {
-    let (lookup, routing) = (parts.lookup.clone(), parts.routing.clone());
+    let lookup = parts.lookup.clone();
+    let routing = parts.routing.clone();
     async move {
         let is_refresh = context.peers().is_empty() && lookup.own_claim(&key).is_some_and(HolderState::is_there);
         let update = |context| {

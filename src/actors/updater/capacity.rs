@@ -58,9 +58,11 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
     attempt: impl Fn() -> F,
 ) -> Result<T, UpdateError> {
     let space = &parts.disk.space;
-    let (mut demand, mut evictions) = (None, 0..EVICTIONS_MAX);
+    let mut demand = None;
+    let mut evictions = 0..EVICTIONS_MAX;
     loop {
-        let (expected, received) = (progress.expected().unwrap_or(0), progress.bytes());
+        let expected = progress.expected().unwrap_or(0);
+        let received = progress.bytes();
         let result = attempt().await;
         let announced = progress.expected().filter(|bytes| *bytes > expected).map(|bytes| bytes - expected);
         let is_large = parts.disk.watermarks().is_large(announced.unwrap_or(progress.bytes().saturating_sub(received)));
@@ -107,7 +109,8 @@ fn note_arrival(parts: &Parts, key: &Key, reason: UpdateReason, is_large: bool) 
 
 /// Makes room for a file that exceeds the space that is kept free, and fetches it again. It would never be cached otherwise.
 fn store_later(parts: &Parts, key: Key, need: Need) {
-    let (context, parts) = (&parts.context, parts.clone());
+    let context = &parts.context;
+    let parts = parts.clone();
     context.spawn(async move {
         // During this delay, the fetch fails over to the nodes that may have space.
         tokio::time::sleep(CLEANUP_DELAY).await;
@@ -171,7 +174,8 @@ pub(super) async fn within_limits(
     announced_max: u64,
     update: impl Future<Output = Result<(), UpdateError>>,
 ) -> Result<(), UpdateError> {
-    let (received, expected) = (progress.bytes(), progress.expected().unwrap_or(0));
+    let received = progress.bytes();
+    let expected = progress.expected().unwrap_or(0);
     let mut reservation = disk.space.reserve();
     // This needs no waker: it is polled after each step of the update.
     let exceeded = poll_fn(|_| {

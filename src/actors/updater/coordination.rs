@@ -64,7 +64,8 @@ async fn progress_elsewhere(parts: &Parts, key: &Key) -> Option<u64> {
 /// Returns whether all owners have got `key` while a stand-in's repair was queued.
 pub(super) fn is_repaired_elsewhere(parts: &Parts, key: &Key) -> bool {
     let view = parts.lookup.view.load();
-    let (owners, ready) = (parts.lookup.owners(&view, key), parts.lookup.ready_holders(key));
+    let owners = parts.lookup.owners(&view, key);
+    let ready = parts.lookup.ready_holders(key);
     // A single owner may be handing off the key before its departure is known here.
     owners.len() >= parts.lookup.policy.replicas(key).max(2)
         && owners.iter().all(|owner| *owner != parts.context.name && view.is_staying(owner) && ready.contains(owner))
@@ -207,14 +208,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_does_not_ask_the_origin_while_another_fetches_the_key_however_long_that_takes() {
-        let (origin, mut config) = (Arc::new(Origin::default()), config(2));
+        let origin = Arc::new(Origin::default());
+        let mut config = config(2);
         config.request_patience = Duration::from_millis(300);
         config.update_timeout = Duration::from_secs(1);
         let nodes = nodes(config, [(); 2].map(|()| Slow { origin: origin.clone(), held: AtomicBool::default() })).await;
         let key = Key::new("k").unwrap();
         let fetch = |node: &Node| {
-            let (shared, key) = (node.shared().clone(), key.clone());
-            let (origin, reason) = (crate::core::updater::OriginAccess::Cached, UpdateReason::Request);
+            let shared = node.shared().clone();
+            let key = key.clone();
+            let origin = crate::core::updater::OriginAccess::Cached;
+            let reason = UpdateReason::Request;
             tokio::spawn(async move { shared.ports.updater.ensure(key, origin, reason).await.unwrap() })
         };
         let first = fetch(&nodes[0]);
@@ -223,7 +227,8 @@ mod tests {
                 && nodes[1].shared().lookup.holders(&key).iter().any(|(_, state)| *state == HolderState::Fetching)
         })
         .await;
-        let (second, begun) = (fetch(&nodes[1]), origin.sent.load(Ordering::SeqCst));
+        let second = fetch(&nodes[1]);
+        let begun = origin.sent.load(Ordering::SeqCst);
         // Runs for several times as long as a request waits.
         eventually("many bytes have arrived", || origin.sent.load(Ordering::SeqCst) > begun + 100).await;
         assert_eq!(origin.asks.load(Ordering::SeqCst), 1);

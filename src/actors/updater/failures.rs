@@ -37,7 +37,8 @@ pub(super) fn cached_reply(parts: &Parts, key: &Key, work: &Work, reason: Update
     if !applies {
         return None;
     }
-    let (now, origin) = (parts.context.uptime(), parts.routing.origins.name_of(key));
+    let now = parts.context.uptime();
+    let origin = parts.routing.origins.name_of(key);
     let backoff = parts.routing.origins.backoff();
     let limit = backoff.rate_limit(now, &origin, key).filter(|_| work.may_ask_origin());
     let limited = limit.map(|limit| later(parts, &limit.reason, limit.retry_after));
@@ -91,7 +92,8 @@ pub(super) fn fail_over_repair(parts: &Parts, key: Key) {
     }
     let Parts { lookup, peers, routing, .. } = parts.clone();
     parts.context.spawn(async move {
-        let (kind, deadline) = (FetchKind::Repair, Instant::now() + FETCH_MAX);
+        let kind = FetchKind::Repair;
+        let deadline = Instant::now() + FETCH_MAX;
         Failover { lookup: &lookup, peers: &peers, origins: &routing.origins, key: &key, kind, deadline }
             .after_failure()
             .await;
@@ -100,7 +102,8 @@ pub(super) fn fail_over_repair(parts: &Parts, key: Key) {
 
 /// Returns the reply for `error`, and the delay before the balancer's next attempt.
 fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> (Ensured, Duration) {
-    let (now, ttl) = (parts.context.uptime(), parts.context.config.not_found_ttl);
+    let now = parts.context.uptime();
+    let ttl = parts.context.config.not_found_ttl;
     let mut backoff = parts.routing.origins.backoff();
     // Peers do not speak for the origin.
     let from_origin = work.may_ask_origin();

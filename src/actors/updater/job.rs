@@ -118,7 +118,8 @@ pub(super) async fn run(parts: &Parts, task: &Task) -> Outcome {
 }
 
 async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin: OriginAccess) -> Outcome {
-    let (key, reason) = (&task.key, task.reason);
+    let key = &task.key;
+    let reason = task.reason;
     if !apply_forget(parts, provider, key).await {
         return Outcome::Failed(UpdateError::Failed("a copy with a pending forget cannot be removed".into()));
     }
@@ -148,9 +149,12 @@ async fn fetch(
     origin: OriginAccess,
     unreadable: bool,
 ) -> Outcome {
-    let (key, reason) = (&task.key, task.reason);
+    let key = &task.key;
+    let reason = task.reason;
     let wish = FetchRequest { from_origin: origin != OriginAccess::PeersOnly, reason };
-    let (mut did, mut failure, mut has_waited) = (Did::Nothing, None, false);
+    let mut did = Did::Nothing;
+    let mut failure = None;
+    let mut has_waited = false;
     loop {
         did = match fetch_plan::next(wish, did, seen(parts, key, has_waited), || ready_peers(parts, key)) {
             Step::LetLeaderBegin => {
@@ -246,7 +250,8 @@ async fn copy(
     peers: Vec<NodeName>,
 ) -> Result<Updated, UpdateError> {
     let view = parts.lookup.view.snapshot();
-    let (owners, holders) = (parts.lookup.live_owners(&view, &task.key), parts.lookup.live_holders(&task.key));
+    let owners = parts.lookup.live_owners(&view, &task.key);
+    let holders = parts.lookup.live_holders(&task.key);
     let giver = giver(&owners, &holders, &parts.context.name).filter(|giver| peers.contains(giver));
     update_nearby(parts, provider, task, peers, giver.filter(|_| task.reason != UpdateReason::Request)).await
 }
@@ -562,12 +567,14 @@ async fn asked_now(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key, known
 /// Returns when the update has stalled for `limit`, or has run for a day.
 async fn stall_timeout(progress: &Progress, limit: Duration) {
     let begun = Instant::now();
-    let (mut seen, mut since) = (progress.mark(), begun);
+    let mut seen = progress.mark();
+    let mut since = begun;
     while since.elapsed() < limit && begun.elapsed() < limit.max(FETCH_MAX) {
         tokio::time::sleep(limit / CHECKS).await;
         let mark = progress.mark();
         if mark != seen {
-            (seen, since) = (mark, Instant::now());
+            seen = mark;
+            since = Instant::now();
         }
     }
 }

@@ -20,7 +20,8 @@ pub(super) async fn compare(members: &[Member]) -> Vec<Clock> {
         let url = format!("{}/-/healthz", gateway_url(member.http.as_deref()?));
         let answer = client_for(&url).timeout(TIMEOUT).build().ok()?.get(url).send().await.ok()?;
         let date = httpdate::parse_http_date(answer.headers().get("date")?.to_str().ok()?).ok()?;
-        let (now, seconds) = (SystemTime::now(), |apart: Duration| i64::try_from(apart.as_secs()).ok());
+        let now = SystemTime::now();
+        let seconds = |apart: Duration| i64::try_from(apart.as_secs()).ok();
         let ahead = match date.duration_since(now) {
             Ok(ahead) => seconds(ahead)?,
             Err(behind) => -seconds(behind.duration())?,

@@ -45,7 +45,8 @@ fn clocks(status: &Status, members: &[Member]) -> Vec<Clock> {
     let mut wrong = status.clocks_apart.clone();
     if wrong.len() == others && others > 1 {
         wrong.truncate(1);
-        (wrong[0].node, wrong[0].ahead_seconds) = (status.node.clone(), -wrong[0].ahead_seconds);
+        wrong[0].node = status.node.clone();
+        wrong[0].ahead_seconds = -wrong[0].ahead_seconds;
     }
     wrong
 }
@@ -64,8 +65,8 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
         note(problem, "check the origin, the network to it, and the node's credentials");
     }
     for clock in clocks(status, members) {
-        let (seconds, way) =
-            (clock.ahead_seconds.unsigned_abs(), if clock.ahead_seconds > 0 { "ahead" } else { "behind" });
+        let seconds = clock.ahead_seconds.unsigned_abs();
+        let way = if clock.ahead_seconds > 0 { "ahead" } else { "behind" };
         note(format!("the clock of {} is {seconds} s {way}", clock.node), "synchronize both clocks with NTP");
     }
     for one in &status.settings_differ {

@@ -85,7 +85,8 @@ fn disk(data: &Path, high: f64) -> Vec<Finding> {
 
 fn space(folder: &Path, disk: &StatVfs, high: f64) -> Option<Finding> {
     let share = |free: u64, all: u64| if all == 0 { 1.0 } else { free as f64 / all as f64 };
-    let (folder, used) = (folder.display(), 1.0 - share(disk.f_bavail, disk.f_blocks));
+    let folder = folder.display();
+    let used = 1.0 - share(disk.f_bavail, disk.f_blocks);
     if used >= high {
         let wrong = format!("the disk of {folder} is {:.0} % full, so the node accepts no new keys", 100.0 * used);
         return Some(Finding::new(wrong, "free some space, choose another disk with --data, or raise --disk-high"));
@@ -131,7 +132,8 @@ async fn origin(origin: &Origin) -> Option<Finding> {
 /// Checks that the service at this URL accepts connections.
 pub(super) async fn reach(what: &str, url: &str) -> Option<Finding> {
     let url = reqwest::Url::parse(url).ok()?;
-    let (host, port) = (url.host_str()?.to_owned(), url.port_or_known_default()?);
+    let host = url.host_str()?.to_owned();
+    let port = url.port_or_known_default()?;
     if host.contains(ANY_KEY) || !matches!(url.scheme(), "http" | "https") {
         return None;
     }
@@ -152,7 +154,8 @@ pub(super) fn look_at_ports(plan: &Plan) -> Vec<Finding> {
         let wrong = format!("cannot listen on {address}/{kind}: {error}");
         Some(Finding::new(wrong, format!("stop the program that uses it, or choose another address with {option}")))
     };
-    let (udp, tcp) = (plan.config.listen, plan.http);
+    let udp = plan.config.listen;
+    let tcp = plan.http;
     let udp = taken(udp, UdpSocket::bind(udp).map(drop), "--listen", "udp").or_else(|| advertised(plan));
     let tcp = taken(tcp, TcpListener::bind(tcp).map(drop), "--http", "tcp");
     udp.into_iter().chain(tcp).collect()

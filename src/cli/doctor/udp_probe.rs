@@ -76,7 +76,8 @@ pub(super) async fn check(status: &mut Status, members: &[Member]) -> Vec<Findin
 }
 
 async fn way(to: SocketAddr) -> Reachability {
-    let (mut large, mut small) = ([0; LARGE_BYTES], [0; SMALL_BYTES]);
+    let mut large = [0; LARGE_BYTES];
+    let mut small = [0; SMALL_BYTES];
     large[..UNKNOWN_VERSION.len()].copy_from_slice(&UNKNOWN_VERSION);
     small[0] = SHORT_FORM;
     if is_answered(to, &large).await.unwrap_or_default() {

@@ -116,7 +116,8 @@ impl Fetcher {
     }
 
     pub(super) async fn pin(&self, target: &Target, fetched_by: FetchedBy, replicas: Option<u8>) -> anyhow::Result<()> {
-        let (path, replicas) = (format!("-/pins/{}", target.path), replicas.map(|count| count.to_string()));
+        let path = format!("-/pins/{}", target.path);
+        let replicas = replicas.map(|count| count.to_string());
         let url_query =
             (fetched_by == FetchedBy::Download).then(|| ("url-query", target.query.as_deref().unwrap_or_default()));
         let query: Vec<_> = replicas.as_deref().map(|count| ("replicas", count)).into_iter().chain(url_query).collect();

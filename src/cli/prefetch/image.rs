@@ -21,7 +21,9 @@ pub(super) fn parse(path: &str) -> Option<(&str, &str)> {
 
 /// Fetches an image below `base`, the path of its repository. Without `platforms`, it fetches all.
 pub(super) async fn fetch(fetcher: &Fetcher, base: &str, reference: &str, platforms: &[String]) -> anyhow::Result<()> {
-    let (mut pending, mut seen, mut blobs) = (vec![reference.to_owned()], BTreeSet::new(), BTreeSet::new());
+    let mut pending = vec![reference.to_owned()];
+    let mut seen = BTreeSet::new();
+    let mut blobs = BTreeSet::new();
     while let Some(reference) = pending.pop() {
         let manifest: Value = fetcher
             .get(&encode(&format!("{base}/manifests/{reference}")), ANY)

@@ -110,10 +110,8 @@ fn read_npm(entries: &Value, found: &mut BTreeSet<Locked>) {
         {
             continue;
         }
-        let (version, url) = (
-            text_of(&entry["version"]),
-            text_of(&entry["resolved"]).replace("%2f", "/").replace("%2F", "/").replace("%40", "@"),
-        );
+        let version = text_of(&entry["version"]);
+        let url = text_of(&entry["resolved"]).replace("%2f", "/").replace("%2F", "/").replace("%40", "@");
         let alias = version.strip_prefix("npm:").and_then(|alias| alias.rsplit_once('@'));
         let (name, version) =
             alias.unwrap_or((entry["name"].as_str().or(path.rsplit("node_modules/").next()).unwrap_or(path), &version));
@@ -145,10 +143,11 @@ fn read_uv(package: &Value) -> Option<Locked> {
 }
 
 fn read_cargo(package: cargo_lock::Package) -> Option<Locked> {
-    let (source, name) = (package.source?, package.name.to_string());
+    let source = package.source?;
+    let name = package.name.to_string();
     let hashes = package.checksum.map(|checksum| format!("sha256:{checksum}")).unwrap_or_default();
-    let (registry, files) =
-        (source.is_registry().then(|| source.url().to_string()), vec![LockedFile { name: name.clone(), hashes }]);
+    let registry = source.is_registry().then(|| source.url().to_string());
+    let files = vec![LockedFile { name: name.clone(), hashes }];
     Some(Locked { name, version: package.version.to_string(), ecosystem: Ecosystem::Cargo, registry, files })
 }
 

@@ -98,7 +98,8 @@ struct Run<'a> {
 }
 
 pub(super) async fn prefetch(options: &Prefetch) -> Result<(), Failure> {
-    let (file, usage) = (&options.file, |error| Failure::Usage(format!("{error:#}")));
+    let file = &options.file;
+    let usage = |error| Failure::Usage(format!("{error:#}"));
     let reference = file.to_str().filter(|text| text.contains([':', '@']) && !file.exists());
     let text = reference.map_or_else(|| input::read(file), |text| Ok(text.to_owned())).map_err(usage)?;
     let locked = lock_file::parse(&text).with_context(|| file.display().to_string()).map_err(usage)?;
@@ -123,7 +124,8 @@ pub(super) async fn prefetch(options: &Prefetch) -> Result<(), Failure> {
     run.report.borrow_mut().total = jobs.len();
     let work = stream::iter(jobs).for_each_concurrent(usize::from(options.jobs), async |(line, entry, job)| {
         if let Err(error) = job.await {
-            let (place, error) = (if line == 0 { String::new() } else { format!(":{line}") }, format!("{error:#}"));
+            let place = if line == 0 { String::new() } else { format!(":{line}") };
+            let error = format!("{error:#}");
             progress::print_above(&visible(&format!("{}{place}: {entry}: {error}", file.display())));
             run.report.borrow_mut().failures.push(FailedEntry { line, entry, error });
         }
@@ -140,16 +142,16 @@ impl Run<'_> {
     }
 
     async fn entry(&self, entry: &Entry) -> anyhow::Result<()> {
-        let (Self { options, fetcher, .. }, target) =
-            (self, entry.target.as_ref().map_err(|reason| anyhow!("{reason}"))?);
+        let Self { options, fetcher, .. } = self;
+        let target = entry.target.as_ref().map_err(|reason| anyhow!("{reason}"))?;
         if let Some(url) = target.node.as_ref().filter(|url| !fetcher.is_member(url)) {
             bail!(
                 "{} is not a known address of this cluster; list the key instead, or pass that address with --at",
                 url.authority()
             );
         }
-        let (kind, path) =
-            (fetcher.mirror_kind(&target.path), percent_encoding::percent_decode_str(&target.path).decode_utf8_lossy());
+        let kind = fetcher.mirror_kind(&target.path);
+        let path = percent_encoding::percent_decode_str(&target.path).decode_utf8_lossy();
         let (mirror, rest) = path.split_once('/').filter(|(first, _)| *first != "v2").unwrap_or(("", &path));
         let whole = match (kind, image::parse(rest), model::parse(rest)) {
             (Some("oci"), Some((repository, reference)), _) if target.query.is_none() => {

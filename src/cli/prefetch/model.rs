@@ -52,7 +52,8 @@ pub(super) async fn fetch(
 
 /// Adds the files of all pages, because the metadata of a large repository is truncated.
 async fn list(fetcher: &Fetcher, path: &str, query: &str, files: &mut BTreeSet<String>) -> anyhow::Result<()> {
-    let (mut next, mut seen) = (Some(query.to_owned()), BTreeSet::new());
+    let mut next = Some(query.to_owned());
+    let mut seen = BTreeSet::new();
     while let Some(query) = next.filter(|query| seen.insert(query.clone())) {
         let page = fetcher.request(&format!("{path}?{query}"), ANY).await?;
         if page.status() == reqwest::StatusCode::NOT_FOUND {

@@ -39,8 +39,8 @@ pub(super) fn mirror_for<'f>(
     mappings: &[Mapping],
     package: &Locked,
 ) -> Result<&'f Mirror, String> {
-    let (kind, registry) =
-        (package.ecosystem.kind(), package.registry.as_deref().and_then(parse_url).ok_or("it names no registry")?);
+    let kind = package.ecosystem.kind();
+    let registry = package.registry.as_deref().and_then(parse_url).ok_or("it names no registry")?;
     let mut root = registry.clone();
     let path = registry.path().trim_end_matches('/');
     root.set_path(path.strip_suffix("/simple").filter(|_| package.ecosystem == Ecosystem::Pypi).unwrap_or(path));

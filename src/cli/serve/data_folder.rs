@@ -23,7 +23,8 @@ pub(super) struct DataFolder {
 impl DataFolder {
     /// Serves the admin socket until `stop`. The result holds the folder's lock if that was restored.
     pub(super) async fn serve(path: PathBuf, gateway: Gateway, socket: UnixListener, stop: CancellationToken) -> Self {
-        let (mut folder, mut servers) = (Self { path, lock: None, token: None }, JoinSet::new());
+        let mut folder = Self { path, lock: None, token: None };
+        let mut servers = JoinSet::new();
         let mut socket = Some(socket);
         while !stop.is_cancelled() {
             if let Some(socket) = socket {

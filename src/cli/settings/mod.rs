@@ -186,7 +186,8 @@ fn option_named<'o>(options: &'o Command, name: &str, value: &toml::Value) -> an
 
 /// Parses a value of the config file as its flag would.
 fn normalized(options: &Command, name: &str, value: toml::Value) -> anyhow::Result<toml::Value> {
-    let (option, shown) = (option_named(options, name, &value)?, without_user(&value.to_string()));
+    let option = option_named(options, name, &value)?;
+    let shown = without_user(&value.to_string());
     file_values::normalize::<Overrides>(options, option, value)
         .map_err(|cause| anyhow::anyhow!("`{name}` is {shown}: {cause}"))
 }
@@ -251,7 +252,8 @@ impl Settings {
 /// repositories that do not change or are idle. Requests validate their mirror, so polling only keeps it warm.
 fn refresh_of_mirrors() -> RefreshPolicy {
     let mut policy = RefreshPolicy::every(MIRRORS_REFRESHED);
-    (policy.min, policy.max) = (Some(MIRRORS_REFRESHED_MIN), Some(MIRRORS_REFRESHED_MAX));
+    policy.min = Some(MIRRORS_REFRESHED_MIN);
+    policy.max = Some(MIRRORS_REFRESHED_MAX);
     policy.idle = Some(MIRRORS_REFRESHED_IDLE);
     policy
 }

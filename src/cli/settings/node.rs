@@ -219,7 +219,8 @@ fn parse_refresh(text: &str) -> Result<(String, RefreshPolicy), String> {
     let mut policy = RefreshPolicy::every(time(interval)?);
     if let Some(bounds) = bounds {
         let (min, max) = bounds.split_once("..").ok_or("expected bounds like 5m..1d")?;
-        (policy.min, policy.max) = (Some(time(min)?), Some(time(max)?));
+        policy.min = Some(time(min)?);
+        policy.max = Some(time(max)?);
     }
     Ok((prefix.to_owned(), policy))
 }
@@ -232,7 +233,8 @@ fn parse_origin_limit(text: &str) -> Result<(String, UpstreamLimit), String> {
     let (prefix, limits) = split_prefix(text);
     let (concurrency, per_second) = limits.split_once('@').unwrap_or((limits, ""));
     let mut limit = UpstreamLimit::default();
-    (limit.concurrency, limit.per_second) = (number(concurrency)?, number(per_second)?);
+    limit.concurrency = number(concurrency)?;
+    limit.per_second = number(per_second)?;
     Ok((prefix.to_owned(), limit))
 }
 

@@ -14,7 +14,8 @@ pub(super) fn of(options: &Command) -> Value {
         property
     };
     // Editors suggest only `properties`; `patternProperties` accepts the other spellings.
-    let (mut properties, mut patterns) = (Map::new(), Map::new());
+    let mut properties = Map::new();
+    let mut patterns = Map::new();
     for option in options.get_arguments() {
         let standard = aliases::standard_name(option);
         for name in aliases::file_names(option) {

@@ -91,7 +91,8 @@ impl HotKeys {
         }
         self.next_step = now + STEP;
         let hot = || self.watched.iter().filter(|(_, warmth)| warmth.extra > 0);
-        let (mut keys, mut bytes) = (hot().count(), hot().map(|(key, _)| key.as_str().len()).sum::<usize>());
+        let mut keys = hot().count();
+        let mut bytes = hot().map(|(key, _)| key.as_str().len()).sum::<usize>();
         let mut changed = false;
         for (key, warmth) in &mut self.watched {
             let is_hot = warmth.hot_seconds >= HOT_SECONDS;
@@ -130,7 +131,9 @@ mod tests {
 
     fn heat() -> HotKeys {
         let mut config = NodeConfig::default();
-        (config.hot_rate, config.hot_replicas, config.hot_hold) = (RATE, 2, Duration::from_secs(60));
+        config.hot_rate = RATE;
+        config.hot_replicas = 2;
+        config.hot_hold = Duration::from_secs(60);
         HotKeys::new(&config, 16)
     }
 

@@ -159,7 +159,9 @@ mod tests {
 
     /// Returns what `me` does when `owners` should hold a known key and `held` is claimed. The first owner leads.
     fn action(me: &str, owners: &str, held: &str) -> Action {
-        let (me, owners, held) = (name(me), names(owners), holders(held));
+        let me = name(me);
+        let owners = names(owners);
+        let held = holders(held);
         PlanInput {
             me: &me,
             owners: &owners,
@@ -210,7 +212,8 @@ mod tests {
 
     #[test]
     fn with_little_space_only_missing_replicas_are_copied_and_without_space_nothing() {
-        let (me, owners) = (name("b"), names("a b"));
+        let me = name("b");
+        let owners = names("a b");
         let act = |held: &[(NodeName, HolderState)], room| {
             PlanInput {
                 me: &me,
@@ -225,7 +228,8 @@ mod tests {
             }
             .action()
         };
-        let (few, enough) = (holders("a=ready"), holders("a=ready c=ready"));
+        let few = holders("a=ready");
+        let enough = holders("a=ready c=ready");
         use Action::{Copy, Nothing};
         assert_eq!(
             [DiskPressure::Low, DiskPressure::High, DiskPressure::Full].map(|room| act(&few, room)),
@@ -239,7 +243,8 @@ mod tests {
 
     #[test]
     fn before_the_first_scan_ends_nothing_is_fetched_and_nothing_dropped() {
-        let (me, owners) = (name("a"), names("a b"));
+        let me = name("a");
+        let owners = names("a b");
         let held = holders("b=ready");
         let situation = PlanInput {
             me: &me,

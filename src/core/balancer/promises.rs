@@ -54,7 +54,9 @@ mod tests {
 
     #[test]
     fn a_later_promise_to_an_owner_does_not_weaken_one_to_a_surplus_holder() {
-        let (mut promises, key, at) = (Promises::default(), Key::new("k").unwrap(), Duration::from_secs);
+        let mut promises = Promises::default();
+        let key = Key::new("k").unwrap();
+        let at = Duration::from_secs;
         promises.give(&key, PromisedTo::SurplusHolder, at(10));
         promises.give(&key, PromisedTo::Owner, at(20));
         assert_eq!(promises.get(&key, at(9)), Some(PromisedTo::SurplusHolder));

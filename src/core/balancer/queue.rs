@@ -30,7 +30,9 @@ pub(crate) struct Queue {
 impl Queue {
     /// Creates a queue with limits on running and waiting keys.
     pub(crate) fn new(running_max: usize, waiting_max: usize) -> Self {
-        let (repairs, moves, running) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let repairs = BTreeSet::new();
+        let moves = BTreeSet::new();
+        let running = BTreeSet::new();
         Self { running_max, waiting_max, repairs, moves, running, refused: false }
     }
 

@@ -41,7 +41,8 @@ pub(crate) struct Readiness {
 impl Readiness {
     /// Returns the readiness of a node that has made no plans yet.
     pub(crate) fn new(config: &NodeConfig, view: &View) -> Self {
-        let (settle, repair_delay) = (config.profile.settle(), config.repair_delay);
+        let settle = config.profile.settle();
+        let repair_delay = config.repair_delay;
         Self { settle, repair_delay, ring: view.ring().clone(), held_until: Duration::ZERO }
     }
 
@@ -199,7 +200,8 @@ mod tests {
         let config = NodeConfig::default();
         for (state, draw, held) in [(Dead, 1.0, 0.25), (Dead, 0.0, 0.0), (Left, 1.0, 0.0)] {
             let mut readiness = Readiness::new(&config, &view(Duration::ZERO, &[Serving, Serving]));
-            let (after, now) = (view(Duration::ZERO, &[Serving, state]), seconds(1_000));
+            let after = view(Duration::ZERO, &[Serving, state]);
+            let now = seconds(1_000);
             let until = now + config.repair_delay.mul_f64(held);
             assert_eq!(readiness.may_begin(&after, now, || draw), held == 0.0);
             assert!(readiness.may_begin(&after, until, || panic!("this ring is known")));
@@ -233,7 +235,9 @@ mod tests {
         ) {
             let mut sweep = Sweep::new(Duration::ZERO, seconds(60));
             // The requested part, and whether a request waits for a walk that has not begun, or for the current one.
-            let (mut asked, mut unserved, mut served) = (None, false, false);
+            let mut asked = None;
+            let mut unserved = false;
+            let mut served = false;
             let seen = |sweep: &mut Sweep, part: usize| {
                 sweep.seen((part + 1 < parts).then(|| Key::new(format!("k{part}")).unwrap()))
             };
@@ -242,7 +246,8 @@ mod tests {
                     (0, _) => {
                         if sweep.begin(Duration::ZERO) {
                             prop_assert_eq!(asked.replace(0), None, "one part at a time");
-                            (unserved, served) = (false, true);
+                            unserved = false;
+                            served = true;
                         } else {
                             unserved = true;
                         }
@@ -252,7 +257,8 @@ mod tests {
                         Next::Over { again } => {
                             prop_assert_eq!(part + 1, parts, "the walk is whole");
                             prop_assert_eq!(again, unserved);
-                            (unserved, served) = (false, again);
+                            unserved = false;
+                            served = again;
                             asked = again.then_some(0);
                         }
                     },
@@ -260,7 +266,9 @@ mod tests {
                         sweep.interrupt();
                         // An interrupted sweep is followed by another one.
                         prop_assert!(sweep.begin(Duration::ZERO));
-                        (asked, unserved, served) = (Some(0), false, true);
+                        asked = Some(0);
+                        unserved = false;
+                        served = true;
                     }
                     _ => {}
                 }

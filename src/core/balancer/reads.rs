@@ -85,9 +85,11 @@ impl Reads {
         if self.count == 0 {
             self.since_ms = millis(now);
         }
-        (self.count, self.last_ms) = (self.count.saturating_add(reads), millis(now));
+        self.count = self.count.saturating_add(reads);
+        self.last_ms = millis(now);
         while self.count > COUNT_MAX {
-            (self.count, self.since_ms) = (self.count / 2, self.since_ms.midpoint(self.last_ms));
+            self.count = self.count / 2;
+            self.since_ms = self.since_ms.midpoint(self.last_ms);
         }
     }
 }
@@ -112,7 +114,8 @@ pub(crate) struct ReadHistory {
 
 impl ReadHistory {
     pub(crate) fn restore(&mut self, saved: SavedRanks) {
-        (self.saved, self.changes) = (saved, Some(self.keys.len() as u64));
+        self.saved = saved;
+        self.changes = Some(self.keys.len() as u64);
     }
 
     /// Returns a number that grows with each change. It is 0 until the history is restored, and worth saving.
@@ -143,11 +146,13 @@ impl ReadHistory {
 
     /// Adds the reads at another node, or adopts its history if that is longer.
     pub(crate) fn merge(&mut self, now: Duration, key: &Key, report: ReadReport) {
-        let (reads, theirs) = (self.entry(key), Reads::new(now, report.count, Duration::from_millis(report.age_ms)));
+        let reads = self.entry(key);
+        let theirs = Reads::new(now, report.count, Duration::from_millis(report.age_ms));
         let is_unknown = reads.count == 0;
         reads.add(now, report.new);
         if is_unknown || theirs.count > reads.count {
-            (reads.count, reads.since_ms) = (theirs.count, theirs.since_ms);
+            reads.count = theirs.count;
+            reads.since_ms = theirs.since_ms;
             reads.last_ms = reads.last_ms.max(theirs.last_ms);
         }
     }
@@ -219,7 +224,8 @@ mod tests {
 
     #[test]
     fn reads_at_two_replicas_add_up_and_are_not_echoed() {
-        let (mut one, mut other) = (ReadHistory::default(), ReadHistory::default());
+        let mut one = ReadHistory::default();
+        let mut other = ReadHistory::default();
         one.count_reads(at(1), &key(0), 3);
         other.count_reads(at(1), &key(0), 4);
         let reports = [one.take_reports(at(2)), other.take_reports(at(2))];

@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn an_owner_waits_for_another_one_only_while_that_gets_on_and_not_for_long() {
-        let (mut relays, key) = (Relays::default(), Key::new("k").unwrap());
+        let mut relays = Relays::default();
+        let key = Key::new("k").unwrap();
         let mut waits = |seconds, giver| relays.waits(&key, Duration::from_secs(seconds), giver);
         let fetches = Some(Some(HolderState::Fetching));
         assert!(waits(0, Some(None)) && !waits(3, Some(None)), "it does not begin");

@@ -77,7 +77,8 @@ impl Shortages {
             self.by_outlook.entry(before.outlook).or_default().remove(key);
         }
         if let Some((asked, outlook)) = shortage {
-            let (asked, since) = (asked.min(REPLICAS_MAX), before.map_or(now, |before| before.since));
+            let asked = asked.min(REPLICAS_MAX);
+            let since = before.map_or(now, |before| before.since);
             self.by_asked[asked] += usize::from(outlook.awaits_repair());
             self.by_outlook.entry(outlook).or_default().insert(key.clone());
             self.keys.insert(key.clone(), Short { asked: asked as u8, outlook, since });
@@ -158,7 +159,8 @@ mod tests {
         assert_eq!(shortages.first("", 1).len(), 1);
         assert_eq!(shortages.first("b", 9), [(key("b"), short(2, 6))]);
         let between = |after: Option<&str>, last: Option<&str>| {
-            let (after, last) = (after.map(key), last.map(key));
+            let after = after.map(key);
+            let last = last.map(key);
             shortages.between(after.as_ref(), last.as_ref()).map(Key::to_string).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(between(None, Some("a/y")), "a/x a/y");

@@ -74,7 +74,8 @@ impl DiskWatermarks {
     /// Stores the provider's measurement. `refused` means that an update has just run out of space.
     pub(crate) fn observe(&mut self, now: Duration, seen: Option<Capacity>, refused: bool) {
         self.seen = seen;
-        let (share, was_full) = (self.share(), self.pressure == DiskPressure::Full);
+        let share = self.share();
+        let was_full = self.pressure == DiskPressure::Full;
         self.above_high_since = (share >= self.high).then(|| self.above_high_since.unwrap_or(now));
         let is_full = if self.has_space_elsewhere {
             share >= self.high || was_full || refused
@@ -150,7 +151,8 @@ impl DiskWatermarks {
     /// Returns the free bytes that an update needs at least, and those that keep the node from filling up with it. Returns
     /// `None` if eviction cannot help.
     pub(crate) fn goal_for(&self, need: Need) -> Option<SpaceGoal> {
-        let (total, free) = (self.seen?.total, self.free());
+        let total = self.seen?.total;
+        let free = self.free();
         let required = match need {
             Need::Bytes(bytes) if bytes <= total => bytes,
             // Doubling stops at half of the disk, or a key that never fits would empty the cache.

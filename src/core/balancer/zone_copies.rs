@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn two_reads_within_the_ttl_earn_one_attempt_to_copy() {
-        let (mut copies, key) = (ZoneCopies::new(at(10)), Key::new("k").unwrap());
+        let mut copies = ZoneCopies::new(at(10));
+        let key = Key::new("k").unwrap();
         let wanted = [0, 10, 19].map(|second| {
             copies.count_reads(at(second), &key, 1);
             copies.is_wanted(at(second), &key)
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_lease_ends_when_the_copy_has_been_unused_for_the_ttl() {
-        let (mut copies, key) = (ZoneCopies::new(at(10)), Key::new("k").unwrap());
+        let mut copies = ZoneCopies::new(at(10));
+        let key = Key::new("k").unwrap();
         copies.lease(at(0), &key);
         let states = [10, 16, 17]
             .map(|second| (copies.expire(at(second), 9, |_| Some(at(7))).len(), copies.check_lease(at(second), &key)));

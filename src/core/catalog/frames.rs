@@ -93,7 +93,9 @@ fn frame(entries: &[&Entry]) -> io::Result<Vec<u8>> {
 
 /// Reads a log, damaged or not.
 pub(crate) fn read(bytes: &[u8]) -> Found {
-    let (mut found, mut at, mut budget) = (Found::default(), 0, SEARCH_BYTES_MAX);
+    let mut found = Found::default();
+    let mut at = 0;
+    let mut budget = SEARCH_BYTES_MAX;
     while at < bytes.len() {
         let rest = &bytes[at..];
         if let Some((entries, length)) = first_frame(rest) {
@@ -244,7 +246,9 @@ pub(crate) mod tests {
 
     #[test]
     fn everything_behind_a_damaged_frame_of_an_earlier_version_is_found() {
-        let (before, large, after) = (records(0..5), records(1_000..2_024), records(5..10));
+        let before = records(0..5);
+        let large = records(1_000..2_024);
+        let after = records(5..10);
         let mut bytes = [coarse(&before), coarse(&large), coarse(&after)].concat();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;

@@ -131,7 +131,8 @@ mod tests {
         fn times_are_new_and_after_what_is_known(
             steps in proptest::collection::vec((0..3_000u64, proptest::option::of((0..200_000u64, 0..3u32))), 1..60),
         ) {
-            let (mut clock, mut given) = (HybridClock::default(), Vec::new());
+            let mut clock = HybridClock::default();
+            let mut given = Vec::new();
             for (physical, known) in steps {
                 let known = known.map(|(ms, count)| HlcTimestamp { ms, count }).unwrap_or_default();
                 clock.follow(physical, known);

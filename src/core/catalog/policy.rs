@@ -140,7 +140,8 @@ impl PolicyIndex {
 
     /// Publishes the state of `keys` in `catalog`.
     pub(crate) fn show<'a>(&self, catalog: &Catalog, keys: impl IntoIterator<Item = &'a Key>) {
-        let (standings, mut patterns) = (self.standings.pin(), false);
+        let standings = self.standings.pin();
+        let mut patterns = false;
         for key in keys {
             patterns |= is_pattern(key);
             match catalog.standing(key) {
@@ -168,7 +169,8 @@ impl PolicyIndex {
     pub(crate) fn show_all(&self, catalog: &Catalog) {
         let before: BTreeSet<Key> = self.standings.pin().keys().cloned().collect();
         self.show(catalog, catalog.keys().chain(&before));
-        let (shown, denied) = (self.denied.load(), catalog.keys().filter(|key| catalog.denial(key).is_some()));
+        let shown = self.denied.load();
+        let denied = catalog.keys().filter(|key| catalog.denial(key).is_some());
         self.show_denials(catalog, &Vec::from_iter(shown.iter().map(|rule| &rule.pattern).chain(denied)));
         self.patterns.store(Self::patterns_of(catalog).into());
         self.changes.iter().for_each(|changes| changes.all_changed());

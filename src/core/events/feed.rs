@@ -89,7 +89,9 @@ mod tests {
     use crate::core::events::{EventLog, What};
 
     fn feed(count: u64) -> Feed {
-        let (mut feed, mut log, me) = (Feed::default(), EventLog::default(), NodeName::new("n-1").unwrap());
+        let mut feed = Feed::default();
+        let mut log = EventLog::default();
+        let me = NodeName::new("n-1").unwrap();
         for now in 1..=count {
             let event = log.add(&me, now, &What::Stopping, &[]).unwrap();
             feed.push(event.clone());

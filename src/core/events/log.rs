@@ -83,7 +83,8 @@ impl EventLog {
     /// Returns the events after number `id`, oldest first.
     pub(crate) fn after(&self, id: u64) -> Vec<&Event> {
         let later = |events: &VecDeque<Event>| events.partition_point(|event| event.id <= id);
-        let (copies, others) = (self.copies.range(later(&self.copies)..), self.others.range(later(&self.others)..));
+        let copies = self.copies.range(later(&self.copies)..);
+        let others = self.others.range(later(&self.others)..);
         let mut events: Vec<&Event> = copies.chain(others).collect();
         events.sort_unstable_by_key(|event| event.id);
         events
@@ -148,7 +149,9 @@ mod tests {
 
     #[test]
     fn a_copy_names_the_loss_that_caused_it_also_after_thousands_of_others() {
-        let (mut log, me, key) = (EventLog::default(), name("n3"), key("a/b"));
+        let mut log = EventLog::default();
+        let me = name("n3");
+        let key = key("a/b");
         log.add(&me, 1_000, &member("n1", MemberState::Dead), &[]);
         log.add(&me, 2_000, &member("n2", MemberState::Dead), &[]);
         let copied = What::Gained(key.clone(), Why::Copied(UpdateReason::Repair));
@@ -173,7 +176,8 @@ mod tests {
 
     #[test]
     fn numbers_grow_whatever_the_clock_does_and_after_a_restart() {
-        let (mut log, me) = (EventLog::default(), name("n1"));
+        let mut log = EventLog::default();
+        let me = name("n1");
         let times = [5_000, 5_000, 1, 6_000];
         let ids: Vec<u64> = times.iter().map(|now| log.add(&me, *now, &What::Stopping, &[]).unwrap().id).collect();
         assert_eq!(ids, [5_000_000, 5_000_001, 5_000_002, 6_000_000]);
@@ -184,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_key_that_fails_again_and_again_is_one_event_until_it_succeeds() {
-        let (mut log, me) = (EventLog::default(), name("n1"));
+        let mut log = EventLog::default();
+        let me = name("n1");
         let mut adds = |what: What| log.add(&me, 1, &what, &[]).is_some();
         let failed = |text| What::Failed(key(text), "down".into());
         assert!(adds(failed("a")) && adds(failed("b")) && !adds(failed("a")) && !adds(failed("b")));

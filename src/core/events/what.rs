@@ -273,7 +273,8 @@ mod tests {
         let tells = |before, after: Option<ClaimState>, why| {
             of_claim(&key, before, after.as_ref(), why).map(|what| what.kind())
         };
-        let (ready, copied) = (Some(HolderState::Ready), Why::Copied(UpdateReason::Repair));
+        let ready = Some(HolderState::Ready);
+        let copied = Why::Copied(UpdateReason::Repair);
         assert_eq!(tells(None, Some(ClaimState::Fetching), copied), None);
         assert_eq!(tells(Some(HolderState::Fetching), Some(ClaimState::READY), copied), Some("copied"));
         assert_eq!(tells(ready, Some(ClaimState::READY), Why::Checked), None);

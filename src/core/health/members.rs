@@ -32,7 +32,8 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
 }
 
 pub(crate) fn ignores_deny_rules(name: &NodeName) -> Finding {
-    let (node, message) = (Some(name.clone()), format!("{name} runs a release that ignores the deny rules"));
+    let node = Some(name.clone());
+    let message = format!("{name} runs a release that ignores the deny rules");
     Finding { severity: Severity::Error, kind: "deny_not_enforced", node, message, advice: "upgrade or stop it" }
 }
 
@@ -43,7 +44,8 @@ struct About<'a> {
 
 impl About<'_> {
     fn add(&mut self, severity: Severity, kind: &'static str, predicate: &str, advice: &'static str) {
-        let (node, message) = (Some(self.name.clone()), format!("{} {predicate}", self.name));
+        let node = Some(self.name.clone());
+        let message = format!("{} {predicate}", self.name);
         self.findings.push(Finding { severity, kind, node, message, advice });
     }
 

@@ -26,7 +26,8 @@ pub(super) fn diagnose(service: &ServiceReport, problems: &[(String, OriginProbl
         let node = (problem.kind == OriginProblemKind::Unreachable).then_some(&problem.node);
         outages.entry((source, &problem.origin, problem.kind, node)).or_default().push(problem);
     }
-    let (mut findings, mut explained) = (Vec::new(), BTreeSet::new());
+    let mut findings = Vec::new();
+    let mut explained = BTreeSet::new();
     for ((source, _, kind, node), reports) in outages {
         let mut message = reports[0].describe();
         if reports.len() > 1 {
@@ -38,12 +39,14 @@ pub(super) fn diagnose(service: &ServiceReport, problems: &[(String, OriginProbl
         {
             message += &format!("; {} failed", share(served.failed, served, source));
         }
-        let (severity, node) = (Severity::Warning, node.cloned());
+        let severity = Severity::Warning;
+        let node = node.cloned();
         findings.push(Finding { severity, kind: "origin", node, message, advice: advice(kind) });
     }
     let others = service.sources.iter().filter(|(source, _)| !explained.contains(source));
     findings.extend(others.flat_map(|(source, served)| {
-        let (failed, slow) = (failed(source, served, service.failures.get(source)), slow(source, served));
+        let failed = failed(source, served, service.failures.get(source));
+        let slow = slow(source, served);
         failed.into_iter().chain(slow).min_by_key(|finding| finding.severity)
     }));
     findings

@@ -46,7 +46,8 @@ impl LocalHealth {
             Some(quota) => (unused_quota == 0).then_some(quota.saturating_add(quota / 2)),
         };
         self.grace = self.grace(now).saturating_sub(self.interval / RECOVERY_DIVISOR);
-        (self.next_round, self.missed_last_round) = (now + self.interval, missed_round);
+        self.next_round = now + self.interval;
+        self.missed_last_round = missed_round;
     }
 
     /// Returns this node's grace period. A round that is overdue counts before it starts.

@@ -164,7 +164,9 @@ mod tests {
             asks.sort_by_key(|ask| ask.2);
             let end = removed + TOMBSTONE_TTL.as_secs() + slowest + 1;
             for (from, to, time, takes) in asks {
-                let (from, to, arrives) = (from % nodes.len(), to % nodes.len(), time + takes.min(slowest));
+                let from = from % nodes.len();
+                let to = to % nodes.len();
+                let arrives = time + takes.min(slowest);
                 let told: Vec<_> = nodes[from].told(clock(from, time)).map(|(n, i, age)| (n.clone(), i, age)).collect();
                 for (who, incarnation, age) in told {
                     nodes[to].learn(clock(to, arrives), &who, incarnation, age);

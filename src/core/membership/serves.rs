@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn nodes_agree_if_they_serve_the_same_or_have_no_prefix_in_common() {
-        let (git, files) = (Serves::everywhere("git"), Serves::everywhere("files"));
+        let git = Serves::everywhere("git");
+        let files = Serves::everywhere("files");
         assert!(git.agrees(&git) && !git.agrees(&files) && !files.agrees(&git));
         assert!(git.agrees(&Serves::default()) && Serves::default().agrees(&git));
         assert_eq!(Serves::parse(&git.to_text()), git);
@@ -76,7 +77,8 @@ mod tests {
     #[test]
     fn a_change_from_node_to_node_and_several_providers_can_be_expressed() {
         let old = Serves::parse("=01");
-        let (between, new) = (Serves::parse("=01,02"), Serves::parse("=02"));
+        let between = Serves::parse("=01,02");
+        let new = Serves::parse("=02");
         assert!(old.agrees(&between) && between.agrees(&new) && !old.agrees(&new));
         let several = Serves::parse("=01\nfiles/=03");
         assert!(several.agrees(&old) && !several.agrees(&Serves::parse("files/=04")));

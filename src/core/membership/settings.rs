@@ -99,7 +99,9 @@ impl SharedSettings {
     pub(crate) fn differences(&self, node: &NodeName, theirs: &Self) -> Vec<SettingDifference> {
         let difference = |(setting, here): (&String, &String)| {
             let there = theirs.0.get(setting).filter(|there| *there != here && setting != CAPABILITIES)?;
-            let (setting, here, there) = (setting.clone(), here.clone(), there.clone());
+            let setting = setting.clone();
+            let here = here.clone();
+            let there = there.clone();
             Some(SettingDifference { node: node.clone(), setting, here, there })
         };
         self.0.iter().filter_map(difference).collect()
@@ -143,7 +145,8 @@ mod tests {
 
     #[test]
     fn differences_are_named_with_both_values() {
-        let (node, usual) = (NodeName::new("n2").unwrap(), NodeConfig::default());
+        let node = NodeName::new("n2").unwrap();
+        let usual = NodeConfig::default();
         let mut other = usual.clone();
         other.replicas = 3;
         other.prefix_replicas = [("a=\n\"b".to_owned(), 1)].into();

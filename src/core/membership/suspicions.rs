@@ -69,14 +69,16 @@ mod tests {
     use crate::core::membership::node_info::{AdvertisedState, tests::facts};
 
     fn detection(incarnation: u64, alive: bool, heartbeat: u64, grace_seconds: u64) -> Detection {
-        let (name, address) = (NodeName::new("a").unwrap(), ([127, 0, 0, 1], 1).into());
+        let name = NodeName::new("a").unwrap();
+        let address = ([127, 0, 0, 1], 1).into();
         let seen = Observation { name, incarnation, address, alive, facts: facts(AdvertisedState::Serving) };
         Detection { seen, heartbeat, grace: Duration::from_secs(grace_seconds) }
     }
 
     /// Returns whether a member that was alive still is, in each second of suspicion with this heartbeat and grace.
     fn suspected<const N: usize>(seconds: [(u64, u64); N]) -> [bool; N] {
-        let (mut suspicions, mut now) = (Suspicions::default(), Duration::ZERO);
+        let mut suspicions = Suspicions::default();
+        let mut now = Duration::ZERO;
         suspicions.review(now, vec![detection(1, true, 0, 0)]);
         seconds.map(|(heartbeat, grace)| {
             now += Duration::from_secs(1);

@@ -422,7 +422,8 @@ mod tests {
 
         #[test]
         fn a_node_that_fills_up_keeps_its_keys(members in 2..12usize, fills in 0..12usize, replicas in 1..4usize) {
-            let (before, after) = (view(members, &BTreeSet::new()), view(members, &[fills].into()));
+            let before = view(members, &BTreeSet::new());
+            let after = view(members, &[fills].into());
             for number in 0..20 {
                 let old: Vec<&NodeName> = before.owners(&key(number), replicas, |_| false).collect();
                 let new: Vec<&NodeName> = after.owners(&key(number), replicas, |name| old.contains(&name)).collect();

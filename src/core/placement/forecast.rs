@@ -127,7 +127,8 @@ impl Forecaster {
 
     /// Counts a key that `replicas` nodes should keep.
     pub(crate) fn add(&mut self, key: &Key, replicas: usize) {
-        let (now, then) = (self.now.owners(key, replicas), self.then.owners(key, replicas));
+        let now = self.now.owners(key, replicas);
+        let then = self.then.owners(key, replicas);
         let mut copies = 0;
         for owner in then.clone() {
             let Some(node) = self.nodes.get_mut(owner) else { continue };

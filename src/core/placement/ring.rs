@@ -280,7 +280,8 @@ impl Walk<'_> {
     fn next_beyond(&mut self) -> Option<u16> {
         let Ring { nodes, table, depth, .. } = self.ring;
         // The first node of a row is the one whose point it is, so the table is the circle as well.
-        let (depth, row) = (*depth, self.row);
+        let depth = *depth;
+        let row = self.row;
         if depth == nodes.len() {
             return None;
         }

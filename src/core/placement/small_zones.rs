@@ -21,7 +21,9 @@ pub(crate) struct SmallZone {
 
 impl fmt::Display for SmallZone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (zone, replicas, weight) = (&self.zone, 100.0 * self.replica_share, 100.0 * self.weight_share);
+        let zone = &self.zone;
+        let replicas = 100.0 * self.replica_share;
+        let weight = 100.0 * self.weight_share;
         write!(f, "zone {zone} is too small: it gets {replicas:.0} % of the replicas with {weight:.0} % of the weight")
     }
 }

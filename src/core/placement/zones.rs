@@ -43,7 +43,8 @@ impl Zones {
     pub(super) fn new(zones: &[Zone]) -> Self {
         let names = Vec::from_iter(zones.iter().cloned().collect::<BTreeSet<_>>());
         let of_node: Vec<usize> = zones.iter().map(|zone| names.partition_point(|name| name < zone)).collect();
-        let (mut sizes, mut hasher) = (vec![0; names.len()], SipHasher13::new());
+        let mut sizes = vec![0; names.len()];
+        let mut hasher = SipHasher13::new();
         for &zone in &of_node {
             sizes[zone] += 1;
             hasher.write(&(zone as u64).to_le_bytes());

@@ -127,7 +127,8 @@ mod tests {
 
     fn policy(min: u32, max: u32) -> RefreshPolicy {
         let mut policy = RefreshPolicy::every(MINUTE);
-        (policy.min, policy.max) = (Some(MINUTE / min), Some(MINUTE * max));
+        policy.min = Some(MINUTE / min);
+        policy.max = Some(MINUTE * max);
         policy
     }
 
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn another_policy_applies_to_keys_that_are_known() {
-        let (mut schedule, k) = (Schedule::default(), key("k"));
+        let mut schedule = Schedule::default();
+        let k = key("k");
         schedule.learn(NOW, &k, &RefreshPolicy::every(60 * MINUTE), 0.5);
         schedule.learn(NOW, &k, &RefreshPolicy::every(MINUTE), 0.5);
         assert_eq!(schedule.due_in(NOW, &k), Some(MINUTE / 2));
@@ -191,7 +193,9 @@ mod tests {
 
     #[test]
     fn a_key_that_its_origin_has_deleted_is_due_when_it_may_go() {
-        let (mut schedule, policy, k) = (Schedule::default(), policy(1, 1), key("k"));
+        let mut schedule = Schedule::default();
+        let policy = policy(1, 1);
+        let k = key("k");
         schedule.learn(NOW, &k, &policy, 1.0);
         assert_eq!(schedule.deleted(NOW, &k), NOW);
         assert_eq!(schedule.deleted(NOW + MINUTE, &k), NOW, "the first time counts");
@@ -204,7 +208,9 @@ mod tests {
 
     #[test]
     fn an_idle_key_may_be_skipped_until_its_idle_interval_is_over() {
-        let (mut schedule, mut policy, k) = (Schedule::default(), policy(1, 1), key("k"));
+        let mut schedule = Schedule::default();
+        let mut policy = policy(1, 1);
+        let k = key("k");
         schedule.learn(NOW, &k, &policy, 0.5);
         assert!(!schedule.may_skip(NOW, &k), "the policy has no idle interval");
         policy.idle = Some(10 * MINUTE);
@@ -223,7 +229,8 @@ mod tests {
         fn no_key_is_due_twice_within_its_shortest_interval(
             steps in prop::collection::vec((0..3u8, 0..120u64, prop::option::of(any::<bool>()), 0.0..1.0f64), 1..200),
         ) {
-            let (mut schedule, mut now) = (Schedule::default(), NOW);
+            let mut schedule = Schedule::default();
+            let mut now = NOW;
             let policy = policy(4, 4);
             let mut last: BTreeMap<Key, Duration> = BTreeMap::new();
             for (number, seconds, changed, chance) in steps {

@@ -143,7 +143,8 @@ impl World {
     fn take(&mut self, step: Step) {
         match step {
             Step::Set(name, number) => {
-                let (key, state) = (key(name), state(number));
+                let key = key(name);
+                let state = state(number);
                 let change = self.writer.set(&key, state.clone());
                 self.wrote(change.map(|change| (change.key, change.version, Some(state))));
             }
@@ -245,7 +246,8 @@ impl World {
     }
 
     fn check(&mut self, at: usize) {
-        let (replica, ledger) = (&self.replicas[at], self.replicas[at].ledger());
+        let replica = &self.replicas[at];
+        let ledger = self.replicas[at].ledger();
         let incarnation = ledger.incarnation();
         let reached = (incarnation, ledger.position().reach());
         assert!(reached >= self.reached[at], "went back");
@@ -299,7 +301,8 @@ impl World {
             self.catch_up(to - 1, to, limit);
         }
         for at in 0..REPLICAS {
-            let (ledger, own) = (self.replicas[at].ledger(), self.writer.ledger());
+            let ledger = self.replicas[at].ledger();
+            let own = self.writer.ledger();
             assert!(ledger.is_complete());
             assert_eq!((ledger.incarnation(), ledger.version()), (own.incarnation(), own.version()));
             assert_eq!((content(ledger), ledger.digest()), (content(own), own.digest()));

@@ -106,7 +106,8 @@ impl Following {
             }
             let behind = self.behind.entry(name.clone()).or_default();
             if behind.position != position {
-                (behind.position, behind.rounds) = (position, 0);
+                behind.position = position;
+                behind.rounds = 0;
             }
             behind.rounds += 1;
             if behind.rounds > ROUNDS_BEFORE_PULL && !behind.pulling {
@@ -229,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_copy_that_stays_behind_is_pulled_and_one_that_makes_progress_is_not() {
-        let (view, mut following) = (view(&[(0, true), (1, true), (2, true)]), Following::default());
+        let view = view(&[(0, true), (1, true), (2, true)]);
+        let mut following = Following::default();
         let mut pulls = Vec::new();
         for round in 0..3 * u64::from(ROUNDS_BEFORE_PULL) {
             let known = |who: &NodeName| up_to(if *who == name(1) { 0 } else { round });
@@ -241,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_complete_copy_of_other_content_is_read_anew() {
-        let (view, mut following) = (view(&[(0, true), (1, true)]), Following::default());
+        let view = view(&[(0, true), (1, true)]);
+        let mut following = Following::default();
         let differs = Known { position: (1, 7), digest: Some(1) };
         let start_over =
             |following: &mut Following, known| following.marks_seen(vec![mark(1, 7)], &view, |_| known).start_over;
@@ -254,7 +257,8 @@ mod tests {
     #[test]
     fn the_ledgers_of_all_that_are_gone_or_only_reported_dead_are_pulled_in_turn() {
         let view = view(&[(0, true), (1, false), (2, true), (4, false)]).with_reported_dead([name(3)].into());
-        let (mut following, mut asked) = (Following::default(), Vec::new());
+        let mut following = Following::default();
+        let mut asked = Vec::new();
         for _ in 0..4 {
             let steps = following.marks_seen(vec![mark(2, 0)], &view, |_| up_to(0));
             for pulled in &steps.pull {
@@ -285,8 +289,10 @@ mod tests {
             gone in proptest::collection::btree_set(1..5u8, 0..4),
         ) {
             let members: Vec<(u8, bool)> = (0..5).map(|number| (number, !gone.contains(&number))).collect();
-            let (view, mut following) = (view(&members), Following::default());
-            let (mut said, mut copies) = ([0_u64; 5], [0_u64; 5]);
+            let view = view(&members);
+            let mut following = Following::default();
+            let mut said = [0_u64; 5];
+            let mut copies = [0_u64; 5];
             let mut pulling = BTreeSet::new();
             for (kind, who, by) in steps {
                 let at = usize::from(who);

@@ -189,8 +189,10 @@ mod tests {
         fn a_copy_is_stale_while_a_live_node_has_a_newer_version(
             steps in proptest::collection::vec((0..4usize, 0..3u8, 0..5u64, 0..4u32), 1..60),
         ) {
-            let (mut index, mut freshness) = (IndexWriter::new(KeyHasher::default()), Freshness::default());
-            let (key, read) = (Key::new("k").unwrap(), index.index());
+            let mut index = IndexWriter::new(KeyHasher::default());
+            let mut freshness = Freshness::default();
+            let key = Key::new("k").unwrap();
+            let read = index.index();
             let mut copies: BTreeMap<NodeName, DataVersion> = BTreeMap::new();
             let mut dead: BTreeSet<NodeName> = BTreeSet::new();
             for (node, what, ms, digest) in steps {

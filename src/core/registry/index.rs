@@ -238,7 +238,8 @@ impl IndexWriter {
         *index.0.links.write().expect("no panic under this lock") = Links::default();
         let names = index.0.names.load();
         let slots = names.iter().enumerate().map(|(slot, name)| (name.clone(), slot as u32)).collect();
-        let (ordered, unready) = (BTreeSet::new(), BTreeSet::new());
+        let ordered = BTreeSet::new();
+        let unready = BTreeSet::new();
         Self { shared: Arc::clone(&index.0), changes: None, slots, ordered, unready }
     }
 
@@ -466,7 +467,8 @@ mod tests {
     #[test]
     fn readers_always_find_the_name_of_a_slot() {
         let mut writer = IndexWriter::new(KeyHasher::default());
-        let (index, done) = (writer.index(), AtomicBool::new(false));
+        let index = writer.index();
+        let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {

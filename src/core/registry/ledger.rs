@@ -298,7 +298,9 @@ impl Ledger {
             (Some(_), Some(last)) => last.version,
             _ => self.version,
         };
-        let (reach, head, floor) = (self.position().reach(), self.head, self.floor);
+        let reach = self.position().reach();
+        let head = self.head;
+        let floor = self.floor;
         Some(Delta { incarnation: self.incarnation, from, to, reach, head, floor, scanned: self.scanned, changes })
     }
 
@@ -383,8 +385,12 @@ impl Ledger {
         self.tombstones.clear();
         self.counts = [0; 3];
         self.digest = 0;
-        (self.incarnation, self.version, self.base) = (delta.incarnation, Version(0), delta.reach);
-        (self.head, self.floor, self.scanned) = (delta.head, Version(0), None);
+        self.incarnation = delta.incarnation;
+        self.version = Version(0);
+        self.base = delta.reach;
+        self.head = delta.head;
+        self.floor = Version(0);
+        self.scanned = None;
         former.after(Version(0)).filter_map(|entry| Some((entry.key.clone(), entry.state?))).collect()
     }
 

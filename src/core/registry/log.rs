@@ -259,7 +259,8 @@ mod tests {
             let states = |number| [ClaimState::Ready(data(number)), ClaimState::Fetching, ClaimState::failed("no", number)];
             for (number, (name, state, also_remove)) in (1..).zip(steps) {
                 let state = state.map(|which| states(number)[which as usize].clone());
-                let (key, version) = (Key::new(format!("k{name}")).unwrap(), Version(number));
+                let key = Key::new(format!("k{name}")).unwrap();
+                let version = Version(number);
                 prop_assert_eq!(log.push(version, &key, state.clone()), model.insert(key, (version, state)));
                 if also_remove == 0 {
                     let removed = Version(number / 2 + 1);

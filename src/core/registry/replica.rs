@@ -223,7 +223,8 @@ mod tests {
     /// A node had `a`, `b` and `c`, restarted, and has claimed `a` again. Returns its ledger, a copy that has followed
     /// it all the time, and one that came after the restart.
     fn restarted() -> (LedgerWriter, Replica, Replica) {
-        let (mut early, mut late) = (Replica::default(), Replica::default());
+        let mut early = Replica::default();
+        let mut late = Replica::default();
         let mut writer = LedgerWriter::new(Incarnation(1), LedgerOptions::default());
         ["a", "b", "c"].into_iter().for_each(|name| _ = writer.set(&key(name), ClaimState::READY));
         read(&mut early, &writer, Sender::Writer, 9);
@@ -271,7 +272,8 @@ mod tests {
             steps in proptest::collection::vec((0..12u8, 0..6u8, 1..4usize), 0..80),
         ) {
             let options = || LedgerOptions { tombstones_kept_min: 1, ..LedgerOptions::default() };
-            let (mut writer, mut replica) = (LedgerWriter::new(Incarnation(1), options()), Replica::new(options()));
+            let mut writer = LedgerWriter::new(Incarnation(1), options());
+            let mut replica = Replica::new(options());
             for (step, (kind, key, limit)) in (2..).zip(steps) {
                 let key = Key::new(format!("key/{key}")).unwrap();
                 match kind {

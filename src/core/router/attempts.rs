@@ -384,7 +384,8 @@ mod tests {
     #[test]
     fn a_key_that_is_forgotten_again_and_again_is_fetched_anew_for_a_while() {
         let mut attempts = Attempts::new(3, None);
-        let (mut fetched, mut waited) = (0, Duration::ZERO);
+        let mut fetched = 0;
+        let mut waited = Duration::ZERO;
         loop {
             match attempts.next(Vec::new(), true) {
                 Step::Ensure => {
@@ -455,7 +456,8 @@ mod tests {
             script in proptest::collection::vec((0..5u8, proptest::collection::vec(0..6usize, 0..6), 0..10u8), 1..200),
         ) {
             let mut attempts = Attempts::new(limit, None);
-            let (mut refused, mut steps_without_progress) = (Vec::new(), 0);
+            let mut refused = Vec::new();
+            let mut steps_without_progress = 0;
             for (outcome, holders, body) in script {
                 let mut holders: Vec<NodeName> = holders.into_iter().map(name).collect();
                 holders.dedup();

@@ -64,7 +64,8 @@ impl CircuitBreaker {
     /// Closes the circuit, because a validation ended in time.
     pub(crate) fn responded(&mut self, origin: &str, key: &Key) {
         let circuit = self.circuit(origin);
-        (circuit.is_open, circuit.last_good) = (false, Some(key.clone()));
+        circuit.is_open = false;
+        circuit.last_good = Some(key.clone());
     }
 
     pub(crate) fn needs_probe(&self, now: Duration, origin: &str, key: &Key) -> bool {

@@ -271,7 +271,8 @@ mod tests {
     #[test]
     fn clients_that_leave_at_once_do_not_open_a_breaker() {
         let health = PeerHealth::default();
-        let (now, unusual) = (Duration::from_secs(1), Duration::from_millis(300));
+        let now = Duration::from_secs(1);
+        let unusual = Duration::from_millis(300);
         health.given_up(now, Duration::from_millis(299), unusual);
         assert_eq!(health.failures.load(Ordering::Relaxed), 0);
         health.given_up(now, unusual, unusual);

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn only_the_validator_may_respond_with_newer_data_than_it_validated() {
-        let (node, version) = (NodeName::new("validator").unwrap(), CURRENT.parse().unwrap());
+        let node = NodeName::new("validator").unwrap();
+        let version = CURRENT.parse().unwrap();
         let selection = Selection::<()>::new(Requirement::Validated { node, version });
         let accepted =
             |from| [OLD, CURRENT, NEW, "none"].map(|version| verdict(&selection, from, version) == Verdict::Final);

@@ -72,7 +72,9 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_far_ahead_for_a_moment_does_not_stop_the_walk() {
-        let (mut pass, mut now, mut checked) = (Pass::new(9_000_000_000), 1_000, 0);
+        let mut pass = Pass::new(9_000_000_000);
+        let mut now = 1_000;
+        let mut checked = 0;
         for _ in 0..200 {
             now += 1_000;
             pass.keep_time(now);

@@ -93,7 +93,9 @@ mod tests {
 
     #[test]
     fn a_key_waits_once_and_is_not_checked_again_soon_unless_it_fails_for_the_first_time() {
-        let (mut suspects, key, minute) = (Suspects::default(), Key::new("k").unwrap(), Duration::from_secs(60));
+        let mut suspects = Suspects::default();
+        let key = Key::new("k").unwrap();
+        let minute = Duration::from_secs(60);
         assert!(suspects.add(minute, &key, Why::Read) && !suspects.add(minute, &key, Why::Read));
         assert_eq!((suspects.next(minute), suspects.next(minute)), (Some((key.clone(), Why::Read)), None));
         suspects.note(minute, &key, Why::Read);

@@ -86,7 +86,9 @@ mod tests {
 
     #[test]
     fn a_member_empties_its_cache_once_and_only_if_it_was_skipped() {
-        let (both, mut at_a, mut at_b) = (members(), Coherence::default(), Coherence::default());
+        let both = members();
+        let mut at_a = Coherence::default();
+        let mut at_b = Coherence::default();
         let [a, b] = &both;
         at_a.apply(&both);
         assert!(!at_b.learn(a, at_a.missed_by(b)));
@@ -98,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_comparison_does_not_count_across_a_pause_or_a_suspicion() {
-        let ([peer, _], mut coherence) = (members(), Coherence::default());
+        let [peer, _] = members();
+        let mut coherence = Coherence::default();
         let interruptions: [fn(&mut Coherence); 2] = [Coherence::paused, |it| it.observe([].into(), |_| true)];
         for interrupt in interruptions {
             coherence.observe([peer.clone()].into(), |_| true);

@@ -40,7 +40,8 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn new(view: Arc<View>, id: &ServiceId) -> Self {
-        let (mut participants, mut legacy) = (Vec::new(), Vec::new());
+        let mut participants = Vec::new();
+        let mut legacy = Vec::new();
         for member in view.alive().filter(|member| !member.observer) {
             let versions = member.services().filter(|(name, _)| *name == id.name);
             participants.extend(versions.map(|(_, version)| Participant::of(member, version)));

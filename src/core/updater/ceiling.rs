@@ -42,7 +42,8 @@ impl Ceiling {
     /// cause of a refusal: it was high, and the origin has served other requests since.
     pub(super) fn record(&mut self, now: Duration, began: Duration, concurrency: usize, signal: Signal) -> bool {
         if signal == Signal::Responded {
-            (self.score, self.last_response) = (self.score.saturating_sub(1), Some(now));
+            self.score = self.score.saturating_sub(1);
+            self.last_response = Some(now);
             return false;
         }
         // Requests from before the last reduction say nothing about the new ceiling.
@@ -50,7 +51,9 @@ impl Ceiling {
             self.score += REFUSAL_SCORE;
         }
         if self.score >= SCORE_MAX {
-            (self.score, self.lowered) = (0, Some((now, (concurrency.min(self.at(now)) / 2).max(CEILING_MIN))));
+            let halved = (concurrency.min(self.at(now)) / 2).max(CEILING_MIN);
+            self.score = 0;
+            self.lowered = Some((now, halved));
         }
         concurrency > CEILING_MIN && self.last_response.is_some_and(|at| at >= began)
     }
@@ -73,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_burst_of_refusals_halves_the_ceiling_once_and_it_recovers_within_seconds() {
-        let (mut ceiling, began) = (Ceiling::default(), NOW / 2);
+        let mut ceiling = Ceiling::default();
+        let began = NOW / 2;
         for _ in 0..60 {
             assert!(!ceiling.record(NOW, began, 64, Signal::Refused), "an outage is not retried");
         }

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn held_keys_come_first_and_stay_while_absent_ones_expire() {
-        let (mut failing, node) = (FailingKeys::default(), NodeName::new("n1").unwrap());
+        let mut failing = FailingKeys::default();
+        let node = NodeName::new("n1").unwrap();
         for text in ["a/1", "a/2", "b/1", "c/1", "d/1", "z/held"] {
             let key = Key::new(text).unwrap();
             failing.insert(Duration::ZERO, &text[..1], &key, OriginProblemKind::Denied, &"ü\n".repeat(999));

@@ -206,7 +206,8 @@ impl FairScheduler {
         self.starts += 1;
         let served = 2 * self.starts + 1;
         let queue = self.insert(key, job);
-        (queue.was_slow, queue.served) = (true, served);
+        queue.was_slow = true;
+        queue.served = served;
     }
 
     /// Removes a queued or finished key.
@@ -226,7 +227,8 @@ impl FairScheduler {
         if self.running < self.shares.slots || !self.queues.iter().any(|queue| waits(&queue)) {
             return None;
         }
-        let (fair, crowded) = (self.fair(), self.queues.len() > self.shares.slots);
+        let fair = self.fair();
+        let crowded = self.queues.len() > self.shares.slots;
         let too_long = |queue: &OriginQueue, run: &Run| {
             let still = now.saturating_sub(run.moved);
             (queue.running.len() > fair && still >= SLOW_AFTER) || (crowded && still >= self.stall_timeout)

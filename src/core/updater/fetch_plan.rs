@@ -130,7 +130,8 @@ pub(crate) fn next(wish: FetchRequest, did: Did, seen: Seen, ready: impl Fn() ->
         Did::LetLeaderBegin => Step::LetOthersFinish,
         Did::LetOthersFinish => Step::Claim,
         Did::Claimed | Did::Yielded(Try::First, _) => {
-            let (ready, has_rivals) = (ready(), seen.in_doubt || !seen.leads);
+            let ready = ready();
+            let has_rivals = seen.in_doubt || !seen.leads;
             match did {
                 Did::Claimed if wish.from_origin && ready.is_empty() && has_rivals => Step::Yield(Try::First),
                 // It may have filled up while this waited for others.
@@ -316,7 +317,9 @@ mod tests {
             seen in proptest::collection::vec((any_seen(), any_ended(), any::<bool>()), 11),
         ) {
             let wish = FetchRequest { from_origin, reason };
-            let (mut did, mut claimed, mut has_ended) = (Did::Nothing, false, false);
+            let mut did = Did::Nothing;
+            let mut claimed = false;
+            let mut has_ended = false;
             for ((seen, ready), ended, elder) in seen {
                 did = match next(wish, did, seen, || ready.clone()) {
                     Step::LetLeaderBegin => Did::LetLeaderBegin,
@@ -407,8 +410,14 @@ mod tests {
                         prop_assert!(ready.is_empty(), "another node has the key");
                         asking[node] = true;
                     }
-                    Step::Publish => (claims[node], did[node]) = (Some(HolderState::Ready), None),
-                    Step::Stop(_) => (claims[node], did[node]) = (Some(HolderState::Failed), None),
+                    Step::Publish => {
+                        claims[node] = Some(HolderState::Ready);
+                        did[node] = None;
+                    }
+                    Step::Stop(_) => {
+                        claims[node] = Some(HolderState::Failed);
+                        did[node] = None;
+                    }
                 }
             }
             prop_assert!(did.iter().all(Option::is_none), "no two wait for each other");

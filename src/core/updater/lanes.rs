@@ -148,7 +148,8 @@ impl Lanes {
         }
         for (key, since) in awaited.filter(|(_, since)| now >= *since + NOTABLE_WAIT) {
             let Some(&lane) = self.keys.get(key) else { continue };
-            let (state, waited) = (&mut self.lanes[lane as usize], now - since);
+            let state = &mut self.lanes[lane as usize];
+            let waited = now - since;
             if state.bottleneck.as_ref().is_none_or(|(last, _)| !last.is_current || last.waited < waited) {
                 let limit = state.scheduler.limit_of(now, key).unwrap_or(Limit::Configured);
                 state.bottleneck = Some((Bottleneck { lane, limit, key: key.clone(), waited, is_current: true }, now));

@@ -157,7 +157,8 @@ impl OriginBackoff {
             }
             Some(UpdateError::Later { reason, after }) => {
                 let limit = |retry_after| RateLimit { reason: reason.clone(), retry_after, until: now + retry_after };
-                let (is_stated, after) = (!after.is_zero(), clamp_retry_after(*after));
+                let is_stated = !after.is_zero();
+                let after = clamp_retry_after(*after);
                 self.rate_limits.insert(key.clone(), limit(after), now, after);
                 self.update_origin(now, origin, |errors| {
                     errors.no_probes_until = now + after.max(BACKOFF_MAX);
@@ -210,7 +211,8 @@ impl OriginBackoff {
         let backoff = BACKOFF_MIN.saturating_mul(1 << count.min(9)).min(BACKOFF_MAX).mul_f64(0.5 + jitter / 2.0);
         // A failed copy must not cut the origin's backoff short.
         if source == Source::Origin || self.cached_reply(now, key, Source::Origin, UpdateReason::Repair).is_none() {
-            let (until, requests_until) = (now + backoff, now + backoff.min(REQUEST_BACKOFF_MAX));
+            let until = now + backoff;
+            let requests_until = now + backoff.min(REQUEST_BACKOFF_MAX);
             let failure = Failure { reply, since, source, count: count.saturating_add(1), until, requests_until };
             self.failures.insert(key.clone(), failure, now, backoff + HISTORY_TTL);
         }
@@ -219,7 +221,8 @@ impl OriginBackoff {
 
     /// Records a definite refusal, such as "not found", and caches it for `ttl`.
     pub(crate) fn record_refusal(&mut self, now: Duration, key: &Key, reply: Ensured, ttl: Duration) {
-        let (since, until) = (self.last_failure(now, key).map_or(now, |last| last.since), now + ttl);
+        let since = self.last_failure(now, key).map_or(now, |last| last.since);
+        let until = now + ttl;
         let failure = Failure { reply, since, source: Source::Origin, count: 0, until, requests_until: until };
         self.failures.insert(key.clone(), failure, now, ttl + HISTORY_TTL);
     }

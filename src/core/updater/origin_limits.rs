@@ -193,7 +193,8 @@ mod tests {
 
     fn limit(concurrency: Option<usize>, per_second: Option<f64>) -> OriginLimit {
         let mut limit = OriginLimit::default();
-        (limit.concurrency, limit.per_second) = (concurrency, per_second);
+        limit.concurrency = concurrency;
+        limit.per_second = per_second;
         limit
     }
 
@@ -252,7 +253,8 @@ mod tests {
         assert!(limiter.enter(NOW, &key("1"), UpdateReason::Refresh));
         let slower = BTreeMap::from([(String::new(), limit(None, Some(2.0)))]);
         assert_eq!(limiter.replace(NOW, &slower), []);
-        let (early, due) = (NOW + Duration::from_millis(400), NOW + Duration::from_millis(500));
+        let early = NOW + Duration::from_millis(400);
+        let due = NOW + Duration::from_millis(500);
         assert!(!limiter.enter(early, &key("2"), UpdateReason::Refresh));
         assert_eq!(
             (limiter.next_dispatch(NOW), limiter.dispatch(due)),
@@ -275,7 +277,8 @@ mod tests {
 
     #[test]
     fn reservations_share_the_rate_but_not_the_concurrency_and_starve_no_update() {
-        let (mut limiter, second) = (limiter([("", limit(Some(1), Some(1.0)))]), Duration::from_secs(1));
+        let mut limiter = limiter([("", limit(Some(1), Some(1.0)))]);
+        let second = Duration::from_secs(1);
         assert!(limiter.enter(NOW, &key("1"), UpdateReason::Refresh));
         assert_eq!(limiter.reserve(NOW, &key("v"), second / 2), None);
         assert_eq!(limiter.reserve(NOW, &key("v"), second), Some(second));
@@ -307,7 +310,9 @@ mod tests {
         fn the_limits_hold_and_every_update_gets_in(steps in steps(), concurrency in 1..4usize, rate in 1..20u32) {
             let mut limiter = limiter([("", limit(Some(concurrency), Some(rate.into())))]);
             let spacing = Duration::from_secs_f64(f64::from(rate).recip());
-            let (mut now, mut running, mut waiting) = (NOW, BTreeSet::new(), BTreeSet::new());
+            let mut now = NOW;
+            let mut running = BTreeSet::new();
+            let mut waiting = BTreeSet::new();
             let mut starts: Vec<Duration> = Vec::new();
             for step in steps {
                 match step {

@@ -93,7 +93,8 @@ fn names(store: &Store) -> Vec<(&str, &str)> {
 
 #[test]
 fn both_mappings_are_written_together_and_taken_back_together() {
-    let (mut claims, mut store) = (claims(), Store::default());
+    let mut claims = claims();
+    let mut store = Store::default();
     claims.mark_scanned();
     assert!(claims.set(&key("a/b"), Some(ClaimState::Fetching)));
     write_all(&mut claims, &mut store);
@@ -108,7 +109,8 @@ fn both_mappings_are_written_together_and_taken_back_together() {
 
 #[test]
 fn a_key_that_changes_during_its_write_is_written_again_afterwards() {
-    let (mut claims, mut store) = (claims(), Store::default());
+    let mut claims = claims();
+    let mut store = Store::default();
     claims.set(&key("a"), Some(ClaimState::Fetching));
     let (keys, writes) = claims.next_batch().unwrap();
     claims.set(&key("a"), Some(ClaimState::READY));
@@ -123,7 +125,8 @@ fn a_key_that_changes_during_its_write_is_written_again_afterwards() {
 
 #[test]
 fn claims_in_etcd_are_presumed_true_until_the_disk_has_been_scanned() {
-    let (mut claims, mut store) = (claims(), Store::default());
+    let mut claims = claims();
+    let mut store = Store::default();
     store.put("/d/registry/data/a/$$nodes/me", "ready");
     store.put("/d/registry/nodes/me/$$keys/a", "ready");
     store.put("/d/registry/data/b/$$nodes/me", "fetching 4");
@@ -141,7 +144,8 @@ fn claims_in_etcd_are_presumed_true_until_the_disk_has_been_scanned() {
 
 #[test]
 fn an_assignment_is_kept_until_it_is_done_and_is_then_replaced_by_its_result() {
-    let (mut claims, mut store) = (claims(), Store::default());
+    let mut claims = claims();
+    let mut store = Store::default();
     claims.mark_scanned();
     store.put("/d/registry/nodes/me/$$keys/k", "");
     assert_eq!(tell(&mut claims, &mut store).assigned, [key("k")]);
@@ -161,7 +165,8 @@ fn an_assignment_is_kept_until_it_is_done_and_is_then_replaced_by_its_result() {
 
 #[test]
 fn claims_of_others_count_if_they_made_them_and_only_while_they_are_valid() {
-    let (mut claims, mut store) = (claims(), Store::default());
+    let mut claims = claims();
+    let mut store = Store::default();
     store.put("/d/registry/data/k/$$nodes/n1", "ready");
     store.put("/d/registry/data/k/$$nodes/n2", "fetching 7");
     store.put("/d/registry/data/k/$$nodes/n3", "");
@@ -213,7 +218,8 @@ proptest! {
     /// Whatever is lost, delayed or overwritten on the way: in the end etcd has the node's claims.
     #[test]
     fn etcd_has_the_claims_of_the_node_in_the_end(steps in proptest::collection::vec(step(), 0..120)) {
-        let (mut claims, mut store) = (claims(), Store::default());
+        let mut claims = claims();
+        let mut store = Store::default();
         let mut flying: Vec<(Vec<Key>, Vec<Write>)> = Vec::new();
         let name = |number: u8| key(&format!("k{number}"));
         for step in steps {

@@ -47,7 +47,9 @@ impl AccessLog {
     /// # Errors
     /// The file cannot be opened.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
-        let (path, queue, (commands, received)) = (path.into(), Arc::<Queue>::default(), mpsc::channel());
+        let path = path.into();
+        let queue = Arc::<Queue>::default();
+        let (commands, received) = mpsc::channel();
         let writer = Writer { file: open(&path)?, path, queue: queue.clone(), torn: Vec::new() };
         std::thread::Builder::new().name("access-log".to_owned()).spawn(move || writer.run(&received))?;
         Ok(Self(Arc::new(Handle { queue, commands })))
@@ -98,7 +100,8 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, commands: &mpsc::Receiver<Command>) {
-        let (mut batch, mut reported) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut reported = 0;
         loop {
             let command = commands.recv_timeout(WRITE_INTERVAL);
             std::mem::swap(&mut batch, &mut *self.queue.lines.lock().expect("no panic under this lock"));
@@ -110,7 +113,10 @@ impl Writer {
             }
             match command {
                 Ok(Command::Reopen) => match open(&self.path) {
-                    Ok(file) => (self.file, self.torn) = (file, Vec::new()),
+                    Ok(file) => {
+                        self.file = file;
+                        self.torn = Vec::new();
+                    }
                     Err(error) => {
                         warn!(path = ?self.path, %error, "cannot reopen the access log; writing to the old file")
                     }
@@ -125,7 +131,8 @@ impl Writer {
     /// Empties `batch`. The line at which it fails is completed later, so that the file stays valid.
     fn write(&mut self, batch: &mut Vec<u8>) -> io::Result<()> {
         batch.splice(..0, std::mem::take(&mut self.torn));
-        let (mut rest, mut result) = (&batch[..], Ok(()));
+        let mut rest = &batch[..];
+        let mut result = Ok(());
         while !rest.is_empty() && result.is_ok() {
             match self.file.write(rest) {
                 Ok(0) => result = Err(io::ErrorKind::WriteZero.into()),
@@ -154,7 +161,8 @@ mod tests {
         let log = AccessLog::open(format!("/proc/self/fd/{}", writer.as_raw_fd())).unwrap();
         let line = "x".repeat(999) + "\n";
         (0..50_000).for_each(|_| log.push(line.as_bytes()));
-        let (dropped, mut written) = (log.dropped() as usize, String::new());
+        let dropped = log.dropped() as usize;
+        let mut written = String::new();
         drop((log, writer));
         reader.read_to_string(&mut written).unwrap();
         assert!(dropped > 0 && written == line.repeat(50_000 - dropped));

@@ -28,7 +28,8 @@ pub(crate) struct RejectionLimiter(Mutex<Option<Instant>>);
 
 impl RejectionLimiter {
     fn is_due(&self) -> bool {
-        let (mut last, now) = (self.0.lock().expect("no panic under this lock"), Instant::now());
+        let mut last = self.0.lock().expect("no panic under this lock");
+        let now = Instant::now();
         let is_due = last.is_none_or(|last| now.duration_since(last) >= REJECTION_EVENT_INTERVAL);
         if is_due {
             *last = Some(now);
@@ -69,7 +70,8 @@ impl AuditEntry {
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
-        let (what, by) = (std::mem::take(&mut self.what), std::mem::take(&mut self.by));
+        let what = std::mem::take(&mut self.what);
+        let by = std::mem::take(&mut self.by);
         let result = self.status.map_or_else(|| "client disconnected".to_owned(), |status| status.to_string());
         info!(target: TARGET, what, by, result, "change");
         if self.status.is_some_and(|status| status.is_success()) {

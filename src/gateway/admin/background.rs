@@ -54,7 +54,8 @@ impl Background {
         let Some(permit) = self.permit().filter(|_| keys.len() < KEYS_MAX) else { return false };
         keys.insert(key.clone(), false);
         let guard = KeyGuard { running: self.running.clone(), key: key.clone() };
-        let (client, permits) = (client.clone(), self.permits.clone());
+        let client = client.clone();
+        let permits = self.permits.clone();
         tokio::spawn(async move {
             let mut permit = Some(permit);
             loop {

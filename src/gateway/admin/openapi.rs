@@ -284,7 +284,8 @@ pub(super) fn document() -> Value {
         responses: settings().for_serialize().into_generator(),
     };
     schemas.responses.subschema_for::<api::Problem>();
-    let (key, name) = (schemas.requests.subschema_for::<Key>(), schemas.requests.subschema_for::<NodeName>());
+    let key = schemas.requests.subschema_for::<Key>();
+    let name = schemas.requests.subschema_for::<NodeName>();
     let rev = schemars::json_schema!({ "type": "string", "minLength": 1, "description": "A branch, a tag, HEAD or a commit id" });
     let file =
         schemars::json_schema!({ "type": "string", "description": "A path in the repository; empty for its root" });

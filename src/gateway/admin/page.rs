@@ -24,7 +24,8 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 
 /// Returns the hash source for the only `element` in `page` (CSP 3, section 2.3.1).
 fn hash(element: &str, page: &str) -> String {
-    let (begin, end) = (format!("<{element}>"), format!("</{element}>"));
+    let begin = format!("<{element}>");
+    let end = format!("</{element}>");
     let content =
         page.split_once(&begin).and_then(|(_, rest)| rest.split_once(&end)).map_or("", |(content, _)| content);
     format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)))

@@ -54,7 +54,8 @@ pub(super) async fn plan(
         change.without.extend(members_of(&state.client.view(), &parse_zone(zone)?)?);
     }
     let permit = state.admin_limits.plans.acquire().await?;
-    let (client, runtime) = (state.client.clone(), Handle::current());
+    let client = state.client.clone();
+    let runtime = Handle::current();
     // Building a ring and looking up every key would block a runtime thread.
     let planned = tokio::task::spawn_blocking(move || {
         let _permit = permit;

@@ -173,7 +173,8 @@ pub(super) async fn keys(
     let found = visible_keys(&state, &principal, &page.prefix, page.after, limit).await;
     let next = found.last().filter(|_| found.len() == limit).map(|last| {
         let encoded = |text| utf8_percent_encode(text, IN_QUERY);
-        let (prefix, after) = (encoded(&page.prefix), encoded(last.as_str()));
+        let prefix = encoded(&page.prefix);
+        let after = encoded(last.as_str());
         format!("</-/keys?prefix={prefix}&after={after}&limit={limit}>; rel=\"next\"")
     });
     let mut response = json_response(found);
@@ -193,7 +194,8 @@ async fn visible_keys(
 ) -> Vec<Key> {
     let mut found = Vec::new();
     for prefix in principal.visible_prefixes(prefix) {
-        let (mut after, mut size) = (after.clone(), limit);
+        let mut after = after.clone();
+        let mut size = limit;
         while found.len() < limit {
             let page = state.client.keys(&prefix, after, size).await;
             let is_last = page.len() < size;
@@ -228,7 +230,8 @@ pub(super) async fn locate(
         let _permit = state.admin_limits.explanations.acquire().await?;
         return Ok(json_response(api::Explanation::from(state.client.explain(&key).await)));
     }
-    let (client, has_wildcards) = (&state.client, is_pattern(&key));
+    let client = &state.client;
+    let has_wildcards = is_pattern(&key);
     let children = if has_wildcards {
         let _permit = state.admin_limits.listings.acquire().await?;
         let found = key_sets::matching(&client.shared().as_ref().into(), &KeyPattern::new(&key)).await;

@@ -30,8 +30,10 @@ pub(super) async fn space(
     _: Monitor,
     Parameters(SpaceParams { prefix, limit }): Parameters<SpaceParams>,
 ) -> Result<Response, Problem> {
-    let (_permit, shared) = (state.admin_limits.listings.acquire().await?, state.client.shared());
-    let (collected, mut by_source) = (collect(shared, &prefix).await, BTreeMap::<&str, Vec<_>>::new());
+    let _permit = state.admin_limits.listings.acquire().await?;
+    let shared = state.client.shared();
+    let collected = collect(shared, &prefix).await;
+    let mut by_source = BTreeMap::<&str, Vec<_>>::new();
     for (key, (bytes, pinned_bytes)) in collected.sizes {
         by_source.entry(&shared.traffic.usage.meter(&key).name).or_default().push(SpaceUsed {
             name: key.into(),
@@ -47,8 +49,8 @@ pub(super) async fn space(
 }
 
 fn summarize(name: &str, mut largest: Vec<SpaceUsed>, limit: usize) -> SourceSpace {
-    let (bytes, pinned_bytes) =
-        (largest.iter().map(|it| it.bytes).sum(), largest.iter().map(|it| it.pinned_bytes).sum());
+    let bytes = largest.iter().map(|it| it.bytes).sum();
+    let pinned_bytes = largest.iter().map(|it| it.pinned_bytes).sum();
     let omitted = largest.len().saturating_sub(limit);
     largest.sort_by_key(|package| Reverse(package.bytes));
     largest.truncate(limit);

@@ -117,7 +117,8 @@ impl Access {
         // Cargo sends its token without a scheme. The admin token always needs one.
         let bare = || headers.get(header::AUTHORIZATION)?.to_str().ok().filter(|text| !text.contains(' '));
         let presented = presented.or_else(|| bare().filter(|token| !self.is_admin_token(token)));
-        let (mut expires_ms, mut token_error) = (None, None);
+        let mut expires_ms = None;
+        let mut token_error = None;
         let identity = match (peer, presented) {
             (Peer::Unix, _) => Identity::Operator,
             // skopeo and podman answer a challenge like this when they have no login.

@@ -58,7 +58,8 @@ impl Authenticator {
     /// Returns whether an `Authorization` header contains a token of this cluster. Such a header must never reach an
     /// origin.
     pub(crate) fn is_cluster_token(&self, authorization: &HeaderValue) -> bool {
-        let (access, policy) = (self.access.load(), self.policy());
+        let access = self.access.load();
+        let policy = self.policy();
         let is_ours = |token: &str| {
             access.is_admin_token(token) || policy.as_ref().is_some_and(|policy| policy.recognizes(token.trim()))
         };
@@ -88,7 +89,8 @@ impl Authenticator {
     }
 
     fn log_rejection(&self, peer: &Peer, reason: &TokenError) {
-        let (mut warnings, now) = (self.warnings.lock().expect("no panic under this lock"), Instant::now());
+        let mut warnings = self.warnings.lock().expect("no panic under this lock");
+        let now = Instant::now();
         // An unknown token is normal where origins authorize clients.
         if *reason == TokenError::Unknown || warnings.delay(now) >= WARNING_INTERVAL * WARNING_BURST {
             debug!(%peer, %reason, "rejected a token");

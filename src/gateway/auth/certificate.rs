@@ -22,7 +22,8 @@ fn common_name(subject: &[u8]) -> Option<&str> {
     for set in elements(subject) {
         for pair in elements(set?.1) {
             let mut parts = elements(pair?.1);
-            let ((_, kind), (tag, value)) = (parts.next()??, parts.next()??);
+            let (_, kind) = parts.next()??;
+            let (tag, value) = parts.next()??;
             if kind == COMMON_NAME {
                 let name = std::str::from_utf8(value).ok().filter(|name| TEXTS.contains(&tag) && !name.is_empty());
                 if found.replace(name?).is_some() {
@@ -65,7 +66,8 @@ mod tests {
     use super::*;
 
     fn named(parts: Vec<(DnType, &str)>) -> Option<String> {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         parts.into_iter().for_each(|(kind, value)| params.distinguished_name.push(kind, value));
         subject_of(params.self_signed(&key).unwrap().der()).map(|name| name.to_string())

@@ -71,7 +71,8 @@ impl RemoteKeys {
     }
 
     fn try_acquire(&self) -> bool {
-        let (mut rate, now) = (self.rate.lock().expect("no panic under this lock"), Instant::now());
+        let mut rate = self.rate.lock().expect("no panic under this lock");
+        let now = Instant::now();
         let is_allowed = rate.delay(now).is_zero();
         if is_allowed {
             rate.acquire(REFETCH_INTERVAL, now);

@@ -174,7 +174,8 @@ impl KeySet {
             keys: Vec<Value>,
         }
         let document: Document = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
-        let (mut keys, mut malformed) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut malformed = None;
         for key in document.keys {
             match Key::deserialize(key) {
                 Ok(key) if key.can_sign() => keys.push(key),
@@ -190,7 +191,8 @@ impl KeySet {
     }
 
     fn check_signature(&self, token: &Token<'_>) -> Result<(), TokenError> {
-        let (alg, kid) = (&token.header["alg"], &token.header["kid"]);
+        let alg = &token.header["alg"];
+        let kid = &token.header["kid"];
         let algorithm =
             ALGORITHMS.into_iter().find(|name| alg == name).ok_or_else(|| TokenError::Algorithm(quote(alg)))?;
         if !token.header["crit"].is_null() {
@@ -269,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_malformed_key_does_not_void_the_others() {
-        let (good, bad) = (json!({ "kty": "OKP", "crv": "Ed25519", "x": "AA" }), json!({ "kty": "RSA", "x5c": [] }));
+        let good = json!({ "kty": "OKP", "crv": "Ed25519", "x": "AA" });
+        let bad = json!({ "kty": "RSA", "x5c": [] });
         assert_eq!(KeySet::parse(&json!({ "keys": [bad, good] }).to_string()).unwrap().keys.len(), 1);
         assert!(KeySet::parse(&json!({ "keys": [bad] }).to_string()).is_err());
     }
@@ -320,7 +323,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn no_text_without_a_signature_is_a_token(head in "\\PC{0,20}", claims in "\\PC{0,20}", signature in "[A-Za-z0-9_.-]{0,90}") {
-            let (x, alg) = (BASE64.encode([7; 32]), json!({ "alg": "EdDSA", "x": head }));
+            let x = BASE64.encode([7; 32]);
+            let alg = json!({ "alg": "EdDSA", "x": head });
             let key_set = KeySet::parse(&json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": x }] }).to_string()).unwrap();
             for head in [BASE64.encode(&head), encode(&alg), head] {
                 let token = format!("{head}.{}.{signature}", BASE64.encode(&claims));
@@ -331,7 +335,8 @@ mod tests {
 
     #[test]
     fn a_token_may_be_signed_on_a_curve() {
-        let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+        let random = SystemRandom::new();
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);

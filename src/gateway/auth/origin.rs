@@ -155,7 +155,8 @@ impl OriginAuthorizer {
     }
 
     fn load(&self, key: &CacheKey) -> Entry {
-        let (cache, now) = (self.cache.lock().expect("no panic under this lock"), Instant::now());
+        let cache = self.cache.lock().expect("no panic under this lock");
+        let now = Instant::now();
         cache.grants.get(key, now).or_else(|| cache.others.get(key, now)).copied().unwrap_or_default()
     }
 
@@ -201,7 +202,8 @@ mod tests {
     #[test]
     fn denials_do_not_evict_the_grants_of_other_clients() {
         let settings = OriginRights { kept: Duration::from_secs(60), kept_offline: Duration::from_secs(3_600) };
-        let (origin, key) = (OriginAuthorizer::new(settings), Key::new("a").unwrap());
+        let origin = OriginAuthorizer::new(settings);
+        let key = Key::new("a").unwrap();
         let credential = |text: String| HeaderValue::from_str(&text).unwrap();
         let decided = |admission| Entry { decision: Some((admission, Instant::now())), failed_at: None };
         let is_granted =

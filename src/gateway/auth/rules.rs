@@ -89,7 +89,8 @@ impl Rules {
     pub(super) fn parse_normalized(text: &str, normalize: impl Fn(&str) -> String) -> Result<Self, ParseError> {
         let mut rules = Self::default();
         for line in lines(text) {
-            let (number, words) = (line.number(), line.words());
+            let number = line.number();
+            let words = line.words();
             match statement::parse(&words, &mut rules.warnings)? {
                 Some(Statement::Group { name, members }) => {
                     let members = members.iter().map(|member| WildMatch::new(&member.text));
@@ -243,7 +244,8 @@ ops          drain,monitor *
         /// A right on a pattern implies that right on each matching key.
         #[test]
         fn a_right_to_a_pattern_is_one_to_all_of_its_keys(rule in "[ab*?]{1,6}", wanted in "[ab*?]{1,5}", key in "[ab]{1,7}") {
-            let (rule, pattern) = (WildMatch::new(&rule), WildMatch::new(&wanted));
+            let rule = WildMatch::new(&rule);
+            let pattern = WildMatch::new(&wanted);
             prop_assert!(!covers(&rule, &wanted) || !pattern.matches(&key) || rule.matches(&key));
         }
 

@@ -33,7 +33,8 @@ pub(super) fn metered(
     let served_by = response.extensions().get::<ServedBy>();
     let is_bypass = matches!(served_by.map(|it| it.outcome), Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
     meter.count_request(Outcome::of(response.status(), served_by), latency);
-    let (bytes_meter, error_meter) = (meter.clone(), meter.clone());
+    let bytes_meter = meter.clone();
+    let error_meter = meter.clone();
     Ok(response.map(|body| {
         // Bytes count as they are sent, so that streamed and aborted responses count correctly.
         let body = body.inspect_frame(move |frame| {

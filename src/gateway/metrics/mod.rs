@@ -152,14 +152,16 @@ pub(crate) struct Requests {
 
 impl Metrics {
     pub(crate) fn new(stuck_threads: Option<Arc<AtomicU64>>) -> Self {
-        let (in_flight, ended) = (Family::<KindLabels, Gauge>::default(), Family::<StatusLabels, Counter>::default());
+        let in_flight = Family::<KindLabels, Gauge>::default();
+        let ended = Family::<StatusLabels, Counter>::default();
         let seconds = Family::<CacheLabels, Histogram>::default();
         let of_kind = |kind, cache: &[&'static str]| Requests {
             in_flight: in_flight.get_or_create_owned(&KindLabels { kind }),
             ended: STATUSES.map(|status| ended.get_or_create_owned(&StatusLabels { kind, status })).into(),
             seconds: cache.iter().map(|cache| seconds.get_or_create_owned(&CacheLabels { kind, cache })).collect(),
         };
-        let (data, operations) = (of_kind("data", &CACHE), of_kind("operations", &CACHE[..1]));
+        let data = of_kind("data", &CACHE);
+        let operations = of_kind("operations", &CACHE[..1]);
         let http =
             HttpMetrics { in_flight, ended, seconds, throttled: Family::default(), log_dropped: Counter::default() };
         let mut registry = Registry::with_prefix("datad");
@@ -184,7 +186,8 @@ impl Metrics {
         let registry = registry.sub_registry_with_prefix("datad");
         self.http.register(registry);
         let latest = Arc::new(ArcSwapOption::empty());
-        let (shown, stuck_threads) = (Arc::downgrade(&latest), self.stuck_threads.clone());
+        let shown = Arc::downgrade(&latest);
+        let stuck_threads = self.stuck_threads.clone();
         registry.register_collector(Box::new(Latest(latest)));
         tokio::spawn(async move {
             while let Some(latest) = shown.upgrade() {

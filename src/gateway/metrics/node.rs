@@ -80,7 +80,8 @@ const NODE: &[Metric] = &[
     }),
     ("scanning", "1 during the disk scan at startup", |now| one(now.node.status.scanning.is_some().into())),
     ("repairs", "Replicas being restored or moved to this node", |now| {
-        let (waiting, running) = (now.node.status.repairs_waiting, now.node.status.repairs_running);
+        let waiting = now.node.status.repairs_waiting;
+        let running = now.node.status.repairs_running;
         by("state", [("waiting", waiting as f64), ("running", running as f64)])
     }),
     ("updates", "Queued and running updates", |now| of_work(now, |work| work.keys as f64)),

@@ -40,7 +40,8 @@ fn render(scrape: &str, snapshot: &Snapshot) -> String {
     let described = |prefix: &str| -> BTreeMap<&str, &str> {
         scrape.lines().filter_map(|line| line.strip_prefix(prefix)?.split_once(' ')).collect()
     };
-    let (types, mut page) = (described("# TYPE "), INTRODUCTION.to_owned());
+    let types = described("# TYPE ");
+    let mut page = INTRODUCTION.to_owned();
     for (name, help) in described("# HELP ") {
         let samples =
             scrape.lines().filter_map(|line| line.strip_prefix(name)?.trim_start_matches("_sum").strip_prefix('{'));
@@ -60,7 +61,8 @@ async fn the_metrics_reference_is_current() {
     let config = NodeConfig { listen: "127.0.0.1:0".parse().unwrap(), ..NodeConfig::default() };
     let builder = Node::builder(NodeName::new("n1").unwrap()).config(config).provider(Arc::new(git));
     let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
-    let (metrics, client) = (Metrics::new(None), node.client());
+    let metrics = Metrics::new(None);
+    let client = node.client();
     metrics.count_throttled("requests", &Caller::Others);
     let page = render(
         &as_plain_text(&metrics.render(&client).await),

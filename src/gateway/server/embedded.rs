@@ -63,7 +63,8 @@ where
         let sweep =
             || AbortOnDropHandle::new(tokio::spawn(state.slow_readers.clone().sweep(state.client_idle_timeout)));
         self.sweeping.get_or_init(sweep);
-        let (service, active) = (self.service.clone(), Activity::new(IdleConnections::default()).begin_request());
+        let service = self.service.clone();
+        let active = Activity::new(IdleConnections::default()).begin_request();
         let peer = Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None };
         Box::pin(async move {
             Ok(service.handle(&peer, unrouted(request.map(Body::new)).await, active).await.map(Body::new))

@@ -83,7 +83,9 @@ struct RequestCounts {
 
 impl Activity {
     pub(crate) fn new(idle: IdleConnections) -> Arc<Self> {
-        let (evicted, stalled, state) = (CancellationToken::new(), CancellationToken::new(), Mutex::default());
+        let evicted = CancellationToken::new();
+        let stalled = CancellationToken::new();
+        let state = Mutex::default();
         let activity = Arc::new(Self { evicted, stalled, state });
         idle.add(&activity);
         activity.count(|requests| requests);

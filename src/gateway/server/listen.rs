@@ -158,7 +158,8 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let address = listener.address()?;
     let slots = Arc::new(Semaphore::new(limits.connections_max));
-    let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
+    let stop = CancellationToken::new();
+    let connections = TaskTracker::new();
     service.closing = Closing(stop.clone());
     // Aborts the connections when this future ends or is dropped.
     let abort = CancellationToken::new();
@@ -167,7 +168,8 @@ pub(crate) async fn serve(
     let idle = IdleConnections::default();
     let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
     let spawn = |stream, peer, revoked: Revoked, slot: OwnedSemaphorePermit| {
-        let (revoked, abort) = (OptionFuture::from(revoked), abort.child_token());
+        let revoked = OptionFuture::from(revoked);
+        let abort = abort.child_token();
         let abort = async move {
             tokio::select! {
                 Some(()) = revoked => debug!("closing a connection with a revoked client certificate"),
@@ -225,7 +227,8 @@ async fn serve_connection(
     abort: impl Future<Output = ()>,
     idle: IdleConnections,
 ) {
-    let (has_request, requested) = (AtomicBool::new(false), Notify::new());
+    let has_request = AtomicBool::new(false);
+    let requested = Notify::new();
     let activity = Activity::new(idle);
     // A request clones this alone, so it touches no reference count that other connections share.
     let connection_state = Arc::new((service, peer.clone()));
@@ -233,7 +236,8 @@ async fn serve_connection(
         if !has_request.swap(true, Ordering::Relaxed) {
             requested.notify_one();
         }
-        let (state, active) = (connection_state.clone(), activity.begin_request());
+        let state = connection_state.clone();
+        let active = activity.begin_request();
         async move {
             let (service, peer) = &*state;
             Ok::<_, Infallible>(service.handle(peer, request.map(Body::new), active).await)

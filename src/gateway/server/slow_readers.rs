@@ -146,7 +146,8 @@ impl State {
         if self.source.as_ref().is_some_and(|source| source.waits_for_source.load(Ordering::Relaxed))
             || self.bytes >= BYTES_MIN
         {
-            (self.since, self.bytes) = (now, 0);
+            self.since = now;
+            self.bytes = 0;
             return None;
         }
         if now.duration_since(self.since) < limit {

@@ -49,7 +49,8 @@ where
                 this.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
             }
             if this.bytes >= BYTES_MIN {
-                (this.bytes, this.left) = (0, this.timeout);
+                this.bytes = 0;
+                this.left = this.timeout;
             }
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }

@@ -87,7 +87,8 @@ impl Certificate {
     /// # Errors
     /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn read(chain: &Path, key: &Path, clients: ClientCertificate) -> io::Result<Self> {
-        let (chain, key) = (chain.to_owned(), key.to_owned());
+        let chain = chain.to_owned();
+        let key = key.to_owned();
         let files =
             [Some(&chain), Some(&key), clients.authorities()].into_iter().flatten().cloned().collect::<Vec<_>>();
         let read = Reloadable::new(files, move || config(&chain, &key, &clients));
@@ -170,7 +171,9 @@ impl Listen for TlsListener {
 
     fn revoked(&self, stream: &Self::Stream) -> Revoked {
         let (leaf, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
-        let (leaf, intermediates, certificate) = (leaf.clone(), intermediates.to_vec(), self.certificate.clone());
+        let leaf = leaf.clone();
+        let intermediates = intermediates.to_vec();
+        let certificate = self.certificate.clone();
         // Expiry is judged at the handshake only, so that short-lived certificates do not cut downloads.
         let handshake = UnixTime::now();
         Some(Box::pin(async move {
@@ -210,7 +213,8 @@ async fn accept(
     opened: mpsc::Sender<(TlsStream<TcpStream>, Peer)>,
     closing: CancellationToken,
 ) {
-    let (mut handshakes, mut by_age) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    let mut handshakes = JoinSet::new();
+    let mut by_age = VecDeque::<AbortHandle>::new();
     loop {
         while handshakes.try_join_next().is_some() {}
         by_age.retain(|handshake| !handshake.is_finished());
@@ -228,7 +232,8 @@ async fn accept(
                 continue;
             }
         };
-        let (config, opened) = (certificate.0.current.load().server.clone(), opened.clone());
+        let config = certificate.0.current.load().server.clone();
+        let opened = opened.clone();
         if by_age.len() >= handshakes_max
             && let Some(oldest) = by_age.pop_front()
         {
@@ -297,7 +302,8 @@ mod tests {
     #[tokio::test]
     async fn silent_clients_keep_no_others_out() {
         let folder = tempfile::tempdir().unwrap();
-        let (chain, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let chain = folder.path().join("cert.pem");
+        let key = folder.path().join("key.pem");
         let own = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         std::fs::write(&chain, own.cert.pem()).unwrap();
         std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();

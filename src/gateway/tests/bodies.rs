@@ -160,7 +160,8 @@ async fn stalled_readers_of_data_do_not_stop_calls_between_nodes() {
         }
     }
     // The others wait for a stream to the holder.
-    let (mut waiting, mut answers) = (FuturesUnordered::from_iter(waiting), Vec::new());
+    let mut waiting = FuturesUnordered::from_iter(waiting);
+    let mut answers = Vec::new();
     let mut next = async || tokio::time::timeout(TIMEOUT, waiting.next()).await.expect("a response arrives");
     while answers.len() < 350 {
         answers.push(next().await.unwrap().unwrap());

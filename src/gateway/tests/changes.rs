@@ -136,7 +136,8 @@ async fn a_gateway_without_a_token_accepts_changes_over_its_unix_socket_only() {
     let (node, echo) = node(Vec::new()).await;
     node.serving().await.unwrap();
     let gateway = Gateway::builder(node.client()).build();
-    let (listener, path) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), folder.path().join("admin.sock"));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let path = folder.path().join("admin.sock");
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = watch::channel(false);
     let until = |mut stopped: watch::Receiver<bool>| async move { drop(stopped.wait_for(|stop| *stop).await) };

@@ -57,7 +57,8 @@ async fn few_descriptions_run_at_once_for_a_hundred_explanations_and_the_node_st
     };
     let (answers, ()) = tokio::join!(asks, others);
     let count = |wanted| answers.iter().filter(|response| response.status() == wanted).count();
-    let (explained, refused) = (count(StatusCode::OK), count(StatusCode::SERVICE_UNAVAILABLE));
+    let explained = count(StatusCode::OK);
+    let refused = count(StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(explained + refused, 100);
     assert!(explained >= DESCRIBING_MAX, "{explained} were explained");
     for response in answers.iter().filter(|response| response.status() == StatusCode::SERVICE_UNAVAILABLE) {

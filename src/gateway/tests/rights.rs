@@ -99,7 +99,8 @@ async fn every_endpoint_checks_rights() {
     for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|(path, _)| path.starts_with("/-/"))
     {
         for method in methods.as_object().unwrap().keys() {
-            let (method, path) = (method.to_uppercase(), path.replace("{key}", "x/held").replace("{name}", "n1"));
+            let method = method.to_uppercase();
+            let path = path.replace("{key}", "x/held").replace("{name}", "n1");
             let open = ["/-/healthz", "/-/readyz", "/-/openapi.json"].contains(&path.as_str());
             for (who, refused) in [("bob", 403), ("", 401), ("stranger", 401)] {
                 let partly = (who == "bob" && path == "/-/")

@@ -16,7 +16,8 @@ async fn nodes_with_a_copied_key_never_join_a_cluster_of_another_name() {
     let secret = ClusterKey::generate();
     let names = [None, Some("production"), Some("staging")];
     for (own, other) in names.into_iter().flat_map(|own| names.map(|other| (own, other))) {
-        let (a, b) = (node_of(own, "a", &secret, Echo::default()), node_of(other, "b", &secret, Echo::default()));
+        let a = node_of(own, "a", &secret, Echo::default());
+        let b = node_of(other, "b", &secret, Echo::default());
         let dialled = a.net.peer(b.net.advertise(), None).await;
         if own == other {
             dialled.unwrap();
@@ -36,7 +37,8 @@ async fn while_the_cluster_key_changes_members_with_the_old_and_with_the_new_one
     let steps = [&[&old][..], &[&old, &new], &[&new, &old], &[&new]].map(|lines| key(lines).unwrap());
     for (place, one) in steps.iter().enumerate() {
         for (other_place, other) in steps.iter().enumerate() {
-            let (a, b) = (node("a", one, Echo::default()), node("b", other, Echo::default()));
+            let a = node("a", one, Echo::default());
+            let b = node("b", other, Echo::default());
             let is_accepted = a.net.peer(b.net.advertise(), None).await.is_ok();
             assert_eq!(is_accepted, place.abs_diff(other_place) <= 1, "steps {place} and {other_place}");
         }
@@ -111,7 +113,8 @@ async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
         util::codec::write_frame,
     };
     let secret = ClusterKey::generate();
-    let (a, b) = (node("a", &secret, Echo::default()), node("b", &secret, Echo::default()));
+    let a = node("a", &secret, Echo::default());
+    let b = node("b", &secret, Echo::default());
     let connection = a.net.endpoint.connect_with(a.net.client(), b.net.advertise(), "datad").unwrap().await.unwrap();
     let (mut send, _recv) = connection.open_bi().await.unwrap();
     let hello = Hello { revision: REVISION_OLDEST - 1, ..a.net.hello() };

@@ -178,7 +178,8 @@ fn pair() -> (TestNode, TestNode) {
 
 #[tokio::test]
 async fn large_gossip_is_sent_compressed_and_delivered_unchanged() {
-    let ((a, b), message) = (pair(), Bytes::from(vec![7; 10_000]));
+    let (a, b) = pair();
+    let message = Bytes::from(vec![7; 10_000]);
     a.net.peer(b.net.advertise(), None).await.unwrap();
     let mut received = b.inbound.last_gossip.subscribe();
     a.net.gossip(b.net.advertise(), message.clone());
@@ -284,7 +285,9 @@ async fn a_peer_that_dials_another_address_of_a_node_breaks_nothing_that_is_unde
 #[tokio::test]
 async fn addresses_that_never_answer_do_not_keep_a_peer_from_connecting() {
     let (a, b) = pair();
-    let (endpoint, sink, mute) = (without_certificate(), udp().await, udp().await);
+    let endpoint = without_certificate();
+    let sink = udp().await;
+    let mute = udp().await;
     let mut datagram = vec![0; 2_000];
     let mut given_up = Vec::new();
     // Handshakes end after a while, so a slow machine cannot begin half of the limit at once. A few
@@ -373,7 +376,8 @@ async fn an_address_with_too_many_handshakes_has_to_wait_and_no_forged_address_m
 async fn readers_that_stand_still_do_not_block_calls_of_a_peer() {
     let (a, b) = pair();
     let peer = a.net.peer(b.net.advertise(), None).await.unwrap();
-    let (mut standing, enough) = (Vec::new(), 8 * Limits::default().stream_window_bytes);
+    let mut standing = Vec::new();
+    let enough = 8 * Limits::default().stream_window_bytes;
     let stand = async {
         for _ in 0..12 {
             let request = Request::get("/x").body(provider::empty()).unwrap();
@@ -444,7 +448,8 @@ async fn answers_from_parts_leave_room_for_other_requests_and_those_of_one_clien
     while peer.rooms.clients.try_acquire(&Some(1.into())).is_some() {
         held.push(ask(Purpose::Serve, "1").await.unwrap());
     }
-    let (taken, mut waiting) = (peer.rooms.clients.taken(), Box::pin(ask(Purpose::Serve, "1")));
+    let taken = peer.rooms.clients.taken();
+    let mut waiting = Box::pin(ask(Purpose::Serve, "1"));
     assert!(futures::poll!(&mut waiting).is_pending());
     assert_eq!(peer.rooms.clients.taken(), taken);
     ask(Purpose::Serve, "2").await.unwrap();

@@ -84,7 +84,8 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&call(Create { key: key.clone(), timeout_ms: 300, hops: 2, ring: 7 }), "010a03612f62fb2c010207");
     let gone = GoneMember { name: name.clone(), incarnation: 5, address: advertise, weight: 100, left: true, age_s: 9 };
     let removed = RemovedMember { name: name.clone(), incarnation: 5, age_s: 300 };
-    let (gone, removed) = (vec![gone], vec![removed]);
+    let gone = vec![gone];
+    let removed = vec![removed];
     pinned(&Reply::Gone(GoneMembers { gone, removed }), "0901026e3105007f0000010764010901026e3105fb2c01");
     pinned(&Purpose::Relay { to: name.clone() }, "02026e31");
     pinned(&Purpose::Part, "03");
@@ -165,7 +166,8 @@ fn the_wire_form_of_service_reports_is_pinned() {
 
 #[test]
 fn the_wire_form_of_reads_and_handoffs_is_pinned() {
-    let (key, reads) = (Key::new("k").unwrap(), crate::core::balancer::ReadReport { new: 1, count: 2, age_ms: 3 });
+    let key = Key::new("k").unwrap();
+    let reads = crate::core::balancer::ReadReport { new: 1, count: 2, age_ms: 3 };
     pinned(&Call::from(EndBackoffs { pattern: key.clone() }), "21016b");
     pinned(&Call::from(ShareReads { reports: vec![(key.clone(), reads)] }), "1d01016b010203");
     pinned(&Call::from(Offer { key, reads }), "1e016b010203");
@@ -200,7 +202,8 @@ fn queries_about_key_activity_have_not_changed() {
 #[test]
 fn the_wire_form_of_failovers_is_pinned() {
     use crate::core::router::Validated;
-    let (key, node) = (Key::new("a/b").unwrap(), NodeName::new("n1").unwrap());
+    let key = Key::new("a/b").unwrap();
+    let node = NodeName::new("n1").unwrap();
     let fetch = calls::FetchInstead { key: key.clone(), kind: calls::FetchKind::Refresh, timeout_ms: 7 };
     pinned(&StreamHeader::Call(fetch.into()), "011203612f620207");
     pinned(
@@ -253,7 +256,8 @@ fn the_wire_form_of_demands_and_bottlenecks_is_pinned() {
     let call = super::calls::EnsureFor { call, is_create: false, demand, until_readable: true };
     pinned(&StreamHeader::Call(call.into()), "011b01610901020000070101016101");
     pinned(&Reply::Readable(NodeName::new("n").unwrap()), "17016e");
-    let (lane, waited) = (crate::provider::Lane::Large, std::time::Duration::from_secs(3));
+    let lane = crate::provider::Lane::Large;
+    let waited = std::time::Duration::from_secs(3);
     let bottleneck = Bottleneck { lane, limit: Limit::Origin(4), key, waited, is_current: true };
     pinned(&Reply::Bottlenecks(vec![bottleneck]), "18010201040161030001");
 }
@@ -264,7 +268,8 @@ fn the_wire_form_of_answers_is_pinned() {
     let answer = Some(crate::provider::Answer { status: 200, reason: "r".into(), origin: "o".into() });
     pinned(&Call::from(Remember { key: key.clone(), answer }), "22016b01c80172016f");
     pinned(&Call::from(super::calls::Store { key: key.clone(), content: "c".into() }), "25016b0163");
-    let (call, scope) = (super::calls::Validate { key: key.clone(), max_age_ms: 0 }, ["p"].into_iter().collect());
+    let call = super::calls::Validate { key: key.clone(), max_age_ms: 0 };
+    let scope = ["p"].into_iter().collect();
     pinned(&Call::from(super::calls::ValidateScope { call, scope, may_fail_over: true }), "26016b0001017001");
     pinned(&Reply::Stored(true), "1d01");
     pinned(&Call::from(Recall { key }), "23016b");

@@ -24,7 +24,8 @@ pub(super) struct Helpers(Mutex<BTreeMap<(String, String), (HeaderValue, Instant
 
 impl Helpers {
     pub(super) async fn authorization(&self, helper: String, url: &Url) -> Result<HeaderValue, UpdateError> {
-        let (call, mut results) = ((helper, request(url)), self.0.lock().await);
+        let call = (helper, request(url));
+        let mut results = self.0.lock().await;
         results.retain(|_, (_, at)| at.elapsed() < TTL);
         if let Some((value, _)) = results.get(&call) {
             return Ok(value.clone());

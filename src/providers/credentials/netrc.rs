@@ -47,7 +47,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<Machine>, ParseError> {
 
 /// Pairs each keyword, in lower case, with its value, which may be on the next line. Skips macros.
 fn pairs(text: &str) -> Result<Vec<(Word, Word)>, ParseError> {
-    let (mut pairs, mut pending, mut in_macro) = (Vec::new(), None::<Word>, false);
+    let mut pairs = Vec::new();
+    let mut pending = None::<Word>;
+    let mut in_macro = false;
     for mut line in lines(text) {
         in_macro &= !line.starts_paragraph;
         while !in_macro && let Some(mut word) = line.next_word(Dialect::Netrc) {

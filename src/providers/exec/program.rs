@@ -77,7 +77,8 @@ impl Program {
         let path = found(&config.program).map_err(invalid)?;
         let supervisor = config.supervisor.clone().map(Supervisor::new).transpose();
         let supervisor = supervisor.map_err(|error| invalid(error.to_string()))?;
-        let (permits, clients) = (Semaphore::new(SHORT_CALLS_MAX), FairQueue::new(SHORT_CALLS_FOR_CLIENTS));
+        let permits = Semaphore::new(SHORT_CALLS_MAX);
+        let clients = FairQueue::new(SHORT_CALLS_FOR_CLIENTS);
         Ok(Self { path, folder, supervisor, permits, clients })
     }
 
@@ -175,7 +176,8 @@ impl Program {
 
 /// Returns the next key, or `None` at the end of the output.
 async fn line(output: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Option<Result<Key, ProviderError>>> {
-    let (mut line, most) = (Vec::new(), KEY_BYTES_MAX + 1);
+    let mut line = Vec::new();
+    let most = KEY_BYTES_MAX + 1;
     if output.take(most as u64).read_until(b'\n', &mut line).await? == 0 {
         return Ok(None);
     }
@@ -189,7 +191,8 @@ async fn line(output: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Option<
 
 /// Reads `output` to its end, and keeps the last part.
 async fn read_tail(mut output: impl AsyncRead + Unpin, on_output: impl Fn(usize)) -> io::Result<String> {
-    let (mut kept, mut part) = (Vec::new(), vec![0; PART_BYTES]);
+    let mut kept = Vec::new();
+    let mut part = vec![0; PART_BYTES];
     loop {
         let read = output.read(&mut part).await?;
         if read == 0 {

@@ -100,7 +100,8 @@ impl Exec {
             _ => {}
         }
         if let Data::Folder(folder) = &self.data {
-            let (path, top) = (folder.join(key.as_str()), folder.clone());
+            let path = folder.join(key.as_str());
+            let top = folder.clone();
             self.durable.run(move |durable| sync(durable, &path, &top)).await?;
         }
         match self.has(key).await {

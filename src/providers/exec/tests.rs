@@ -64,7 +64,8 @@ impl Folder {
 async fn get(provider: &Exec, path: &str) -> Result<(StatusCode, String), ServeError> {
     let request = Request::builder().uri(path).body(empty()).unwrap();
     let response = provider.serve(&provider.key_of(path).unwrap(), request).await?;
-    let (status, body) = (response.status(), response.into_body().collect().await.unwrap().to_bytes());
+    let status = response.status();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
@@ -87,7 +88,8 @@ async fn a_program_is_called_as_documented() {
 #[tokio::test]
 async fn a_program_copies_from_a_node_that_has_the_key() {
     let folder = Folder::new();
-    let (one, two) = (folder.open("n1", KEEPER, |_| ()), folder.open("n2", KEEPER, |_| ()));
+    let one = folder.open("n1", KEEPER, |_| ());
+    let two = folder.open("n2", KEEPER, |_| ());
     one.update(&key("k"), alone()).await.unwrap();
     fs::remove_file(folder.path("origin/k")).unwrap();
     let peers = Peers::new([("gone", folder.open("n3", KEEPER, |_| ()) as _), ("n1", one as _)]);

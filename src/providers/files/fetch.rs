@@ -65,8 +65,10 @@ impl Object {
     /// Describes an object by its headers. The hash is a placeholder: it is only used if the source has no strong `ETag`.
     pub(super) fn announced(name: &Key, metadata: Metadata, representation: Representation) -> Self {
         let Metadata { size, modified, validator } = metadata;
-        let (content_type, headers) = (content_type(name, &representation), representation.headers);
-        let (size, sha256) = (size.unwrap_or(0), "0".repeat(64));
+        let content_type = content_type(name, &representation);
+        let headers = representation.headers;
+        let size = size.unwrap_or(0);
+        let sha256 = "0".repeat(64);
         Self { size, sha256, modified, content_type, validator, sums: String::new(), headers }
     }
 
@@ -186,8 +188,10 @@ impl Files {
             0 => context.note_work(),
             length => context.note_progress(length as u64),
         });
-        let (size, mut object) = (metadata.size, Object::announced(name, metadata.clone(), representation));
-        let (known, upstream) = (object.clone(), OriginCall::upstream_age());
+        let size = metadata.size;
+        let mut object = Object::announced(name, metadata.clone(), representation);
+        let known = object.clone();
+        let upstream = OriginCall::upstream_age();
         let incoming = self.incoming.begin(name, size, move |request| {
             // A document is rewritten as a whole, and clients need its `ETag`.
             let mut head =
@@ -201,7 +205,9 @@ impl Files {
         if matches!(self.source, Source::Directory { .. }) && self.source.describe(name).await?.0 != metadata {
             return Err(UpdateError::Unavailable(format!("{name} changed while it was read")));
         }
-        (object.sha256, object.size, object.sums) = (written.sha256, written.size, written.sums);
+        object.sha256 = written.sha256;
+        object.size = written.size;
+        object.sums = written.sums;
         Ok(object)
     }
 
@@ -223,7 +229,8 @@ impl Files {
             return Ok(());
         }
         let own = draft.download.take().filter(|(name, _)| name == key).zip(manifest.objects.get("").cloned());
-        let (version, commit) = (manifest.data, Box::pin(self.cache.commit(draft, manifest)));
+        let version = manifest.data;
+        let commit = Box::pin(self.cache.commit(draft, manifest));
         match own.zip(self.commit_wait) {
             Some((((_, incoming), object), wait)) => {
                 let stale = OriginCall::upstream_age().stale;
@@ -308,10 +315,14 @@ async fn copy_from(
 
 /// Returns a function that fetches and verifies one range of a blob.
 fn parts_of(key: &Key, sha256: &str, sums: String, context: &UpdateContext) -> FetchRange {
-    let (key, path, sums, context) =
-        (key.clone(), format!("/contents/{sha256}"), Arc::<str>::from(sums), context.clone());
+    let key = key.clone();
+    let path = format!("/contents/{sha256}");
+    let sums = Arc::<str>::from(sums);
+    let context = context.clone();
     Arc::new(move |holder, range| {
-        let (key, sums, context) = (key.clone(), sums.clone(), context.clone());
+        let key = key.clone();
+        let sums = sums.clone();
+        let context = context.clone();
         let request = get(&path).header(header::RANGE, format!("bytes={}-{}", range.start, range.end - 1));
         async move {
             let body = send(&key, &holder, &context, request, StatusCode::PARTIAL_CONTENT).await?;

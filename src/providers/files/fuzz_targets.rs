@@ -39,7 +39,8 @@ pub(crate) fn read_manifest(bytes: &[u8]) {
 }
 
 pub(crate) fn some_manifest() -> Vec<u8> {
-    let (sha256, content_type) = ("0".repeat(64), "text/plain".to_owned());
+    let sha256 = "0".repeat(64);
+    let content_type = "text/plain".to_owned();
     let [validator, sums] = [(); 2].map(|()| String::new());
     let object = Object { size: 0, sha256, modified: 1, content_type, validator, sums, headers: BTreeMap::new() };
     let text = Manifest::new(key(), [("c".to_owned(), object)].into()).to_bytes();

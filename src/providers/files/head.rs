@@ -13,7 +13,8 @@ use crate::{
 /// Returns the response without its body, and the byte range to send, if any.
 pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<Head> {
     let (mut response, range) = parts::head_of(request, object.validators());
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
         for (name, value) in object.headers.iter().filter(|(name, _)| *name != REVISED.as_str()) {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;

@@ -41,7 +41,8 @@ impl Files {
 }
 
 fn head_of(key: &Key, metadata: Metadata, representation: Representation, request: &Parts) -> Option<Response<Body>> {
-    let (size, is_tagged) = (metadata.size, metadata.validator.starts_with('"'));
+    let size = metadata.size;
+    let is_tagged = metadata.validator.starts_with('"');
     let is_conditional = CONDITIONS.iter().any(|name| request.headers.contains_key(name));
     if is_conditional && (!is_tagged || size.is_none()) {
         return None;

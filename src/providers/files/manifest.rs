@@ -214,7 +214,8 @@ mod tests {
     use crate::providers::testing::key;
 
     fn manifest(sha256: &str) -> Manifest {
-        let (content_type, validator) = ("text/plain".to_owned(), "v".to_owned());
+        let content_type = "text/plain".to_owned();
+        let validator = "v".to_owned();
         let object = Object {
             size: 1,
             sha256: sha256.to_owned(),

@@ -140,7 +140,8 @@ impl Memory {
     pub(super) fn read(&self, hash: [u8; 32], range: &Range<u64>) -> Option<SmallVec<[Bytes; 1]>> {
         let pieces = range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES);
         let part = |number: u64| {
-            let (bytes, begin) = (self.contents.get(&(hash, number))?, number * PIECE_BYTES);
+            let bytes = self.contents.get(&(hash, number))?;
+            let begin = number * PIECE_BYTES;
             let within = |at: u64| usize::try_from(at.saturating_sub(begin).min(bytes.len() as u64)).ok();
             Some(bytes.slice(within(range.start)?..within(range.end)?))
         };
@@ -173,14 +174,17 @@ mod tests {
     use super::*;
 
     fn object(size: u64, digit: &str) -> Object {
-        let (content_type, validator) = (String::new(), String::new());
-        let (sha256, sums) = (digit.repeat(64), "0".to_owned());
+        let content_type = String::new();
+        let validator = String::new();
+        let sha256 = digit.repeat(64);
+        let sums = "0".to_owned();
         Object { size, sha256, modified: 0, content_type, validator, sums, headers: BTreeMap::new() }
     }
 
     #[test]
     fn any_part_of_an_object_is_read_if_all_its_pieces_are_here() {
-        let (memory, bytes) = (Memory::default(), (0..300_000u32).map(|at| at as u8).collect::<Vec<_>>());
+        let memory = Memory::default();
+        let bytes = (0..300_000u32).map(|at| at as u8).collect::<Vec<_>>();
         let object = object(300_000, "a");
         let hash = cache_key(&object).unwrap();
         let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES as usize).map(Bytes::copy_from_slice).collect();
@@ -202,10 +206,10 @@ mod tests {
 
     #[test]
     fn a_manifest_that_was_read_before_a_change_is_not_kept() {
-        let (memory, key) = (Memory::default(), Key::new("k").unwrap());
-        let (old, new) = (Manifest::new(key.clone(), BTreeMap::new()), |size| {
-            Manifest::new(key.clone(), [(String::new(), object(size, "a"))].into())
-        });
+        let memory = Memory::default();
+        let key = Key::new("k").unwrap();
+        let old = Manifest::new(key.clone(), BTreeMap::new());
+        let new = |size| Manifest::new(key.clone(), [(String::new(), object(size, "a"))].into());
         let before = memory.changes(&key);
         memory.replace(&key, Some(new(1)));
         memory.keep(&key, &Arc::new(old.clone()), before);

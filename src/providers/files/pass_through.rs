@@ -28,7 +28,8 @@ impl Files {
         let Content { metadata, mut representation, mut bytes } =
             self.source.read(name).await.map_err(|error| self.resolve(error, false))?;
         representation.headers.remove(BLOCK_MAP.as_str());
-        let (size, accepts_ranges) = (metadata.size, representation.accepts_ranges);
+        let size = metadata.size;
+        let accepts_ranges = representation.accepts_ranges;
         let mut object = Object::announced(name, metadata, representation);
         let is_buffered =
             size.is_some_and(|size| size <= BUFFER_BYTES) || object.headers.contains_key(DOCUMENT.as_str());
@@ -53,7 +54,9 @@ impl Files {
             && let Some(version) = FileVersion::new(name.clone(), object.size, &object.validator)
             && let Ok(rest) = self.source.read_range(&version, late.clone()).await
         {
-            (bytes, size, *late) = (rest, None, 0..late.end - late.start);
+            bytes = rest;
+            size = None;
+            *late = 0..late.end - late.start;
         }
         Ok(passed_through((response, range), size, bytes))
     }

@@ -91,7 +91,8 @@ impl Files {
             (manifest, true) => manifest,
             (_, false) => self.cache.manifest(key).now_or_never()?.ok()??,
         };
-        let (object, version) = (manifest.objects.get("")?, manifest.data);
+        let object = manifest.objects.get("")?;
+        let version = manifest.data;
         let ReadyHead { headers, meta, hash } = manifest.ready.get_or_init(|| ready_head(object, version)).as_ref()?;
         let mut response;
         if request.headers.keys().any(|name| CONDITIONS.contains(name)) {
@@ -125,7 +126,8 @@ impl Files {
 
     /// Serves a peer the manifest, a blob by its hash, or a range of one.
     pub(super) async fn export_to_peer(&self, key: &Key, request: &Parts) -> Result<Response<Body>, ServeError> {
-        let (path, manifest) = (request.uri.path(), self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?);
+        let path = request.uri.path();
+        let manifest = self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?;
         if path == "/manifest" {
             let mut response = Response::new(full(manifest.to_bytes()));
             response.headers_mut().insert(VERSION, AtLeast::Version(manifest.data).to_value());

@@ -284,7 +284,9 @@ impl PeerFetch for Counting {
             return Ok(Response::from_parts(parts, full(content)));
         }
         content[0] ^= u8::from(peer.as_str() == "liar");
-        let (counts, peer, length) = (self.1.clone(), peer.clone(), content.len());
+        let counts = self.1.clone();
+        let peer = peer.clone();
+        let length = content.len();
         let counted = full(content).map_frame(move |frame| {
             *counts.lock().unwrap().entry(peer.clone()).or_default() += length;
             frame
@@ -295,7 +297,8 @@ impl PeerFetch for Counting {
 
 #[tokio::test]
 async fn a_large_object_is_copied_from_all_holders_at_once_and_what_one_spoils_comes_from_others() {
-    let (lab, size) = (Lab::new(), 40 << 20);
+    let lab = Lab::new();
+    let size = 40 << 20;
     let content: Vec<u8> = (0..size).map(|number| (number / 1_000 + number % 251) as u8).collect();
     fs::write(lab.path("up/large"), &content).unwrap();
     let holder = lab.open("holder", None);
@@ -335,12 +338,17 @@ async fn a_content_that_was_lost_is_noticed_and_fetched_again() {
 async fn web(root: &Path) -> (String, Arc<Mutex<Vec<String>>>, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
-    let (log, gets, root) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)), root.to_owned());
-    let (asked, counted) = (Arc::clone(&log), Arc::clone(&gets));
+    let log = Arc::new(Mutex::new(Vec::new()));
+    let gets = Arc::new(AtomicUsize::new(0));
+    let root = root.to_owned();
+    let asked = Arc::clone(&log);
+    let counted = Arc::clone(&gets);
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let (log, gets, root) = (Arc::clone(&asked), Arc::clone(&counted), root.clone());
+            let log = Arc::clone(&asked);
+            let gets = Arc::clone(&counted);
+            let root = root.clone();
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 log.lock().unwrap().push(format!("{} {}", request.method(), request.uri().path()));
                 let mut response = page(&root, request.uri().path(), request.method() == Method::HEAD);
@@ -435,7 +443,8 @@ async fn an_update_that_is_dropped_or_forbidden_leaves_nothing() {
 #[tokio::test]
 async fn a_check_whether_the_source_has_a_key_does_not_fetch_it() {
     let lab = Lab::new();
-    let (objects, sets) = (lab.open("a", None), lab.open("b", Some(2)));
+    let objects = lab.open("a", None);
+    let sets = lab.open("b", Some(2));
     for (files, name, there) in [
         (&objects, "a.txt", true),
         (&objects, "b.txt", false),

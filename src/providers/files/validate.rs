@@ -55,7 +55,8 @@ impl Files {
             Compared::Unchanged(sent) => sent,
         };
         let Some(headers) = revised(&held.headers, sent.headers) else { return Ok(None) };
-        let (file, content_type) = (self.cache.open(key, held).await?, Some(held.content_type.clone()));
+        let file = self.cache.open(key, held).await?;
+        let content_type = Some(held.content_type.clone());
         Ok(Some(Content {
             metadata: held.metadata(),
             representation: Representation { content_type, is_exact: true, headers, ..Representation::default() },

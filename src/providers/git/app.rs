@@ -105,7 +105,8 @@ impl Account {
     /// Splits the URL of a repository into its account and its name.
     fn of(url: &Url) -> Option<(Self, &str)> {
         let mut names = url.path().rsplit('/').filter(|name| !name.is_empty());
-        let (repository, owner) = (names.next()?.trim_end_matches(".git"), names.next()?.to_owned());
+        let repository = names.next()?.trim_end_matches(".git");
+        let owner = names.next()?.to_owned();
         Some((Self { server: url[..Position::BeforePath].to_owned(), owner }, repository))
     }
 

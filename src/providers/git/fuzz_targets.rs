@@ -22,7 +22,8 @@ pub(crate) fn read_answer(bytes: &[u8]) {
     if let Ok(Some((_, length))) = cgi::parse_head(bytes) {
         assert!(length <= bytes.len());
     }
-    let (all, filter) = (Scope::all(), RefFilter::default());
+    let all = Scope::all();
+    let filter = RefFilter::default();
     let mut listing = ListingBuilder::new(&all, Some(&filter));
     listing.push(bytes);
     let advertisement = [b"001e# service=git-upload-pack\n0000", bytes].concat();

@@ -342,7 +342,8 @@ mod tests {
 
     #[test]
     fn only_fetching_by_smart_http_is_served() {
-        let (get, post) = (&Method::GET, &Method::POST);
+        let get = &Method::GET;
+        let post = &Method::POST;
         assert_eq!(classify(get, "/a/info/refs", Some("service=git-upload-pack")), GitRequest::Advertisement);
         assert_eq!(classify(post, "/a/git-upload-pack", None), GitRequest::UploadPack);
         assert_eq!(

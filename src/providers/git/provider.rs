@@ -260,7 +260,8 @@ impl Provider for Git {
     }
 
     fn measures(&self) -> Vec<Metric> {
-        let (running, help) = (self.mirrors.program.running(), "Running git processes, excluding their children");
+        let running = self.mirrors.program.running();
+        let help = "Running git processes, excluding their children";
         let processes = Metric { name: "git_processes", help, value: running, is_total: false };
         std::iter::once(processes).chain(self.mirrors.pack_cache.measures()).collect()
     }

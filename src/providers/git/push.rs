@@ -69,7 +69,8 @@ impl<'a> Write<'a> {
     }
 
     fn redirect(&self, remote: &Remote) -> Response<Body> {
-        let (uri, repository) = (&self.request.uri, remote.url.trim_end_matches('/'));
+        let uri = &self.request.uri;
+        let repository = remote.url.trim_end_matches('/');
         let location = match (path::lfs_endpoint(uri.path()), uri.query()) {
             (Some(endpoint), Some(query)) => format!("{}?{query}", path::lfs_url(repository, endpoint)),
             (Some(endpoint), None) => path::lfs_url(repository, endpoint),

@@ -36,8 +36,8 @@ impl Scoped for Git {
         scope: &Scope,
         context: &UpdateContext,
     ) -> Result<DataVersion, UpdateError> {
-        let (mirrors, dating) =
-            (&self.mirrors, if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal });
+        let mirrors = &self.mirrors;
+        let dating = if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal };
         let sync = |remote| async move {
             Ok(mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await?)
         };

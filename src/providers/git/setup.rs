@@ -107,11 +107,12 @@ impl Git {
         let copies_max = config.serving_max.div_ceil(EXPORT_SHARE);
         let readers = Readers::default();
         let serving_max = config.serving_max.saturating_sub(copies_max);
-        let backend = |caller, concurrency| {
+        let backend_for = |caller, concurrency| {
             Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), concurrency, readers.clone()))
         };
         let pack_cache = PackCache::new(&store.durable, store.staging_area(), config.cache_bytes, config.serving_max);
-        let (backend, exports) = (backend(Caller::Client, serving_max), backend(Caller::Peer, copies_max));
+        let backend = backend_for(Caller::Client, serving_max);
+        let exports = backend_for(Caller::Peer, copies_max);
         let unreachable_kept = config.unreachable_kept;
         let allow = if origins.host_in_key() { config.allow.with_hosts() } else { config.allow };
         let origin = Arc::new(OriginClient {

@@ -76,7 +76,9 @@ impl Answers {
     /// Writes all changes so far.
     pub(super) async fn flush(self: Arc<Self>) {
         let mut log_bytes = self.log_bytes.lock().await;
-        let (lines, this, before) = (std::mem::take(&mut self.state().unwritten), self.clone(), *log_bytes);
+        let lines = std::mem::take(&mut self.state().unwritten);
+        let this = self.clone();
+        let before = *log_bytes;
         if !lines.is_empty() {
             let written = self.durable.run(move |_| this.write(before, &lines)).await;
             *log_bytes = written.inspect_err(|error| tracing::debug!(%error, "cannot store the origin's answers")).ok();
@@ -122,7 +124,8 @@ mod tests {
     async fn a_flood_is_bounded_and_spares_a_name_in_use() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Arc::new(Answers::open(Durable::on(Arc::new(crate::durable::Os)), folder.path()));
-        let (used, published) = (Key::new("used").unwrap(), Key::new("published").unwrap());
+        let used = Key::new("used").unwrap();
+        let published = Key::new("published").unwrap();
         let answer = Some(Answer { status: 404, reason: "x".repeat(400), origin: String::new() });
         std::fs::write(folder.path().join("answers"), "[\"torn").unwrap();
         let answers = open();

@@ -68,7 +68,8 @@ impl<'a> Editor<'a> {
 
     pub(super) fn finish(mut self) -> Document {
         self.edits.sort_by_key(|(range, _)| range.start);
-        let (mut body, mut copied) = (String::with_capacity(self.text.len()), 0);
+        let mut body = String::with_capacity(self.text.len());
+        let mut copied = 0;
         for (range, replacement) in &self.edits {
             body.extend([&self.text[copied..range.start], replacement]);
             copied = range.end;
@@ -160,7 +161,8 @@ impl Stored {
 }
 
 fn fill(chunk: &[u8], base: &str) -> Bytes {
-    let (mut filled, mut copied) = (Vec::with_capacity(chunk.len() + chunk.len() / 8), 0);
+    let mut filled = Vec::with_capacity(chunk.len() + chunk.len() / 8);
+    let mut copied = 0;
     for at in memchr::memchr_iter(PLACEHOLDER, chunk) {
         filled.extend_from_slice(&chunk[copied..at]);
         filled.extend_from_slice(base.as_bytes());

@@ -52,13 +52,15 @@ impl Engine {
         durable: Durable,
     ) -> Result<Self, MirrorError> {
         let http = config.files.client(config.url()?, transport).map_err(MirrorError::Origin)?;
-        let (kind, allow) = (config.kind, config.files.allow.clone());
+        let kind = config.kind;
+        let allow = config.files.allow.clone();
         Ok(Self { site: Site::new(config, http, durable), kind, preset: presets::of(kind), allow })
     }
 
     /// Returns the key of a URL, before any variant is chosen.
     pub(super) fn key_of(&self, path: &str, query: Option<&str>) -> Result<Key, KeyError> {
-        let (path, is_package) = (path.strip_prefix('/').unwrap_or(path), self.kind != MirrorKind::Files);
+        let path = path.strip_prefix('/').unwrap_or(path);
+        let is_package = self.kind != MirrorKind::Files;
         let text = escape::from_url(&if is_package { escape::without_filler(path) } else { path.into() })?;
         if text == EMPTY {
             return Err(KeyError::Empty);
@@ -123,7 +125,8 @@ impl Engine {
         });
         let forwarded =
             self.rules(key).flat_map(|rule| &rule.forwarded_headers).map(|name| (name.clone(), value(name)));
-        let (mut variant, mut names) = (key.clone(), Vec::new());
+        let mut variant = key.clone();
+        let mut names = Vec::new();
         for (name, value) in media_type.map(|value| (header::ACCEPT, value)).into_iter().chain(forwarded) {
             if !value.is_empty() && !names.contains(&name) {
                 variant = Key::new(with_header(variant.as_str(), &name, value))?;
@@ -218,7 +221,8 @@ impl Engine {
         mut headers: HeaderMap,
     ) -> Result<Fetched, UpdateError> {
         self.check(key)?;
-        let (site, resource) = (&self.site, self.site.resource(key));
+        let site = &self.site;
+        let resource = self.site.resource(key);
         for (name, value) in resource.headers().filter(|(name, _)| name != content::LINK_HEADER) {
             if name != header::ACCEPT && !self.rules(key).any(|rule| rule.forwarded_headers.contains(&name)) {
                 return Err(UpdateError::Forbidden(format!("no cache rule forwards the header {name}")));
@@ -231,7 +235,8 @@ impl Engine {
         {
             OriginCall::annotate(&mut headers, Some(max_age));
         }
-        let (path, query) = (resource.path, self.query_of(key)?);
+        let path = resource.path;
+        let query = self.query_of(key)?;
         let fetch = Fetch { site, path, query, method, headers, scope: None, is_bulk: false };
         // Otherwise the range is the first request for a name, and needs the headers of its redirect.
         let is_known = fetch.headers.contains_key(header::IF_MATCH) || content::parse_link(key).is_some();
@@ -273,9 +278,10 @@ impl Engine {
 
     /// Requests `key`, and prepares the response for storage.
     pub(super) async fn fetch(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<Fetched, UpdateError> {
-        let (site, path) = (&self.site, self.site.resource(key).path);
-        let (is_stored, held) =
-            (method == Method::GET && !OriginCall::is_bypass(), headers.get(header::IF_NONE_MATCH).cloned());
+        let site = &self.site;
+        let path = self.site.resource(key).path;
+        let is_stored = method == Method::GET && !OriginCall::is_bypass();
+        let held = headers.get(header::IF_NONE_MATCH).cloned();
         let mut fetched = self.classify(&method, key, self.request(method.clone(), key, headers).await).await?;
         fetched = self.filtered(fetched, key, path);
         if fetched.response.status() == StatusCode::NOT_MODIFIED

@@ -94,7 +94,8 @@ impl Exchange<'_> {
 
     /// Serves the requested key, which is a document. Ranges do not apply.
     pub(super) async fn serve_document(&self) -> Reply {
-        let (lifetime, conditions) = (self.policy.lifetime(self.key), [header::IF_MATCH, header::IF_NONE_MATCH]);
+        let lifetime = self.policy.lifetime(self.key);
+        let conditions = [header::IF_MATCH, header::IF_NONE_MATCH];
         let (mut head, stored) = self.route(self.key, lifetime, Method::GET, &conditions).await?.into_parts();
         head.headers.remove(header::ACCEPT_RANGES);
         if head.headers.remove(DOCUMENT).is_none() || head.status != StatusCode::OK {

@@ -228,7 +228,8 @@ impl Fetched {
     /// Installs the check of the digest, which reports a mismatch for `key`.
     pub(super) fn checking(mut self, site: &Site, key: &Key) -> Self {
         if let Some(digest) = self.response.extensions().get::<Digest>().cloned() {
-            let (cluster, key) = (site.cluster(), key.clone());
+            let cluster = site.cluster();
+            let key = key.clone();
             let report = move || _ = cluster.inspect(|cluster| cluster.report_corrupt(&key));
             self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes, report.clone()))));
         }
@@ -254,7 +255,8 @@ impl Fetched {
 
     /// Checks the format, and with `may_decode` first removes a gzip encoding, which digests do not cover.
     pub(super) fn decoded(mut self, may_decode: bool, format: Format) -> Self {
-        let (is_whole, headers) = (self.response.status() == StatusCode::OK, self.response.headers_mut());
+        let is_whole = self.response.status() == StatusCode::OK;
+        let headers = self.response.headers_mut();
         let is_gzip =
             headers.get(header::CONTENT_ENCODING).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
         if !(may_decode && is_whole && is_gzip) {
@@ -279,7 +281,8 @@ impl Fetched {
 
     /// Creates the object for a mutable name, such as a tag, that stands for the immutable `target`.
     pub(super) fn pointer(&self, target: &str) -> Result<Self, UpdateError> {
-        let (url, headers) = (self.url.clone(), self.response.headers());
+        let url = self.url.clone();
+        let headers = self.response.headers();
         let mut response = Response::builder().status(StatusCode::OK).extension(Target(target.to_owned()));
         // An upstream tier states the lifetime of the name. That of other origins may describe the target.
         for value in headers.get_all(header::CACHE_CONTROL).iter().filter(|_| headers.contains_key(AGE_MS)) {

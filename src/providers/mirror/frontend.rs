@@ -41,7 +41,8 @@ impl MirrorFrontend {
     }
 
     async fn read(&self, key: &Key, mut request: Parts, body: &[u8]) -> Reply {
-        let (engine, site) = (&*self.engine, &self.engine.site);
+        let engine = &*self.engine;
+        let site = &self.engine.site;
         let cluster = site.cluster().expect("a node attaches its mirrors before it accepts requests");
         let (key, mut varies_by) = engine.variant(key, &request.headers)?;
         let path = site.resource(&key).path;
@@ -196,7 +197,8 @@ impl Frontend for MirrorFrontend {
     }
 
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
-        let ((request, body), path) = (request.into_parts(), self.engine.site.resource(key).path);
+        let (request, body) = request.into_parts();
+        let path = self.engine.site.resource(key).path;
         let body = match request.method {
             Method::GET | Method::HEAD if path == UNMIRRORED => {
                 return Ok(

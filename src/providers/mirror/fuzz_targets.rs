@@ -50,7 +50,8 @@ pub(crate) fn read(bytes: &[u8]) {
 
 /// Parses the bytes as each kind of metadata.
 fn read_metadata(bytes: &[u8]) {
-    let (text, url) = (String::from_utf8_lossy(bytes), Url::parse("https://origin.example/a/").expect("valid"));
+    let text = String::from_utf8_lossy(bytes);
+    let url = Url::parse("https://origin.example/a/").expect("valid");
     let is_json = |text: &str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
     let rewrites: [Rewrite; 6] =
         [pypi::rewrite_api, pypi::rewrite, npm::rewrite, cargo::read_config, cargo::list_versions, hf::rewrite];

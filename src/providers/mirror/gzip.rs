@@ -59,7 +59,8 @@ impl Default for Compressor {
     fn default() -> Self {
         let options =
             OptionsBuilder::new().shards(1).weight_capacity(CACHE_BYTES).estimated_items_capacity(4_096).build();
-        let (options, hasher) = (options.expect("both capacities are set"), DefaultHashBuilder::default());
+        let options = options.expect("both capacities are set");
+        let hasher = DefaultHashBuilder::default();
         Self {
             cache: Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default()),
             permits: Semaphore::new(8),
@@ -95,7 +96,8 @@ impl Compressor {
 
     async fn compress(&self, body: Body) -> io::Result<Bytes> {
         let _permit = self.permits.acquire().await;
-        let (mut chunks, mut encoder) = (body.into_data_stream(), GzEncoder::new(Vec::new(), Compression::default()));
+        let mut chunks = body.into_data_stream();
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
             encoder = blocking(move || encoder.write_all(&chunk).map(|()| encoder)).await?;
         }
@@ -116,7 +118,8 @@ pub(super) fn restore_tags(request: &mut HeaderMap) -> bool {
         if let Some(Ok(plain)) =
             value.to_str().ok().filter(|tags| tags.contains(TAG_END)).map(|tags| tags.replace(TAG_END, "\"").parse())
         {
-            (*value, has_compressed) = (plain, true);
+            *value = plain;
+            has_compressed = true;
         }
     }
     has_compressed

@@ -36,7 +36,8 @@ impl Site {
 
     /// Returns the size of a file if all of it is held, under its own name or by a link.
     pub(super) async fn held_size(&self, path: &str) -> Option<u64> {
-        let (name, cluster) = (self.key(path).ok()?, self.cluster()?);
+        let name = self.key(path).ok()?;
+        let cluster = self.cluster()?;
         let key = if cluster.is_held(&name) { name } else { content::target(&cluster.link_of(&name)?)? };
         cluster.is_complete(&key).await.then_some(())?;
         let mut request = request_for(&key);

@@ -15,7 +15,8 @@ impl Holdings {
     /// Returns whether this target serves clients better in an outage than an older one. If each has items that the other
     /// lacks, the weight decides: a README does not displace a model, but a model displaces a README.
     pub(super) fn displaces(&self, older: &Self) -> bool {
-        let (lost, gained) = (older.weight_beyond(self), self.weight_beyond(older));
+        let lost = older.weight_beyond(self);
+        let gained = self.weight_beyond(older);
         lost == 0 || gained > lost
     }
 
@@ -41,7 +42,9 @@ mod tests {
 
     #[test]
     fn a_newer_target_needs_what_clients_used_of_the_older_one() {
-        let (readme, config, weights) = (("readme", 5), ("config", 0), ("weights", 900));
+        let readme = ("readme", 5);
+        let config = ("config", 0);
+        let weights = ("weights", 900);
         let model = holding(&[config, weights]);
         assert!(holding(&[config, weights]).displaces(&model) && model.displaces(&holding(&[readme])));
         for partial in [&[][..], &[readme], &[readme, config], &[weights]] {

@@ -95,7 +95,8 @@ impl Exchange<'_> {
         let serve = |target: String| async move {
             self.respond_as(preset, &self.site.key(&path_of(&target))?).await.map(with_freshness)
         };
-        let (current, stale) = (pointer.body(), staleness(pointer));
+        let current = pointer.body();
+        let stale = staleness(pointer);
         stale.iter().for_each(|cause| _ = self.stale.set(cause.clone()));
         let Some(earlier) = pointer.headers().get(EARLIER).and_then(|list| list.to_str().ok()) else {
             return serve(current.clone()).await;
@@ -140,7 +141,9 @@ impl Exchange<'_> {
 
     /// Returns the best of `targets`.
     async fn fallback(&self, preset: &dyn Preset, key: &Key, targets: &str, in_outage: bool) -> String {
-        let (choices, id, began) = (&self.site.fallbacks, (key.clone(), targets.to_owned(), in_outage), Instant::now());
+        let choices = &self.site.fallbacks;
+        let id = (key.clone(), targets.to_owned(), in_outage);
+        let began = Instant::now();
         choices.remove_if(&id, |(_, expiry)| *expiry <= began);
         let choose = async {
             let target = best(preset, self.site, self.site.resource(key).path, targets).await;

@@ -108,7 +108,8 @@ impl Mirror {
     }
 
     async fn update_from_origin(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
-        let (Self { engine, files, .. }, site) = (self, &self.engine.site);
+        let Self { engine, files, .. } = self;
+        let site = &self.engine.site;
         let lists = engine.preset.lists_replaceable(site.resource(key).path);
         let artifacts = || async move { if lists { replaced::listed(engine, files, key).await } else { None } };
         let before = artifacts().await.unwrap_or_default();
@@ -177,9 +178,11 @@ impl Provider for Mirror {
     }
 
     fn request_plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
-        let (engine, key) = (&self.engine, self.key_of_request(uri)?);
+        let engine = &self.engine;
+        let key = self.key_of_request(uri)?;
         let path = engine.site.resource(&key).path;
-        let (acl_key, verbatim) = (engine.owner_at(&key, path), engine.verbatim_lifetime(&key, path));
+        let acl_key = engine.owner_at(&key, path);
+        let verbatim = engine.verbatim_lifetime(&key, path);
         Ok(RequestPlan { key, acl_key, mount: Some(&self.mount), verbatim, provider: None })
     }
 
@@ -197,7 +200,8 @@ impl Provider for Mirror {
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {
-        let (Engine { site, kind, .. }, name) = (&*self.engine, self.engine.site.name());
+        let Engine { site, kind, .. } = &*self.engine;
+        let name = self.engine.site.name();
         let setting = if name.is_empty() { "files".to_owned() } else { format!("mirror.{name}") };
         let min_age = if self.min_age.is_zero() {
             String::new()
@@ -297,7 +301,8 @@ impl Provider for Mirror {
     }
 
     fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
-        let (preset, path) = (self.engine.preset, self.engine.site.resource(key).path);
+        let preset = self.engine.preset;
+        let path = self.engine.site.resource(key).path;
         // A link is of no use before it is claimed.
         let streams = content::parse_link(key).is_none()
             && preset.streams(path)

@@ -34,7 +34,8 @@ impl Engine {
         key: &Key,
         result: Result<Fetched, UpdateError>,
     ) -> Result<Fetched, UpdateError> {
-        let (site, http) = (&self.site, &self.site.client.http);
+        let site = &self.site;
+        let http = &self.site.client.http;
         let remember = |status| site.remember(key, Some((status, String::new())));
         match result {
             Ok(fetched) if fetched.response.status().is_client_error() => {
@@ -56,8 +57,11 @@ impl Engine {
     }
 
     async fn classify_error(&self, method: &Method, key: &Key, mut fetched: Fetched) -> Result<Fetched, UpdateError> {
-        let (site, http, Fetched { url, response }) = (&self.site, &self.site.client.http, &mut fetched);
-        let (status, has_credentials) = (response.status(), http.has_credentials(url));
+        let site = &self.site;
+        let http = &self.site.client.http;
+        let Fetched { url, response } = &mut fetched;
+        let status = response.status();
+        let has_credentials = http.has_credentials(url);
         let error = OriginError::from_response(url, status, response.headers());
         if (error == OriginError::NotFound || matches!(error, OriginError::Denied(_)) && !self.is_held(key))
             && let Some((status, reason)) = self.preset.refusal(response, has_credentials)
@@ -115,7 +119,8 @@ fn may_reveal_path(origin: &Url, text: &str) -> bool {
 
 /// Reads the start of a body as text, without the control characters that a terminal would obey.
 async fn start_of(body: Body) -> String {
-    let (mut chunks, mut bytes) = (Box::pin(chunks(body).take_until(tokio::time::sleep(REASON_TIMEOUT))), Vec::new());
+    let mut chunks = Box::pin(chunks(body).take_until(tokio::time::sleep(REASON_TIMEOUT)));
+    let mut bytes = Vec::new();
     while bytes.len() < REASON_BYTES_MAX
         && let Some(Ok(chunk)) = chunks.next().await
     {

@@ -42,13 +42,15 @@ struct Survey {
 impl Removals {
     /// Succeeds if `key`, which its origin lacks, has to be marked as removed.
     pub(super) async fn confirm(&self, engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
-        let (site, noticed) = (&engine.site, Instant::now());
+        let site = &engine.site;
+        let noticed = Instant::now();
         let cluster = site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports_revisions());
         let cluster = cluster.ok_or(UpdateError::NotFound)?;
         if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
             return Err(UpdateError::NotFound);
         }
-        let (family, mut last) = (engine.family(key), self.0.lock().await);
+        let family = engine.family(key);
+        let mut last = self.0.lock().await;
         let applies = |survey: &Survey| {
             survey.began > noticed
                 || survey.began.elapsed() < SURVEY_TTL && (survey.has_vanished || survey.family == family)

@@ -16,8 +16,10 @@ const CONCURRENCY: usize = 8;
 
 /// Returns the held artifacts that the local copy of `index` lists, with their digests.
 pub(super) async fn listed(engine: &Engine, files: &Files, index: &Key) -> Option<BTreeSet<(Key, Digest)>> {
-    let (site, package) = (&engine.site, engine.preset.package(engine.site.resource(index).path)?);
-    let (cluster, mut held) = (site.cluster()?, BTreeSet::new());
+    let site = &engine.site;
+    let package = engine.preset.package(engine.site.resource(index).path)?;
+    let cluster = site.cluster()?;
+    let mut held = BTreeSet::new();
     let stored = Stored::open(files.serve(index, Request::new(empty())).await.ok()?.into_body()).await.ok()?;
     let visited = stored.find_map(|name, digest, _| {
         let key = site.key(&format!("{package}/{name}")).ok().filter(|key| cluster.is_held(key))?;

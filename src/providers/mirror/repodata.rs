@@ -74,7 +74,8 @@ pub(super) fn sharded(bytes: Vec<u8>, url: &Url) -> Result<Document, String> {
     let mut packed = read_all(decoder(&bytes)?, SHARD_INDEX_BYTES_MAX)?;
     let index = rmpv::decode::read_value_with_max_depth(&mut packed.as_slice(), DEPTH_MAX);
     let mut index = index.map_err(|error| format!("malformed MessagePack: {error}"))?;
-    let (info, mut links) = (field(&mut index, "info").ok_or("the index has no `info`")?, Vec::new());
+    let info = field(&mut index, "info").ok_or("the index has no `info`")?;
+    let mut links = Vec::new();
     for name in [PACKAGES, SHARDS] {
         let base = field(info, name).map(|value| std::mem::replace(value, "".into()));
         links.push((name, folder(url, base.as_ref().and_then(Value::as_str).unwrap_or_default())?));
@@ -92,7 +93,8 @@ fn needs_no_change(mut json: impl Read) -> io::Result<bool> {
     const CHUNK_BYTES: u64 = 256 << 10;
     /// Longer than the names, which may span two chunks.
     const OVERLAP_BYTES: usize = 16;
-    let (mut window, mut has_packages) = (Vec::new(), false);
+    let mut window = Vec::new();
+    let mut has_packages = false;
     while json.by_ref().take(CHUNK_BYTES).read_to_end(&mut window)? > 0 {
         if memmem::find(&window, PACKAGES.as_bytes()).is_some() {
             return Ok(false);

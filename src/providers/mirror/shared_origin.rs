@@ -62,8 +62,8 @@ impl Engine {
         let method = if held.is_some() { Method::HEAD } else { method };
         let mut refusal = None;
         for link in self.sources(key, tag.as_ref().filter(|tag| **tag != etag_of(id))).await.iter().take(ATTEMPTS) {
-            let (path, mut fetched) =
-                (self.site.resource(link).path, self.request(method.clone(), link, headers.clone()).await?);
+            let path = self.site.resource(link).path;
+            let mut fetched = self.request(method.clone(), link, headers.clone()).await?;
             let status = fetched.response.status();
             if !status.is_success() {
                 match OriginError::from_response(&fetched.url, status, fetched.response.headers()) {

@@ -67,8 +67,8 @@ impl Exchange<'_> {
 
     fn head(&self, shared: &Key, headers: &HeaderMap, link: Response<String>) -> Response<Body> {
         let etag = HeaderMap::from_iter([(header::ETAG, etag_of(content::id(shared).unwrap_or_default()))]).typed_get();
-        let (size, modified) =
-            (headers.typed_get::<ContentLength>(), headers.typed_get::<LastModified>().map(Into::into));
+        let size = headers.typed_get::<ContentLength>();
+        let modified = headers.typed_get::<LastModified>().map(Into::into);
         let known =
             Validators { size: size.map_or(0, |size| size.0), etag: etag.expect("a quoted digest is a tag"), modified };
         let (mut response, _) = head_of(self.request, known);
@@ -82,7 +82,8 @@ impl Exchange<'_> {
     }
 
     async fn serve_content(&self, preset: &dyn Preset, shared: &Key) -> Reply {
-        let (repository, mut request) = (preset.family(self.path), self.request.clone());
+        let repository = preset.family(self.path);
+        let mut request = self.request.clone();
         request.extensions.insert(supplier_of(repository));
         let is_foreign = |link: &Key| preset.family(self.site.resource(link).path) != repository;
         let may_be_foreign = || !self.cluster.is_held(shared) && self.cluster.links_to(shared).iter().any(is_foreign);

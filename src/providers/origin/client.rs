@@ -73,10 +73,13 @@ impl OriginHttp {
     /// # Errors
     /// For a file or a repository, [`UpdateError::Forbidden`] means a sign-in page.
     pub(crate) async fn send(&self, url: &Url, request: Request<Bytes>) -> Result<(Url, Response<Body>), UpdateError> {
-        let (url, mut visited, mut hops) = (&self.normalize(url), Vec::new(), Vec::new());
+        let url = &self.normalize(url);
+        let mut visited = Vec::new();
+        let mut hops = Vec::new();
         self.check_egress(&self.origin, url)?;
         while visited.len() <= REDIRECTS_MAX {
-            let (current, mut hop) = (visited.last().unwrap_or(url), request.clone());
+            let current = visited.last().unwrap_or(url);
+            let mut hop = request.clone();
             for (name, value) in request.headers().iter().filter(|_| !is_same_host(url, current)) {
                 if value.is_sensitive() || name == header::AUTHORIZATION {
                     hop.headers_mut().remove(name);

@@ -56,9 +56,11 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn new(url: &Url, reach: &Reach, tls: &rustls::ClientConfig, idle_max: usize) -> reqwest::Result<Self> {
-        let (host, negotiation) = (url.host_str().unwrap_or_default(), Arc::<Negotiation>::default());
+        let host = url.host_str().unwrap_or_default();
+        let negotiation = Arc::<Negotiation>::default();
         let builder = |is_shared: bool| {
-            let (mut tls, negotiation) = (tls.clone(), negotiation.clone());
+            let mut tls = tls.clone();
+            let negotiation = negotiation.clone();
             tls.alpn_protocols = is_shared.then_some("h2").into_iter().chain(["http/1.1"]).map(Vec::from).collect();
             let negotiate = layer_fn(move |connector| {
                 let negotiation = negotiation.clone();
@@ -94,7 +96,8 @@ impl Connections {
         let is_small = request.extensions().get::<Bulk>().is_none() && !request.headers().contains_key(header::RANGE);
         let free = self.http2.iter().find(|(_, in_flight)| in_flight.load(Relaxed) < BUSY_BYTES);
         if let Some((client, in_flight)) = free.filter(|_| is_small && !self.negotiation.avoids_http2()) {
-            let (mut share, mut received) = (Share { in_flight: in_flight.clone(), bytes: 0 }, 0);
+            let mut share = Share { in_flight: in_flight.clone(), bytes: 0 };
+            let mut received = 0;
             share.grow_to(REQUEST_BYTES);
             match send(client).await {
                 Err(error) if causes(&error).any(|cause| cause.is::<NoHttp2>()) => {}

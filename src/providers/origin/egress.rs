@@ -65,7 +65,8 @@ fn is_private_v4(ip: Ipv4Addr) -> bool {
 fn is_private_v6(ip: Ipv6Addr) -> bool {
     let [a, b, c, d, e, f, g, h] = ip.segments();
     let embedded = |high: u16, low: u16| {
-        let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+        let [a, b] = high.to_be_bytes();
+        let [c, d] = low.to_be_bytes();
         is_private_v4(Ipv4Addr::new(a, b, c, d))
     };
     let local = (a & 0xfe00) == 0xfc00 || (a & 0xff80) == 0xfe80 || (a & 0xff00) == 0xff00;
@@ -277,7 +278,8 @@ mod tests {
     #[test]
     fn a_redirect_goes_to_the_origin_or_to_a_public_host_and_never_back_from_https() {
         let refused = |origin: &str, to: &str, private| {
-            let (origin, to) = (Url::parse(origin).unwrap(), Url::parse(to).unwrap());
+            let origin = Url::parse(origin).unwrap();
+            let to = Url::parse(to).unwrap();
             redirect_refusal(&origin, &to, &origin, private).is_some()
         };
         for (origin, to) in [

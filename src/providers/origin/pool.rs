@@ -90,7 +90,8 @@ impl Transport for Pool {
 
 impl Destination {
     async fn send(&self, url: &Url, mut request: Request<Bytes>) -> reqwest::Result<Response<Body>> {
-        let (started, mut backoffs) = (Instant::now(), BACKOFFS.into_iter());
+        let started = Instant::now();
+        let mut backoffs = BACKOFFS.into_iter();
         loop {
             let result = self.connections.send(url, &request).await;
             if result.as_ref().is_ok_and(|response| !is_transient(response)) {

@@ -81,7 +81,8 @@ impl TokenClient {
 
     /// Repeats a redirected request with an anonymous token.
     async fn send_to_other_registry(&self, url: &Url, request: &Request<Bytes>, realm: &Url) -> Sent {
-        let (name, http) = (format!("{} {realm}", host(url)), self.anonymous());
+        let name = format!("{} {realm}", host(url));
+        let http = self.anonymous();
         if let Some(token) = self.cached(&name) {
             let (responder, response) = self.send_with(Some(token), url, request).await?;
             if response.status() != StatusCode::UNAUTHORIZED {
@@ -93,7 +94,8 @@ impl TokenClient {
     }
 
     async fn send_with(&self, token: Option<HeaderValue>, url: &Url, request: &Request<Bytes>) -> Sent {
-        let (mut request, has_token) = (request.clone(), token.is_some());
+        let mut request = request.clone();
+        let has_token = token.is_some();
         request.headers_mut().extend(token.map(|token| (header::AUTHORIZATION, token)));
         let (responder, mut response) = Box::pin(self.http.send(url, request)).await?;
         if has_token && is_same_host(url, &responder) {

@@ -109,7 +109,8 @@ impl UpstreamUrls {
         while let Some((node, is_ready)) = probes.next().await {
             if is_ready {
                 if self.current.compare_exchange(failed, node, Relaxed, Relaxed).is_ok() {
-                    let (from, to) = (host(&self.urls[failed]), host(&self.urls[node]));
+                    let from = host(&self.urls[failed]);
+                    let to = host(&self.urls[node]);
                     tracing::warn!(from, to, "an upstream node is unavailable; failing over");
                 }
                 return true;

@@ -97,7 +97,8 @@ fn parse_range(text: &str) -> Option<RangeSpec> {
         ("", count) => number(count).map(RangeSpec::Last),
         (first, "") => number(first).map(|first| RangeSpec::From(first, None)),
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             (first <= last).then_some(RangeSpec::From(first, Some(last)))
         }
     }

@@ -157,7 +157,11 @@ impl Entry {
 
     /// Records that `file` has the first `bytes` bytes.
     pub(crate) fn written(&self, file: &FileReader, bytes: u64) {
-        self.download.send_modify(|now| (now.memory, now.file, now.received) = (Vec::new(), Some(file.clone()), bytes));
+        self.download.send_modify(|now| {
+            now.memory = Vec::new();
+            now.file = Some(file.clone());
+            now.received = bytes;
+        });
     }
 
     /// Marks the download as complete and correct.

@@ -225,14 +225,16 @@ mod tests {
     /// Reads `parts` parts. `pace`: the bytes that each holder sends in a second; 0: it never answers. Returns how long
     /// that took, and the bytes that each has sent.
     async fn reads(parts: u64, pace: &[u64]) -> (Duration, Vec<u64>) {
-        let (pace, sent): (Arc<[u64]>, Arc<[AtomicU64]>) =
-            (pace.into(), pace.iter().map(|_| AtomicU64::new(0)).collect());
+        let pace: Arc<[u64]> = pace.into();
+        let sent: Arc<[AtomicU64]> = pace.iter().map(|_| AtomicU64::new(0)).collect();
         let free: Arc<[tokio::sync::Mutex<()>]> = pace.iter().map(|_| tokio::sync::Mutex::default()).collect();
         let size = parts * PART_BYTES - 7;
         let counted = sent.clone();
         let fetch: FetchRange = Arc::new(move |holder, range| {
             let number: usize = holder.as_str()[1..].parse().unwrap();
-            let (pace, sent, free) = (pace.clone(), counted.clone(), free.clone());
+            let pace = pace.clone();
+            let sent = counted.clone();
+            let free = free.clone();
             async move {
                 if pace[number] == 0 {
                     return std::future::pending().await;
@@ -294,7 +296,9 @@ mod tests {
         fn every_part_arrives_whatever_the_order_of_answers_and_failures(
             steps in proptest::collection::vec((any::<prop::sample::Index>(), 0..10u8), 300),
         ) {
-            let (mut plan, mut taken, mut in_flight) = (Plan::new(4, 30), 0, Vec::new());
+            let mut plan = Plan::new(4, 30);
+            let mut taken = 0;
+            let mut in_flight = Vec::new();
             for (which, outcome) in steps {
                 while plan.take().is_some() {
                     taken += 1;

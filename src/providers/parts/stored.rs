@@ -53,7 +53,9 @@ pub(crate) async fn checked(
 
 /// Computes the checksums of a file, or returns `None` if its hash is wrong.
 pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
-    let (mut hash, mut sums, length) = (Sha256::new(), Sums::default(), file.length);
+    let mut hash = Sha256::new();
+    let mut sums = Sums::default();
+    let length = file.length;
     let mut pieces = std::pin::pin!(file.bytes(0..length));
     while let Some(piece) = pieces.try_next().await? {
         hash.update(&piece);

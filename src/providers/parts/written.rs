@@ -112,9 +112,15 @@ where
     S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
 {
     let size = expected.size;
-    let (mut hash, mut sums, mut written, mut looked_at) = (Sha256::new(), Sums::default(), 0u64, 0u64);
-    let (mut file, mut reader, mut flush_at) = (durable.stream(part.to_owned()), None, None);
-    let (mut shown, mut is_complete) = (0, false);
+    let mut hash = Sha256::new();
+    let mut sums = Sums::default();
+    let mut written = 0u64;
+    let mut looked_at = 0u64;
+    let mut file = durable.stream(part.to_owned());
+    let mut reader = None;
+    let mut flush_at = None;
+    let mut shown = 0;
+    let mut is_complete = false;
     while !is_complete && size.is_none_or(|size| written <= size) {
         let next = match flush_at {
             Some(deadline) => timeout_at(deadline, bytes.try_next()).await.ok().transpose()?,

@@ -177,7 +177,8 @@ fn next<'a>(
     taken: impl IntoIterator<Item = &'a Requester>,
     waiting: impl IntoIterator<Item = (u64, &'a Requester)>,
 ) -> Option<(u64, Priority)> {
-    let (mut of_clients, mut of_mirrors) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    let mut of_clients = BTreeMap::<_, usize>::new();
+    let mut of_mirrors = BTreeMap::<_, usize>::new();
     for requester in taken {
         *of_clients.entry(&requester.client).or_default() += 1;
         *of_mirrors.entry((&requester.client, &requester.key_dir)).or_default() += 1;

@@ -5,8 +5,10 @@ use crate::{key::NodeName, provider::BlockMap, runtime::Shared};
 /// Returns whether all replicas of a file fit below the low watermarks of an empty cluster. A member that has not
 /// announced its disk yet counts as having one like this node's.
 pub(crate) fn fits_in_cache(shared: &Shared, map: &BlockMap) -> bool {
-    let (view, loads) = (shared.lookup.view.load(), shared.gossip.loads.load());
-    let (nodes, own_disk) = (view.ring().nodes(), shared.disk.watermarks().capacity());
+    let view = shared.lookup.view.load();
+    let loads = shared.gossip.loads.load();
+    let nodes = view.ring().nodes();
+    let own_disk = shared.disk.watermarks().capacity();
     let disk_bytes = |node: &NodeName| {
         let disk = loads.get(node).and_then(|load| load.disk).or(own_disk);
         disk.map_or(f64::INFINITY, |disk| disk.total as f64)

@@ -44,7 +44,8 @@ pub(super) struct FileHasher {
 impl Checksums {
     /// Returns the checksums of a file, if it is verified.
     pub(super) async fn load(shared: &Arc<Shared>, map: &BlockMap, digest: &Digest) -> Option<Self> {
-        let (key, heading) = (key_of(shared, map)?, heading(map, digest));
+        let key = key_of(shared, map)?;
+        let heading = heading(map, digest);
         let cached = shared.routing.blocks.checksums().get(&key, shared.context.uptime()).cloned();
         let stored = match cached {
             Some(stored) => stored,
@@ -67,7 +68,8 @@ impl Checksums {
         map: &BlockMap,
         stored: Bytes,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        let (key, shared) = (key_of(shared, map)?, shared.clone());
+        let key = key_of(shared, map)?;
+        let shared = shared.clone();
         cache(&shared, key.clone(), stored.clone());
         Some(async move { _ = derived::store(&shared, &key, stored).await })
     }
@@ -79,7 +81,9 @@ impl Checksums {
 
 impl FileHasher {
     pub(super) fn new(map: &BlockMap, digest: &Digest) -> Self {
-        let (size, block_bytes, stored) = (map.version().size, map.block_bytes(), heading(map, digest).into_bytes());
+        let size = map.version().size;
+        let block_bytes = map.block_bytes();
+        let stored = heading(map, digest).into_bytes();
         Self { file: digest.hasher(), block: Context::new(&SHA256), stored, offset: 0, size, block_bytes }
     }
 
@@ -89,7 +93,8 @@ impl FileHasher {
             let left = self.block_bytes - self.offset % self.block_bytes;
             let (part, rest) = bytes.split_at(left.min(bytes.len() as u64) as usize);
             self.block.update(part);
-            (self.offset, bytes) = (self.offset + part.len() as u64, rest);
+            self.offset = self.offset + part.len() as u64;
+            bytes = rest;
             if part.len() as u64 == left || self.offset == self.size {
                 self.stored.extend(std::mem::replace(&mut self.block, Context::new(&SHA256)).finish().as_ref());
             }

@@ -70,7 +70,9 @@ impl Reader {
     ) -> Result<Body, RouteError> {
         let header = |name| request.headers.get(&name).map(|value| (name, value.clone()));
         let client = [CLIENT, SEC_PURPOSE].into_iter().filter_map(header).collect();
-        let (fits_in_cache, body, body_end) = (fits_in_cache(&shared, &map), provider::empty(), range.start);
+        let fits_in_cache = fits_in_cache(&shared, &map);
+        let body = provider::empty();
+        let body_end = range.start;
         let is_small = range.end - range.start <= SMALL_RANGE_BYTES;
         let mut reader =
             Self { shared, map, client, checksums, fits_in_cache, rest: range, body, body_end, next: None };
@@ -111,7 +113,9 @@ impl Reader {
                 return Err(error);
             }
             info!(key = %self.map.version().file, offset = self.rest.start, %error, "cannot read a block; retrying");
-            (self.body, self.body_end, self.next) = (provider::empty(), self.rest.start, None);
+            self.body = provider::empty();
+            self.body_end = self.rest.start;
+            self.next = None;
             tokio::time::sleep(BACKOFF * 2u32.pow(retries)).await;
             retries += 1;
         }
@@ -188,7 +192,8 @@ fn for_file(mut error: RouteError, map: &BlockMap) -> RouteError {
 /// Refreshes the file of an outdated map. As a search for a missing part that is named after the map, the refresh is shared
 /// by all downloads and rate-limited.
 async fn refresh(shared: &Arc<Shared>, outdated: &BlockMap) -> Result<(), RouteError> {
-    let (file, part) = (&outdated.version().file, AtLeast::Part(hex::encode(Sha256::digest(outdated.to_string()))));
+    let file = &outdated.version().file;
+    let part = AtLeast::Part(hex::encode(Sha256::digest(outdated.to_string())));
     // The map may have come from a fetch that has not been claimed yet.
     let deadline = Instant::now() + shared.context.config.request_patience;
     let _ = Box::pin(ensure(shared, &Wanted { deadline, ..Wanted::for_request(file, 0) })).await;

@@ -65,7 +65,8 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
     if !is_cold(shared, &block) || !shared.routing.blocks.start_prefetch(&block) {
         return;
     }
-    let (node, deadline) = (shared.clone(), Instant::now() + shared.context.config.request_patience);
+    let node = shared.clone();
+    let deadline = Instant::now() + shared.context.config.request_patience;
     shared.context.spawn(async move {
         let _ =
             ensure(&node, &Wanted { deadline, interest: Interest::BACKGROUND, ..Wanted::for_request(&block, 0) }).await;
@@ -83,7 +84,8 @@ async fn from_cluster(
     client: HeaderMap,
     expected: Option<&(Checksums, Block)>,
 ) -> Result<Body, RouteError> {
-    let (first, last) = (range.start, range.end - 1);
+    let first = range.start;
+    let last = range.end - 1;
     let request = Request::get("/").header(header::RANGE, format!("bytes={first}-{last}"));
     let mut request = request.body(provider::empty()).expect("digits are a header value");
     request.headers_mut().extend(client);
@@ -118,7 +120,9 @@ async fn checked_from_origin(
     let mut body =
         from_origin(shared, &Segment { block: segment.block.clone(), range: 0..block.range.end - block.range.start })
             .await?;
-    let (mut hasher, mut offset, mut wanted) = (Sha256::new(), 0, Vec::new());
+    let mut hasher = Sha256::new();
+    let mut offset = 0;
+    let mut wanted = Vec::new();
     while let Some(frame) = body.frame().await {
         let chunk = frame.ok()?.into_data().unwrap_or_default();
         let [start, end] = [segment.range.start, segment.range.end]
@@ -132,7 +136,8 @@ async fn checked_from_origin(
 
 /// Reads from the origin, within its own rate limit and the operator's.
 async fn from_origin(shared: &Shared, Segment { block, range }: &Segment) -> Option<Body> {
-    let (origins, limit) = (&shared.routing.origins, shared.context.config.request_patience);
+    let origins = &shared.routing.origins;
+    let limit = shared.context.config.request_patience;
     let source = shared.context.provider.as_ref()?.block_source(block)?;
     if origins.rate_limit(block).is_some() {
         return None;

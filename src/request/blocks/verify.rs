@@ -50,8 +50,10 @@ impl File {
     /// # Errors
     /// [`RouteError::Forbidden`] if the client would have to trust the blocks of another repository.
     pub(super) async fn read(self, range: Range<u64>, request: &Parts) -> Result<Body, RouteError> {
-        let (Self { shared, map, digest }, version) = (&self, self.map.version());
-        let (is_whole, is_resumption) = (range == (0..version.size), is_resumption(&request.headers));
+        let Self { shared, map, digest } = &self;
+        let version = self.map.version();
+        let is_whole = range == (0..version.size);
+        let is_resumption = is_resumption(&request.headers);
         // A download that bypasses the cache is cheaper to hash than to buffer.
         let bypasses = is_whole && !has_space(shared) && map.blocks().any(|block| is_cold(shared, &block));
         if !bypasses && let Some(checksums) = Checksums::load(shared, map, digest).await {
@@ -64,8 +66,8 @@ impl File {
                 reason: "it is not verified yet".to_owned(),
             });
         }
-        let (bytes, unchecked) =
-            (range.end - range.start, Reader::start(shared.clone(), map.clone(), range.clone(), request, None).await?);
+        let bytes = range.end - range.start;
+        let unchecked = Reader::start(shared.clone(), map.clone(), range.clone(), request, None).await?;
         let check = if is_whole {
             Check::Whole(FileHasher::new(map, digest).into())
         } else {
@@ -97,7 +99,8 @@ impl File {
             Check::Whole(hasher) => return self.conclude(*hasher).await,
             Check::Part { range, is_resumption, is_foreign } => (range, is_resumption, is_foreign),
         };
-        let (shared, (sender, verified)) = (&self.shared, oneshot::channel());
+        let shared = &self.shared;
+        let (sender, verified) = oneshot::channel();
         let mut others = self.map.segments(0..range.start).chain(self.map.segments(range.end..u64::MAX));
         let has_all =
             others.all(|other| !is_cold(shared, &other.block) || shared.routing.blocks.is_prefetching(&other.block));
@@ -118,7 +121,8 @@ impl File {
             if Checksums::load(shared, map, digest).await.is_some() {
                 return Ok(());
             }
-            let (request, mut hasher) = (Request::new(()).into_parts().0, FileHasher::new(map, digest));
+            let request = Request::new(()).into_parts().0;
+            let mut hasher = FileHasher::new(map, digest);
             let content = Reader::start(shared.clone(), map.clone(), 0..map.version().size, &request, None).await;
             let mut content = content.map_err(|error| error.to_string())?;
             while let Some(frame) = content.frame().await {
@@ -131,7 +135,8 @@ impl File {
 
     /// Stores the checksums of an intact file, or discards a corrupt one.
     async fn conclude(&self, hasher: FileHasher) -> Result<(), String> {
-        let (Self { shared, map, digest }, file) = (self, &self.map.version().file);
+        let Self { shared, map, digest } = self;
+        let file = &self.map.version().file;
         // Another download may have verified or replaced the file concurrently.
         let is_first = fits_in_cache(shared, map) && Checksums::load(shared, map, digest).await.is_none();
         let Some(checksums) = hasher.finish(digest) else {

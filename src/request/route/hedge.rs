@@ -48,7 +48,8 @@ impl Router {
             Target::Provider => self.shared.routing.peer_stats.load().hedge_after(default),
             Target::Handler => default,
         };
-        let (deadline, began) = (self.deadline, Instant::now());
+        let deadline = self.deadline;
+        let began = Instant::now();
         let mut start = if running.is_empty() { self.start_next(&mut waiting, &running) } else { Start::Done };
         while !running.is_empty() || start == Start::BudgetExhausted {
             let is_in_vain = || waits_in_vain(&self.shared, &self.key, &self.attempts, began.elapsed());
@@ -81,7 +82,8 @@ impl Router {
     fn further_candidates(&mut self, waited: Duration) -> Vec<NodeName> {
         self.attempts.reachable_again(&reachable(&self.shared, &self.key, self.attempts.unanswered()));
         self.attempts.forgive_lacking();
-        let (index, key) = (&self.shared.lookup.index, &self.key);
+        let index = &self.shared.lookup.index;
+        let key = &self.key;
         self.attempts.forgive_updated(|node| index.state(key, node) == Some(HolderState::Ready));
         ranked(&self.shared, self.attempts.untried(to_ask(&self.shared, &self.key, &self.attempts, waited)))
     }
@@ -109,8 +111,10 @@ impl Router {
             self.shared.routing.counts.began(self.attempts.nature(&node, running.len()));
             self.attempts.started(node.clone());
             let request = Request::from_parts(self.parts.clone(), body);
-            let (shared, key) = (self.shared.clone(), self.key.clone());
-            let (target, may_repeat) = (self.policy.target, self.may_repeat());
+            let shared = self.shared.clone();
+            let key = self.key.clone();
+            let target = self.policy.target;
+            let may_repeat = self.may_repeat();
             let attempt = async move {
                 let outcome = attempt_at(&shared, &node, &key, target, request, may_repeat).await;
                 Ended { node, outcome, paid }

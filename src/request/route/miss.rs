@@ -31,7 +31,8 @@ impl Router {
     /// Asks the leader to fetch the key, and returns the new holders. There are none if they cannot be reached, or if a holder
     /// that was unreachable comes back first.
     pub(super) async fn fetch_key(&mut self) -> Result<Vec<NodeName>, RouteError> {
-        let (shared, key) = (&self.shared, &self.key);
+        let shared = &self.shared;
+        let key = &self.key;
         loop_check::check(shared, key, &self.parts, || shared.lookup.fetchers(key)).await?;
         let (notify, readable) = watch::channel(None);
         let long_wait = self.apply_miss_policy(readable);
@@ -46,7 +47,8 @@ impl Router {
     /// Enables an early response, and extends the deadline to that of a fetch, as far as the provider wants. An extension takes
     /// the returned permit.
     fn apply_miss_policy(&mut self, readable: watch::Receiver<Option<NodeName>>) -> Option<Permit<Key>> {
-        let (notify, body) = (self.notify_on_wait.take()?, self.body.kept()?);
+        let notify = self.notify_on_wait.take()?;
+        let body = self.body.kept()?;
         let mut policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, body);
         let mut permit = None;
         if matches!(policy, MissPolicy::Begin | MissPolicy::WaitOn | MissPolicy::Part { on: true }) {
@@ -71,13 +73,15 @@ impl Router {
         &mut self,
         readable: Option<watch::Sender<Option<NodeName>>>,
     ) -> Result<Vec<NodeName>, RouteError> {
-        let (key, mut dependents) = (self.key.clone(), Dependents::of_task(&self.shared.lookup));
+        let key = self.key.clone();
+        let mut dependents = Dependents::of_task(&self.shared.lookup);
         loop {
-            let (consumer, can_bypass) =
-                (consumer_of(&self.parts), pass_through::is_possible(&self.shared, &key, &self.parts));
+            let consumer = consumer_of(&self.parts);
+            let can_bypass = pass_through::is_possible(&self.shared, &key, &self.parts);
             let demand = Demand { consumer, can_bypass, dependents: self.check_cycle(&mut dependents)? };
             let interest = Interest { demand, readable: readable.clone() };
-            let (deadline, apart_from) = (self.deadline, self.attempts.tried());
+            let deadline = self.deadline;
+            let apart_from = self.attempts.tried();
             let wanted = Wanted { deadline, apart_from, interest, ..Wanted::for_request(&key, 0) };
             let ensured = tokio::select! {
                 ensured = ensure(&self.shared, &wanted) => ensured,

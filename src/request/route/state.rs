@@ -85,8 +85,11 @@ impl Router {
         request: Request<Body>,
     ) -> Result<Self, RouteError> {
         let (parts, body) = request.into_parts();
-        let (provider, config, started) = (shared.context.provider.as_deref(), &shared.context.config, Instant::now());
-        let (policy, deadline) = (RequestPolicy::new(provider, &parts), started + config.request_patience);
+        let provider = shared.context.provider.as_deref();
+        let config = &shared.context.config;
+        let started = Instant::now();
+        let policy = RequestPolicy::new(provider, &parts);
+        let deadline = started + config.request_patience;
         let body = match tokio::time::timeout_at(deadline, Replay::new(body, policy.may_fail_over)).await {
             Ok(body) => body.map_err(|error| RouteError::Request(error.to_string()))?,
             Err(_) => {

@@ -43,7 +43,9 @@ impl Router {
             return None;
         }
         let request = Request::from_parts(self.parts.clone(), self.body.take()?);
-        let (shared, key, target) = (self.shared.clone(), self.key.clone(), self.policy.target);
+        let shared = self.shared.clone();
+        let key = self.key.clone();
+        let target = self.policy.target;
         shared.routing.counts.began(Nature::First);
         let mut attempt = async move {
             let outcome = attempt_here(&shared, &key, target, request).await;
@@ -148,7 +150,9 @@ impl Router {
 pub(in crate::request) fn refetch(shared: Arc<Shared>, key: Key, node: NodeName) -> Refetch {
     let last = Arc::new(Mutex::new(node));
     Box::new(move |request| {
-        let (shared, key, last) = (shared.clone(), key.clone(), last.clone());
+        let shared = shared.clone();
+        let key = key.clone();
+        let last = last.clone();
         Box::pin(async move {
             let interrupted = last.lock().expect("no panic under this lock").clone();
             let response = Router::new(shared, key, request).await?.resuming(interrupted).run().await?;

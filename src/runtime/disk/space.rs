@@ -120,7 +120,8 @@ impl Space {
 
     /// Returns the keys that recently did not fit.
     pub(crate) fn refusals(&self) -> Vec<(Key, Need)> {
-        let (refused, now) = (self.refused(), self.context.uptime());
+        let refused = self.refused();
+        let now = self.context.uptime();
         refused.keys().filter_map(|key| Some((key.clone(), *refused.get(key, now)?))).collect()
     }
 

@@ -34,7 +34,9 @@ pub(crate) fn restarting<E: Send + 'static>(chunks: Chunks<E>, again: Again<E>, 
 
 /// Skips what was sent. Returns the rest of the chunk in which that ends, and the further chunks.
 async fn skip<E>(again: Option<Again<E>>, sent: SipHasher13, mut left: usize) -> Option<(Bytes, Chunks<E>)> {
-    let (mut chunks, mut hash, mut chunk) = (again?.await?, SipHasher13::new_with_key(&sent.key()), Bytes::new());
+    let mut chunks = again?.await?;
+    let mut hash = SipHasher13::new_with_key(&sent.key());
+    let mut chunk = Bytes::new();
     while left > 0 {
         chunk = chunks.next().await?.ok()?;
         let known = chunk.split_to(left.min(chunk.len()));

@@ -56,7 +56,8 @@ impl<B: Body<Data = Bytes> + Unpin, L: FnMut(usize) -> Duration + Unpin> Body fo
             if delay.is_zero() {
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
-            let (due, timer) = (Instant::now() + delay, Box::pin(tokio::time::sleep(delay.min(RECHECK_INTERVAL))));
+            let due = Instant::now() + delay;
+            let timer = Box::pin(tokio::time::sleep(delay.min(RECHECK_INTERVAL)));
             this.next = Some(Delayed { chunk, due, timer });
         }
         while let Some(Delayed { due, timer, .. }) = &mut this.next {
@@ -90,7 +91,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_delayed_chunk_is_released_when_the_limit_is_lifted() {
-        let (began, mut delay) = (Instant::now(), Duration::from_secs(3_600));
+        let began = Instant::now();
+        let mut delay = Duration::from_secs(3_600);
         ThrottledBody::new(full("data"), usize::MAX, move |_| std::mem::take(&mut delay)).collect().await.unwrap();
         assert_eq!(began.elapsed(), RECHECK_INTERVAL);
     }

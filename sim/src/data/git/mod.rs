@@ -105,7 +105,8 @@ impl Mirrors {
 
     /// Damages the packs of a mirror.
     fn rot(&self, machine: usize, key: &Key) {
-        let (files, folder) = (self.disks[machine].files(), self.layout.path_of(key).join(PACKS));
+        let files = self.disks[machine].files();
+        let folder = self.layout.path_of(key).join(PACKS);
         let packs = files.list(&folder).unwrap_or_default().into_iter().map(|entry| folder.join(entry.name));
         packs.filter(|path| path.extension().is_some_and(|end| end == "pack")).for_each(|path| {
             self.disks[machine].rot(&path);

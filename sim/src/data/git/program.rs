@@ -221,7 +221,8 @@ impl StandIn {
         let mut body = Vec::new();
         input.read_to_end(&mut body).await.map_err(|error| error.to_string())?;
         let variable = |name: &str| job.variables.get(name).map(String::as_str).unwrap_or_default();
-        let (root, path) = (variable("GIT_PROJECT_ROOT"), variable("PATH_INFO").trim_start_matches('/'));
+        let root = variable("GIT_PROJECT_ROOT");
+        let path = variable("PATH_INFO").trim_start_matches('/');
         let (name, service) = path.split_once('/').unwrap_or((path, ""));
         let read = |repository: &Repository| {
             let id = repository.head()?;
@@ -339,7 +340,8 @@ impl Tools for StandIn {
         let job = Job { arguments: run.arguments.iter().map(text).collect(), variables };
         let [(stdin, input), (mut output, stdout), (mut errors, stderr)] =
             std::array::from_fn(|_| tokio::io::duplex(PIPE_BYTES));
-        let (git, mut process) = (self.clone(), JoinSet::new());
+        let git = self.clone();
+        let mut process = JoinSet::new();
         process.spawn(async move {
             let (stdout, stderr, status) = match git.execute(&job, input).await {
                 Ok(mut stdout) if stdout.len() > READ_AT_ONCE && git.disk.is_failing() => {

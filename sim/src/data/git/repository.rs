@@ -157,7 +157,8 @@ impl Repository {
     }
 
     fn pack(&self, path: PathBuf) -> io::Result<Pack> {
-        let (file, times) = (path.with_extension("pack"), path.with_extension("mtimes"));
+        let file = path.with_extension("pack");
+        let times = path.with_extension("mtimes");
         let modified = self.files.about(&file)?.modified;
         let commits = parse(&self.read(&file)?.into())?;
         let second = |text: &str| Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(text.parse().ok()?));
@@ -187,8 +188,8 @@ impl Repository {
     /// # Errors
     /// The disk is full or fails.
     pub(super) fn received(&self, number: u64, name: &str) -> io::Result<()> {
-        let (temporary, path) =
-            (self.path.join(PACKS).join(format!("tmp_pack_{number}")), self.path.join(PACKS).join(name));
+        let temporary = self.path.join(PACKS).join(format!("tmp_pack_{number}"));
+        let path = self.path.join(PACKS).join(name);
         self.files.open(&temporary, OpenAs::Present)?.sync()?;
         self.files.rename(&temporary, &path.with_extension("pack"))
     }
@@ -252,7 +253,8 @@ impl Repository {
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.files.open(path, OpenAs::Present)?;
-        let (mut all, mut piece) = (Vec::new(), vec![0; PIECE_BYTES]);
+        let mut all = Vec::new();
+        let mut piece = vec![0; PIECE_BYTES];
         loop {
             match file.read(all.len() as u64, &mut piece)? {
                 0 => return Ok(all),
@@ -285,7 +287,8 @@ fn parse(pack: &Bytes) -> io::Result<Vec<Commit>> {
         return Err(damaged());
     }
     let pack = Bytes::copy_from_slice(pack);
-    let (mut at, mut commits) = (0, Vec::new());
+    let mut at = 0;
+    let mut commits = Vec::new();
     while at < pack.len() {
         let end = at + pack[at..].iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
         let head = std::str::from_utf8(&pack[at..end]).map_err(io::Error::other)?;

@@ -89,7 +89,8 @@ impl FileSystem for Files {
         let takes = self.disk.begin();
         let before = self.disk.state().made;
         work();
-        let (has_changed, trap) = (self.disk.end() > before, self.disk.trap.clone());
+        let has_changed = self.disk.end() > before;
+        let trap = self.disk.trap.clone();
         Box::pin(async move {
             if has_changed {
                 tokio::time::sleep(takes).await;
@@ -151,7 +152,9 @@ impl FileSystem for Files {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.change(|state| {
-            let (inode, from, place) = (state.find(from)?, state.place(from)?, state.place(to)?);
+            let inode = state.find(from)?;
+            let from = state.place(from)?;
+            let place = state.place(to)?;
             if state.find(to).is_ok_and(|there| state.now.folder(there).is_ok()) {
                 return Err(io::ErrorKind::DirectoryNotEmpty.into());
             }
@@ -162,8 +165,10 @@ impl FileSystem for Files {
 
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
         self.change(|state| {
-            let (inode, back) = (state.find(one)?, Some(state.find(other)?));
-            let (from, to) = (state.place(one)?, state.place(other)?);
+            let inode = state.find(one)?;
+            let back = Some(state.find(other)?);
+            let from = state.place(one)?;
+            let to = state.place(other)?;
             state.change(Change::Move { from, to, inode, back });
             Ok(())
         })
@@ -188,7 +193,8 @@ impl FileSystem for Files {
 
     fn touch(&self, path: &Path) -> io::Result<()> {
         self.change(|state| {
-            let (inode, now) = (state.find(path)?, state.clock.now());
+            let inode = state.find(path)?;
+            let now = state.clock.now();
             state.now.touch(inode, now);
             Ok(())
         })

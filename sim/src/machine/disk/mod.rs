@@ -209,7 +209,10 @@ impl SimDisk {
             // The operating system goes on, and a loss of power may follow.
             Left::Kept => {}
             Left::Synced => lose_power(&mut state.medium, &std::mem::take(&mut state.changes), &mut state.rng),
-            Left::Nothing => (state.medium, state.changes) = (Tree::default(), Vec::new()),
+            Left::Nothing => {
+                state.medium = Tree::default();
+                state.changes = Vec::new();
+            }
         }
         state.now = state.medium.clone();
         state.changes.iter().for_each(|(change, at)| state.now.apply(change, *at));
@@ -228,7 +231,8 @@ impl SimDisk {
     /// It has ended. Returns the number of changes so far.
     fn end(&self) -> u64 {
         let state = &mut *self.state();
-        (state.ends, state.last) = (None, 0);
+        state.ends = None;
+        state.last = 0;
         state.write_back();
         state.made
     }
@@ -334,7 +338,8 @@ impl Records {
     /// # Errors
     /// The disk fails; the record may still be there.
     pub async fn remove(&self, name: &str) -> io::Result<()> {
-        let (files, path) = (self.files.clone(), Path::new(RECORDS).join(file_of(name)));
+        let files = self.files.clone();
+        let path = Path::new(RECORDS).join(file_of(name));
         let outcome = Arc::new(Mutex::new(Ok(())));
         let removed = outcome.clone();
         let work = move || {

@@ -162,7 +162,8 @@ impl Tree {
 
     /// Frees what has no name and is not among `open`.
     pub(super) fn free(&mut self, open: impl Fn(Inode) -> bool) {
-        let (mut named, mut left) = (BTreeSet::new(), vec![ROOT]);
+        let mut named = BTreeSet::new();
+        let mut left = vec![ROOT];
         left.extend(self.0.keys().copied().filter(|inode| open(*inode)));
         while let Some(inode) = left.pop() {
             if named.insert(inode)
@@ -235,7 +236,8 @@ mod tests {
     #[test]
     fn only_what_was_synced_is_sure_to_be_there() {
         let write = |text: &'static str| Change::Write { inode: 1, bytes: Bytes::from_static(text.as_bytes()) };
-        let (file, folder) = (Change::Sync { inode: 1 }, Change::Sync { inode: ROOT });
+        let file = Change::Sync { inode: 1 };
+        let folder = Change::Sync { inode: ROOT };
         let nothing = left(&[create("f", 1), write("ab")], "f");
         assert_eq!(nothing, texts(&[None, Some(""), Some("a"), Some("ab")]));
         let content = left(&[create("f", 1), write("ab"), file.clone()], "f");

@@ -128,7 +128,8 @@ impl Connection for Connected {
 
     async fn watch(&self, prefix: &str, revision: i64) -> Result<Box<dyn Watch>, EtcdError> {
         let (to, events) = mpsc::unbounded_channel();
-        let (way, prefix) = (self.way, prefix.as_bytes().to_vec());
+        let way = self.way;
+        let prefix = prefix.as_bytes().to_vec();
         let watcher = Watcher { way, prefix, next: revision, arrived: Duration::ZERO, events: to };
         self.ask(|_| Ok(())).await?;
         self.etcd.state().watchers.push(watcher);

@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn entries_go_with_their_lease() {
-        let (mut store, second) = (Store::new(1), Duration::from_secs(1));
+        let mut store = Store::new(1);
+        let second = Duration::from_secs(1);
         let lease = store.grant(3 * second, second).unwrap();
         store.change(vec![change("a/1", Some("x"), Some(lease)), change("a/2", Some("y"), Some(lease))]).unwrap();
         store.change(vec![change("a/2", Some("y"), None)]).unwrap();

@@ -25,7 +25,8 @@ pub fn draw_actors(seed: u64) -> Script {
         traffic: Some(Traffic { per_second: rng.random_range(2.0..12.0), skew: 0.5, ..Traffic::default() }),
         ..Script::default()
     };
-    (script.network.latency, script.network.jitter) = (ms(rng, 1..40), ms(rng, 0..10));
+    script.network.latency = ms(rng, 1..40);
+    script.network.jitter = ms(rng, 0..10);
     expand(rng, &mut script);
     script.requests.iter_mut().for_each(|request| request.what = RequestKind::Actor);
 

@@ -84,7 +84,8 @@ fn unpin_patterns(script: &mut Script, node: &Name) {
 
 /// The upstream wants to be left alone. Clients keep asking for some keys, and pin others only once.
 fn refusals(plan: &mut Plan<'_>) {
-    let (read, pinned) = (plan.new_keys(6, 2), plan.new_keys(2, 2));
+    let read = plan.new_keys(6, 2);
+    let pinned = plan.new_keys(2, 2);
     let after = ms(plan.rng, 5_000..8_000);
     plan.fault(0..10_000, FaultKind::UpstreamLimits { keys: [read.clone(), pinned.clone()].concat(), after });
     plan.ask(&pinned, 100..1_000, K::Pin);
@@ -95,7 +96,8 @@ fn refusals(plan: &mut Plan<'_>) {
 
 /// Two nodes cannot reach each other, and their clients want keys that only one node has.
 fn detour(plan: &mut Plan<'_>) {
-    let (keys, later) = (plan.held_keys(8, 1), plan.new_keys(6, 1));
+    let keys = plan.held_keys(8, 1);
+    let later = plan.new_keys(6, 1);
     let ends = plan.nodes[..2].to_vec();
     plan.fault(0..16_000, FaultKind::Cut { from: ends[..1].to_vec(), to: ends[1..].to_vec(), one_way: false });
     plan.ask(&later, 0..1_000, K::Get);
@@ -109,7 +111,8 @@ fn detour(plan: &mut Plan<'_>) {
 /// A node is cut off while keys are updated, and its clients read them when it is back. Then each key changes twice in a row.
 fn missed(plan: &mut Plan<'_>) {
     let keys = plan.held_keys(6, 3);
-    let (away, asked) = (plan.nodes[0].clone(), plan.nodes[1].clone());
+    let away = plan.nodes[0].clone();
+    let asked = plan.nodes[1].clone();
     plan.fault(0..5_000, FaultKind::cut_off(&away, plan.script.machines(), false));
     plan.fault(0..0, FaultKind::Change { keys: keys.clone() });
     plan.ask_at(&asked, &keys, 100..1_000, K::Update);
@@ -137,7 +140,8 @@ fn no_answer(plan: &mut Plan<'_>) {
 /// A node whose clock is ahead pins keys, and clients of other nodes undo that.
 fn clock(plan: &mut Plan<'_>) {
     let keys = plan.held_keys(6, 2);
-    let (ahead, other) = (plan.nodes[0].clone(), plan.nodes[1].clone());
+    let ahead = plan.nodes[0].clone();
+    let other = plan.nodes[1].clone();
     let jump_ms = plan.rng.random_range(100_000..300_000);
     plan.fault(0..5_000, FaultKind::Clock { node: ahead.clone(), jump_ms });
     plan.ask_at(&ahead, &keys, 100..500, K::Pin);
@@ -159,7 +163,9 @@ fn no_taker(plan: &mut Plan<'_>) {
 /// At first, the upstream gives no answer at all.
 fn no_room(plan: &mut Plan<'_>) {
     plan.script.data.vouches = true;
-    let (pinned, used, lost) = (plan.held_keys(2, 1), plan.held_keys(2, 1), plan.held_keys(4, 1));
+    let pinned = plan.held_keys(2, 1);
+    let used = plan.held_keys(2, 1);
+    let lost = plan.held_keys(4, 1);
     plan.held_keys(4, 2);
     plan.ask(&pinned.iter().map(|key| format!("{key}*")).collect::<Vec<_>>(), -3_000..-2_000, K::Pin);
     (-8..32).for_each(|step| plan.ask(&used, 500 * step..500 * step + 100, K::Get));
@@ -174,7 +180,8 @@ fn no_room(plan: &mut Plan<'_>) {
 fn hang(plan: &mut Plan<'_>) {
     let node = &mut plan.script.node;
     // Each host has its share of the updaters, and copies have theirs.
-    (node.updaters, node.update_timeout) = (node.updaters.max(3), Duration::from_secs(120));
+    node.updaters = node.updaters.max(3);
+    node.update_timeout = Duration::from_secs(120);
     // Hosts have the keys of even and of odd numbers.
     let keys = plan.new_keys(48, 2);
     let [hanging, others] = [0, 1].map(|host| keys.iter().skip(host).step_by(2).cloned().collect::<Vec<_>>());
@@ -232,7 +239,8 @@ impl Plan<'_> {
     }
 
     fn fault(&mut self, times: Range<i64>, kind: FaultKind) {
-        let (at, ends) = (self.moment(times.start), self.moment(times.end));
+        let at = self.moment(times.start);
+        let ends = self.moment(times.end);
         self.script.faults.push(Fault { at, lasts: (!kind.is_momentary()).then_some(ends - at), kind });
     }
 

@@ -138,7 +138,8 @@ pub(super) fn vary(seed: u64, script: &mut Script) {
         match &mut fault.kind {
             FaultKind::Panic { node, .. } => {
                 let actors = [Membership, Registry, Balancer, Updater, Router, Refresher, Catalog];
-                let (node, actor) = (node.clone(), actors[rng.random_range(0..actors.len())]);
+                let node = node.clone();
+                let actor = actors[rng.random_range(0..actors.len())];
                 let lasts = Some(Duration::from_millis(rng.random_range(500..5_000))).filter(|_| rng.random_bool(0.6));
                 fault.lasts = lasts;
                 fault.kind = match lasts {
@@ -186,7 +187,8 @@ pub(super) fn rot(rng: &mut StdRng, script: &mut Script, how: Damage) {
     script.node.scrub_interval = Duration::from_millis(rng.random_range(5_000..20_000));
     for _ in 0..rng.random_range(1..=4) {
         let at = Duration::from_millis(rng.random_range(FIRST_MS.start..=script.lasts.as_millis() as u64));
-        let (node, keys) = (one(rng, script), keys(rng, script));
+        let node = one(rng, script);
+        let keys = keys(rng, script);
         if how == Damage::Lost {
             // What is lost is a write that has changed something.
             let before = |ms| at.saturating_sub(Duration::from_millis(ms));
@@ -314,15 +316,18 @@ fn fault_kind(rng: &mut StdRng, script: &Script, kind: Kind) -> FaultKind {
             FaultKind::Flap { from, to, every: ms(rng, 100..2_500) }
         }
         Kind::Loss => {
-            let (loss, duplication) = (rng.random_range(0.02..0.25), rng.random_range(0.0..0.1));
+            let loss = rng.random_range(0.02..0.25);
+            let duplication = rng.random_range(0.0..0.1);
             weather(rng, Link { loss, duplication, ..Link::default() })
         }
         Kind::Late => {
-            let (latency, jitter) = (ms(rng, 5..150), ms(rng, 0..100));
+            let latency = ms(rng, 5..150);
+            let jitter = ms(rng, 0..100);
             weather(rng, Link { latency, jitter, ..Link::default() })
         }
         Kind::Disorder => {
-            let (reordering, duplication) = (rng.random_range(0.05..0.5), rng.random_range(0.0..0.2));
+            let reordering = rng.random_range(0.05..0.5);
+            let duplication = rng.random_range(0.0..0.2);
             weather(rng, Link { reordering, duplication, ..Link::default() })
         }
         Kind::Corruption => {

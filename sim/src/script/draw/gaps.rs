@@ -20,7 +20,8 @@ pub(super) fn missed(rng: &mut StdRng, script: &mut Script) {
     script.network.bytes_per_second = rng.random_range(50_000..500_000);
     script.node.replicas = rng.random_range(2..=3);
     script.traffic = Some(Traffic { per_second: rng.random_range(0.3..2.0), ..Traffic::default() });
-    let (nodes, machines) = (faults::nodes(script), script.machines());
+    let nodes = faults::nodes(script);
+    let machines = script.machines();
     let any = |rng: &mut StdRng| nodes[rng.random_range(0..nodes.len())].clone();
     let wrong = rng.random_bool(0.4).then(|| any(rng));
     if let Some(node) = wrong.clone() {
@@ -103,13 +104,19 @@ pub(super) fn outages(rng: &mut StdRng, script: &mut Script) {
 /// misses nothing but an intent that repeats an earlier one.
 pub(super) fn repeats(rng: &mut StdRng, script: &mut Script) {
     use RequestKind::{Forget, Get, Pin, Unpin};
-    (script.data.keys, script.data.value_bytes_max, script.traffic) = (16, 4_000, None);
-    (script.data.fetch_max, script.data.remove_max) = (Duration::from_millis(200), ms(rng, 500..2_000));
-    (script.node.replicas, script.limits.log_slack_entries) = (3, 0);
+    script.data.keys = 16;
+    script.data.value_bytes_max = 4_000;
+    script.traffic = None;
+    script.data.fetch_max = Duration::from_millis(200);
+    script.data.remove_max = ms(rng, 500..2_000);
+    script.node.replicas = 3;
+    script.limits.log_slack_entries = 0;
     let mut nodes = faults::nodes(script);
     nodes.shuffle(rng);
     let mut ask = |at_ms, key: &str, what| {
-        let (at, node, key) = (Duration::from_millis(at_ms), nodes[0].clone(), format!("key/{key}"));
+        let at = Duration::from_millis(at_ms);
+        let node = nodes[0].clone();
+        let key = format!("key/{key}");
         script.requests.extend((at < script.lasts).then_some(Request { at, node, key, what }));
     };
     (0..8).for_each(|number| ask(10_000, &number.to_string(), Forget));

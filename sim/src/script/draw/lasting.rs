@@ -42,8 +42,11 @@ pub(super) fn draw(rng: &mut StdRng, script: &mut Script) {
         Data { keys: COLD.end, vouches: true, missing: 1, value_bytes_max: 4_000, fetch_max, ..Data::default() };
     script.traffic = None;
     let config = &mut script.node;
-    (config.repair_delay, config.mass_failure_pause) = (ms(rng, 3_000..9_000), ms(rng, 5_000..15_000));
-    (config.updaters, config.repairs, config.repair_bytes_per_second) = (rng.random_range(2..=4), 4, 0);
+    config.repair_delay = ms(rng, 3_000..9_000);
+    config.mass_failure_pause = ms(rng, 5_000..15_000);
+    config.updaters = rng.random_range(2..=4);
+    config.repairs = 4;
+    config.repair_bytes_per_second = 0;
     let mut others = faults::nodes(script);
     others.shuffle(rng);
     let mut plan = Plan { rng, script, node: others.remove(0), others };
@@ -67,7 +70,8 @@ impl Plan<'_> {
         self.repeat(COLD, 1_000..3_000, &[K::Get, K::Http1]);
         if self.rng.random_bool(0.4) {
             // A hot key.
-            (self.script.node.hot_rate, self.script.node.hot_replicas) = (3, 1);
+            self.script.node.hot_rate = 3;
+            self.script.node.hot_replicas = 1;
             self.script.node.hot_hold = ms(self.rng, 2_000..6_000);
             self.repeat(0..1, 30..50, &[K::Get]);
         } else if self.rng.random_bool(0.3) {
@@ -106,7 +110,8 @@ impl Plan<'_> {
 
     /// What is wrong until the end of the script. Returns whether more may happen.
     fn lasting_fault(&mut self) -> bool {
-        let (all, others) = (faults::nodes(self.script), self.others.clone());
+        let all = faults::nodes(self.script);
+        let others = self.others.clone();
         let each = |nodes: &[Name], kind: fn(Name) -> FaultKind| nodes.iter().cloned().map(kind).collect();
         let full = |node| FaultKind::DiskFull { node };
         let kinds: Vec<FaultKind> = match self.rng.random_range(0..12) {
@@ -142,8 +147,10 @@ impl Plan<'_> {
 
     /// Lets something happen to the node. Returns how long that takes.
     fn incident(&mut self, at: Duration) -> Duration {
-        let (nodes, short) = (vec![self.node.clone()], ms(self.rng, 1_500..3_000));
-        let (long, crash) = (short + Duration::from_secs(8), |nodes, disk| FaultKind::Crash { nodes, disk });
+        let nodes = vec![self.node.clone()];
+        let short = ms(self.rng, 1_500..3_000);
+        let long = short + Duration::from_secs(8);
+        let crash = |nodes, disk| FaultKind::Crash { nodes, disk };
         let (kind, lasts) = match self.rng.random_range(0..14) {
             0..=2 => (self.loss(at), None),
             3 | 4 => {
@@ -199,10 +206,12 @@ impl Plan<'_> {
     /// The node goes for good in the middle of downloads, perhaps with another one: just too few for a mass failure.
     fn loss(&mut self, at: Duration) -> FaultKind {
         self.ask_each(WARM, at - Duration::from_millis(500), K::GetSlowly);
-        let (config, mut nodes) = (&mut self.script.node, vec![self.node.clone()]);
+        let config = &mut self.script.node;
+        let mut nodes = vec![self.node.clone()];
         if self.rng.random_bool(0.3) {
             nodes.push(self.others[0].clone());
-            (config.dead_kept, config.replicas) = (ms(self.rng, 1_500..3_000), 2);
+            config.dead_kept = ms(self.rng, 1_500..3_000);
+            config.replicas = 2;
         }
         config.mass_failure_share = nodes.len() as f64 / self.script.cluster.nodes as f64;
         config.mass_failure_pause = Duration::from_secs(30);
@@ -223,8 +232,11 @@ impl Plan<'_> {
 
     /// Intents that nodes acknowledge just before `at`, and have not carried out by then.
     fn last_intents(&mut self, at: Duration) {
-        let (before, last) = (at - Duration::from_secs(3), at - ms(self.rng, 150..400));
-        let (unpinned, forgotten, pinned) = (2..4, 4..6, 6..8);
+        let before = at - Duration::from_secs(3);
+        let last = at - ms(self.rng, 150..400);
+        let unpinned = 2..4;
+        let forgotten = 4..6;
+        let pinned = 6..8;
         self.script.requests.retain(|request| request.at < before || !names(2..8).contains(&request.key));
         self.ask_each(unpinned.clone(), before, K::Pin);
         self.ask_each(pinned.clone(), before, K::Forget);
@@ -239,7 +251,8 @@ impl Plan<'_> {
     fn repeat(&mut self, keys: Range<usize>, pauses: Range<u64>, kinds: &[K]) {
         let mut at = Duration::from_secs(8);
         while at < self.script.lasts {
-            let (number, what) = (self.rng.random_range(keys.clone()), kinds.choose(self.rng).copied());
+            let number = self.rng.random_range(keys.clone());
+            let what = kinds.choose(self.rng).copied();
             self.ask(at, format!("key/{number}"), what.unwrap_or_default());
             at += ms(self.rng, pauses.clone());
         }

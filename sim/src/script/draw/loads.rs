@@ -74,7 +74,9 @@ fn intents(rng: &mut StdRng, script: &mut Script) {
 
 /// One key is hot for a while.
 fn hot_key(rng: &mut StdRng, script: &mut Script) {
-    (script.node.hot_rate, script.node.hot_replicas, script.node.hot_hold) = (3, 1, ms(rng, 2_000..6_000));
+    script.node.hot_rate = 3;
+    script.node.hot_replicas = 1;
+    script.node.hot_hold = ms(rng, 2_000..6_000);
     let begin = script.lasts.mul_f64(rng.random_range(0.2..0.7));
     (0..400).for_each(|step| ask(rng, script, begin + Duration::from_millis(50) * step, "key/0", &[K::Get]));
 }

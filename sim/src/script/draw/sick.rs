@@ -29,7 +29,8 @@ pub(super) fn draw(rng: &mut StdRng, script: &mut Script) {
     script.node.repair_bytes_per_second = 0;
     script.traffic = Some(Traffic { per_second: 3.0, skew: 0.0, ..Traffic::default() });
     let small = SicknessKind::SmallDisk { bytes: rng.random_range(200..VALUE_BYTES_MAX as u64) };
-    let (mut nodes, mut kinds) = (faults::nodes(script), [SicknessKind::ReadOnly {}, SicknessKind::NoOrigin {}, small]);
+    let mut nodes = faults::nodes(script);
+    let mut kinds = [SicknessKind::ReadOnly {}, SicknessKind::NoOrigin {}, small];
     nodes.shuffle(rng);
     kinds.shuffle(rng);
     for (node, kind) in nodes.iter().cloned().zip(kinds).take(2) {
@@ -43,7 +44,8 @@ pub(super) fn draw(rng: &mut StdRng, script: &mut Script) {
 
 /// Adds a sick node to half of the scripts, among their other faults.
 pub(super) fn add(seed: u64, script: &mut Script) {
-    let (rng, mut nodes) = (&mut StdRng::seed_from_u64(seed.rotate_left(41)), faults::nodes(script));
+    let rng = &mut StdRng::seed_from_u64(seed.rotate_left(41));
+    let mut nodes = faults::nodes(script);
     if rng.random() {
         let kind = if rng.random() { SicknessKind::ReadOnly {} } else { SicknessKind::NoOrigin {} };
         let node = nodes.swap_remove(rng.random_range(0..nodes.len()));

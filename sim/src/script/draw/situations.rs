@@ -70,7 +70,8 @@ fn cut_short(rng: &mut StdRng, script: &mut Script, at: Duration) {
 fn overtaken(rng: &mut StdRng, script: &mut Script, at: Duration) {
     let machines = script.machines();
     for number in 0..WARM / 2 {
-        let (node, key) = (machines[rng.random_range(0..machines.len())].clone(), format!("key/{number}"));
+        let node = machines[rng.random_range(0..machines.len())].clone();
+        let key = format!("key/{number}");
         let change = at + ms(rng, 200..800);
         script.faults.push(Fault { at: change, lasts: None, kind: FaultKind::Change { keys: vec![key.clone()] } });
         ask(rng, script, change + Duration::from_millis(10), number, RequestKind::Update);
@@ -109,7 +110,8 @@ fn far_ahead(rng: &mut StdRng, script: &mut Script, at: Duration) {
     let kind = FaultKind::Crash { nodes: vec![node.clone()], disk: Left::Kept };
     script.faults.push(Fault { at: at + ms(rng, 50..200), lasts: Some(Duration::from_secs(1)), kind });
     for number in 0..4 {
-        let (at, key) = (at + ms(rng, 6_000..7_000), format!("key/{number}"));
+        let at = at + ms(rng, 6_000..7_000);
+        let key = format!("key/{number}");
         let first = [RequestKind::Pin, RequestKind::Pin, RequestKind::Unpin][rng.random_range(0..3)];
         script.requests.push(Request { at, node: node.clone(), key, what: first });
         let then = [RequestKind::Unpin, RequestKind::Forget, RequestKind::Pin][rng.random_range(0..3)];
@@ -120,7 +122,8 @@ fn far_ahead(rng: &mut StdRng, script: &mut Script, at: Duration) {
 
 /// Clients of all nodes want new keys at the same moment, while a member goes and comes back.
 fn cold_herds(rng: &mut StdRng, script: &mut Script, at: Duration) {
-    let (machines, lasts) = (script.machines(), ms(rng, 1_500..5_000));
+    let machines = script.machines();
+    let lasts = ms(rng, 1_500..5_000);
     let kind = FaultKind::Crash { nodes: vec![one(rng, script)], disk: Left::Kept };
     script.faults.push(Fault { at, lasts: Some(lasts), kind });
     for number in WARM..KEYS {

@@ -62,14 +62,16 @@ fn turn(seed: u64) -> (&'static str, Stage) {
 fn refreshes(rng: &mut StdRng, script: &mut Script) {
     quick(script, 12);
     let mut policy = RefreshPolicy::every(ms(rng, 4_000..6_000));
-    (policy.min, policy.max) = (Some(ms(rng, 2_500..4_000)), Some(ms(rng, 6_000..8_000)));
+    policy.min = Some(ms(rng, 2_500..4_000));
+    policy.max = Some(ms(rng, 6_000..8_000));
     script.node.refresh = [(String::new(), policy)].into();
     script.node.drop_deleted = if rng.random_bool(0.8) { ms(rng, 11_000..16_000) } else { Duration::ZERO };
     for second in 1..script.lasts.as_secs() {
         fault(script, Duration::from_secs(second), None, FaultKind::Change { keys: names(0..4) });
     }
     ask(rng, script, Duration::from_secs(8), 8..9, RequestKind::Pin);
-    let (at, lasts) = (ms(rng, CALM_MS), script.lasts);
+    let at = ms(rng, CALM_MS);
+    let lasts = script.lasts;
     fault(script, at, Some(lasts), FaultKind::UpstreamLacks { keys: names(8..10) });
     // Long enough for a refresh to notice it, and too short for the key to go.
     let short = Duration::from_secs(10);
@@ -84,13 +86,15 @@ fn replicas(rng: &mut StdRng, script: &mut Script) {
     let mut counts = [1, 2, 3];
     counts.shuffle(rng);
     script.node.prefix_replicas = ["key/2", "key/22", "key/1"].map(str::to_owned).into_iter().zip(counts).collect();
-    (script.node.replicas, script.node.repair_delay) = (3, ms(rng, 4_000..7_000));
+    script.node.replicas = 3;
+    script.node.repair_delay = ms(rng, 4_000..7_000);
     let mut nodes = faults::nodes(script);
     nodes.shuffle(rng);
     let lasts = script.lasts;
     let kind = FaultKind::Crash { nodes: nodes[..1].to_vec(), disk: Left::Kept };
     fault(script, lasts.mul_f64(0.2), Some(lasts.mul_f64(0.25)), kind);
-    let (mut later, replicas) = (nodes.split_off(nodes.len().div_ceil(2)), Some(rng.random_range(1..=2)));
+    let mut later = nodes.split_off(nodes.len().div_ceil(2));
+    let replicas = Some(rng.random_range(1..=2));
     // Observers compute owners, too.
     later.extend(script.machines().split_off(script.cluster.nodes));
     for (share, nodes) in [(0.6, nodes), (0.95, later)] {
@@ -101,10 +105,15 @@ fn replicas(rng: &mut StdRng, script: &mut Script) {
 /// The disk of a node fills up while clients use a few of its keys. Later, it drains while new keys wait in its queue, and
 /// perhaps just after another node has died.
 fn giving_up(rng: &mut StdRng, script: &mut Script) {
-    let (used, held, cold) = (0..12, 50, 50..80);
+    let used = 0..12;
+    let held = 50;
+    let cold = 50..80;
     quick(script, cold.end);
-    (script.data.held, script.data.fetch_max, script.traffic) = (Some(held), ms(rng, 1_000..2_000), None);
-    (script.node.replicas, script.node.updaters) = (2, 1);
+    script.data.held = Some(held);
+    script.data.fetch_max = ms(rng, 1_000..2_000);
+    script.traffic = None;
+    script.node.replicas = 2;
+    script.node.updaters = 1;
     script.node.request_patience = Duration::from_secs(60);
     let mut nodes = faults::nodes(script);
     nodes.shuffle(rng);
@@ -133,10 +142,12 @@ fn giving_up(rng: &mut StdRng, script: &mut Script) {
 /// A node is dead, and the others wait long before they replace it. Meanwhile they are restarted.
 fn patience(rng: &mut StdRng, script: &mut Script) {
     quick(script, 30);
-    (script.node.replicas, script.node.repair_delay) = (2, ms(rng, 45_000..60_000));
+    script.node.replicas = 2;
+    script.node.repair_delay = ms(rng, 45_000..60_000);
     let mut nodes = faults::nodes(script);
     nodes.shuffle(rng);
-    let (mut at, dead) = (ms(rng, CALM_MS), nodes.split_off(nodes.len() - 1));
+    let mut at = ms(rng, CALM_MS);
+    let dead = nodes.split_off(nodes.len() - 1);
     fault(script, at, Some(script.lasts), FaultKind::Crash { nodes: dead, disk: Left::Kept });
     for node in nodes {
         let lasts = ms(rng, 2_000..4_000);
@@ -147,16 +158,23 @@ fn patience(rng: &mut StdRng, script: &mut Script) {
 
 /// The upstream changes while nodes ask it, or just after. Then it hangs, and clients go away while their keys wait.
 fn races(rng: &mut StdRng, script: &mut Script) {
-    let (held, new, changing, hanging) = (10..16, 16..19, 20..30, 30..40);
+    let held = 10..16;
+    let new = 16..19;
+    let changing = 20..30;
+    let hanging = 30..40;
     quick(script, hanging.end);
-    (script.data.held, script.data.fetch_max, script.traffic) = (Some(held.end), ms(rng, 1_500..2_500), None);
+    script.data.held = Some(held.end);
+    script.data.fetch_max = ms(rng, 1_500..2_500);
+    script.traffic = None;
     script.cluster.ranges = true;
     let mut limit = UpstreamLimit::default();
     limit.concurrency = Some(1);
     let node = &mut script.node;
-    (node.updaters, node.upstreams, node.not_found_ttl) =
-        (4, [("key/3".into(), limit)].into(), ms(rng, 15_000..25_000));
-    (node.request_patience, node.stalled_fetch_patience) = (ms(rng, 10_000..12_000), ms(rng, 8_000..10_000));
+    node.updaters = 4;
+    node.upstreams = [("key/3".into(), limit)].into();
+    node.not_found_ttl = ms(rng, 15_000..25_000);
+    node.request_patience = ms(rng, 10_000..12_000);
+    node.stalled_fetch_patience = ms(rng, 8_000..10_000);
     node.update_timeout = Duration::from_secs(120);
     let mut at = ms(rng, CALM_MS);
     fault(script, at, Some(Duration::from_secs(3)), FaultKind::UpstreamLacks { keys: names(new.clone()) });
@@ -179,14 +197,16 @@ fn races(rng: &mut StdRng, script: &mut Script) {
 
 /// Clients download long values slowly, while three nodes die one after the other.
 fn downloads(rng: &mut StdRng, script: &mut Script) {
-    let (keys, bytes) = (8, 600_000);
+    let keys = 8;
+    let bytes = 600_000;
     quick(script, keys);
     script.data.measured = vec![Measured { bytes: bytes as u64, fetch: Duration::ZERO }; keys];
-    (script.data.value_bytes_max, script.node.replicas) = (bytes, 3);
+    script.data.value_bytes_max = bytes;
+    script.node.replicas = 3;
     // What a client has not read is still at the holder.
     let least = Limits::chosen(|_, least, _| least);
-    (script.limits.stream_window_bytes, script.limits.hold_back_bytes) =
-        (least.stream_window_bytes, least.hold_back_bytes);
+    script.limits.stream_window_bytes = least.stream_window_bytes;
+    script.limits.hold_back_bytes = least.hold_back_bytes;
     let mut at = ms(rng, CALM_MS);
     // An observer has no copy of its own.
     let download = |key| Request { at, node: "c1".into(), key, what: RequestKind::GetSlowly };
@@ -206,10 +226,14 @@ fn downloads(rng: &mut StdRng, script: &mut Script) {
 /// All nodes start again while the upstream is down and pinned keys are missing. Later most of them die, and all but one of
 /// these come back. Clients that have the data already, and others, ask at the same moment.
 fn restarts(rng: &mut StdRng, script: &mut Script) {
-    let (held, pinned) = (16, 16..20);
+    let held = 16;
+    let pinned = 16..20;
     quick(script, pinned.end);
-    (script.data.held, script.traffic, script.node.replicas) = (Some(held), None, 2);
-    (script.node.repair_delay, script.node.mass_failure_pause) = (ms(rng, 3_000..6_000), Duration::from_secs(600));
+    script.data.held = Some(held);
+    script.traffic = None;
+    script.node.replicas = 2;
+    script.node.repair_delay = ms(rng, 3_000..6_000);
+    script.node.mass_failure_pause = Duration::from_secs(600);
     for second in (6..script.lasts.as_secs()).step_by(3).map(Duration::from_secs) {
         fault(script, second, None, FaultKind::Change { keys: names(0..1) });
         ask(rng, script, second, 0..1, RequestKind::Update);
@@ -218,7 +242,8 @@ fn restarts(rng: &mut StdRng, script: &mut Script) {
             ask(rng, script, at, 0..2, what);
         }
     }
-    let (mut nodes, crash) = (faults::nodes(script), |nodes| FaultKind::Crash { nodes, disk: Left::Synced });
+    let mut nodes = faults::nodes(script);
+    let crash = |nodes| FaultKind::Crash { nodes, disk: Left::Synced };
     let mut at = ms(rng, CALM_MS);
     fault(script, at, Some(Duration::from_secs(12)), FaultKind::UpstreamDown {});
     ask(rng, script, at, pinned, RequestKind::Pin);

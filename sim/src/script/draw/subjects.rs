@@ -235,7 +235,8 @@ fn versions(rng: &mut StdRng, script: &mut Script) {
     while at < script.lasts {
         let nodes = faults::nodes(script);
         let node = nodes[rng.random_range(0..nodes.len())].clone();
-        let (lasts, from) = (ms(rng, 1_500..6_000), vec![node.clone()]);
+        let lasts = ms(rng, 1_500..6_000);
+        let from = vec![node.clone()];
         let kind = match rng.random_range(0..4) {
             0 => FaultKind::Pause { node },
             3 => FaultKind::DiskFails { node },
@@ -277,7 +278,8 @@ fn detours(rng: &mut StdRng, script: &mut Script) {
         let mut nodes = faults::nodes(script);
         nodes.shuffle(rng);
         let lasts = ms(rng, 8_000..20_000);
-        let (from, to) = (nodes[..1].to_vec(), nodes[1..].iter().take(1).cloned().collect());
+        let from = nodes[..1].to_vec();
+        let to = nodes[1..].iter().take(1).cloned().collect();
         script.faults.push(Fault { at, lasts: Some(lasts), kind: FaultKind::Cut { from, to, one_way: false } });
         at += lasts + ms(rng, 3_000..10_000);
     }
@@ -286,7 +288,8 @@ fn detours(rng: &mut StdRng, script: &mut Script) {
 fn contradictions(rng: &mut StdRng, script: &mut Script) {
     script.cluster.clients = 2;
     script.data.keys = rng.random_range(3..8);
-    let (nodes, machines) = (faults::nodes(script), script.machines());
+    let nodes = faults::nodes(script);
+    let machines = script.machines();
     let node = nodes[rng.random_range(0..nodes.len())].clone();
     let kind = FaultKind::Clock { node: node.clone(), jump_ms: rng.random_range(30_000..300_000) };
     script.faults.push(Fault { at: Duration::from_secs(3), lasts: Some(script.lasts / 2), kind });
@@ -342,7 +345,8 @@ fn half_updated(rng: &mut StdRng, script: &mut Script) {
     script.faults.push(Fault { at, lasts: None, kind: FaultKind::Change { keys } });
     let kind = FaultKind::Crash { nodes: vec![node], disk: Left::Kept };
     // Clients of the others may have got the new data when it goes, and ask again.
-    let (crash, machines) = (at + ms(rng, 50..1_500), script.machines());
+    let crash = at + ms(rng, 50..1_500);
+    let machines = script.machines();
     for number in 0..script.data.keys {
         let other = &machines[number % machines.len()];
         for (at, key) in [(crash - Duration::from_millis(50), number), (crash + Duration::from_secs(3), number)] {
@@ -363,8 +367,10 @@ fn late_seeds(rng: &mut StdRng, script: &mut Script) {
     }
     script.cluster.later = rng.random_range(1..=nodes.len() - 2);
     script.cluster.seeds = 1;
-    let (known, late) = (nodes[0].clone(), nodes[nodes.len() - script.cluster.later..].to_vec());
-    let (at, lasts) = (ms(rng, 8_000..12_000), ms(rng, 8_000..25_000));
+    let known = nodes[0].clone();
+    let late = nodes[nodes.len() - script.cluster.later..].to_vec();
+    let at = ms(rng, 8_000..12_000);
+    let lasts = ms(rng, 8_000..25_000);
     let kind = if rng.random_bool(0.5) {
         FaultKind::Crash { nodes: vec![known], disk: Left::Kept }
     } else {
@@ -398,7 +404,8 @@ fn old_intents(rng: &mut StdRng, script: &mut Script) {
     }
     if script.data.keys.is_multiple_of(3) && script.cluster.nodes > 1 {
         // One node misses all of that, and the others run on.
-        let (at, kind) = (Duration::from_secs(12), FaultKind::Crash { nodes: vec!["n1".into()], disk: Left::Kept });
+        let at = Duration::from_secs(12);
+        let kind = FaultKind::Crash { nodes: vec!["n1".into()], disk: Left::Kept };
         return script.faults.push(Fault { at, lasts: Some(script.lasts), kind });
     }
     let mut at = ms(rng, 20_000..60_000);

@@ -85,7 +85,8 @@ fn weights(rng: &mut StdRng, script: &mut Script) {
     // Longer than they are away.
     script.node.repair_delay = Duration::from_millis(rng.random_range(8_000..15_000));
     for _ in 0..2 {
-        let (nodes, weight) = (vec![any(rng, &faults::nodes(script))], Some([20, 300, 1_000][rng.random_range(0..3)]));
+        let nodes = vec![any(rng, &faults::nodes(script))];
+        let weight = Some([20, 300, 1_000][rng.random_range(0..3)]);
         let at = script.lasts.mul_f64(rng.random_range(0.2..0.9));
         script.faults.push(Fault { at, lasts: None, kind: FaultKind::Roll { nodes, replicas: None, weight } });
     }
@@ -93,7 +94,8 @@ fn weights(rng: &mut StdRng, script: &mut Script) {
 
 /// The updaters of all nodes fail while keys are brought up to date, and clients demand the newest data later.
 fn failing_updaters(rng: &mut StdRng, script: &mut Script) {
-    let (nodes, machines) = (faults::nodes(script), script.machines());
+    let nodes = faults::nodes(script);
+    let machines = script.machines();
     let fetch_ms = script.data.fetch_max.as_millis() as u64;
     for Request { at, key, .. } in some_reads(rng, script).into_iter().take(4) {
         let change = |at| Fault { at, lasts: None, kind: FaultKind::Change { keys: vec![key.clone()] } };
@@ -107,7 +109,8 @@ fn failing_updaters(rng: &mut StdRng, script: &mut Script) {
             script.faults.push(Fault { at, lasts: None, kind });
         }
         for node in machines.iter().take(2) {
-            let (node, key) = (node.clone(), key.clone());
+            let node = node.clone();
+            let key = key.clone();
             script.requests.push(Request { at: later, node, key, what: RequestKind::HttpNewest });
         }
     }
@@ -204,7 +207,8 @@ fn between_steps(rng: &mut StdRng, script: &mut Script) {
         (Moment::Written, RequestKind::Forget),
         (Moment::Written, RequestKind::Pin),
     ];
-    let (nodes, machines) = (faults::nodes(script), script.machines());
+    let nodes = faults::nodes(script);
+    let machines = script.machines();
     for Request { at, key, .. } in some_reads(rng, script).into_iter().take(CRASHES) {
         let (after, what) = steps[rng.random_range(0..steps.len())];
         let node = nodes[rng.random_range(0..nodes.len())].clone();
@@ -285,7 +289,8 @@ fn to_programs(rng: &mut StdRng, script: &mut Script) {
         let nodes = faults::nodes(script);
         let drained = vec![any(rng, &nodes)];
         let at = |rng: &mut StdRng, range| script.lasts.mul_f64(rng.random_range(range));
-        let (drain, roll) = (at(rng, 0.2..0.3), at(rng, 0.65..0.8));
+        let drain = at(rng, 0.2..0.3);
+        let roll = at(rng, 0.65..0.8);
         let lasts = Some(script.lasts.mul_f64(0.3));
         script.faults.push(Fault { at: drain, lasts, kind: FaultKind::Drain { nodes: drained } });
         script.faults.push(Fault {

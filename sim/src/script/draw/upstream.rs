@@ -26,8 +26,8 @@ pub(super) fn hanging_host(rng: &mut StdRng, script: &mut Script) {
     let fault = Fault { at, lasts: Some(script.lasts), kind };
     let machines = script.machines();
     // First for the keys that hang; when the cluster is calm but for that, for the others.
-    let (first, then) =
-        (keys(host).map(|number| (number, 0..8_000)), keys(1 - host).map(|number| (number, 13_000..40_000)));
+    let first = keys(host).map(|number| (number, 0..8_000));
+    let then = keys(1 - host).map(|number| (number, 13_000..40_000));
     let asked: Vec<Request> = first
         .chain(then)
         .map(|(number, after)| Request {
@@ -75,7 +75,8 @@ pub(super) fn paced(rng: &mut StdRng, script: &mut Script) {
     limit.concurrency = rng.random_bool(0.5).then(|| rng.random_range(2..=3));
     script.node.upstreams = [(String::new(), limit)].into();
     // Longer than the last key has to wait.
-    (script.node.request_patience, script.node.update_timeout) = (Duration::from_secs(60), Duration::from_secs(60));
+    script.node.request_patience = Duration::from_secs(60);
+    script.node.update_timeout = Duration::from_secs(60);
     script.node.stalled_fetch_patience = Duration::from_secs(60);
     let fetch_max = Duration::from_millis(100);
     let placed = false;
@@ -86,18 +87,22 @@ pub(super) fn paced(rng: &mut StdRng, script: &mut Script) {
     let at = ms(rng, CALM_MS);
     for number in 0..script.data.keys {
         let node = machines[rng.random_range(0..machines.len())].clone();
-        let (at, key) = (at + ms(rng, 0..300), format!("key/{number}"));
+        let at = at + ms(rng, 0..300);
+        let key = format!("key/{number}");
         script.requests.push(Request { at, node, key, what: RequestKind::Get });
     }
 }
 
 pub(super) fn long_fetches(rng: &mut StdRng, script: &mut Script) {
-    let (keys, placed, fetch_max) = (rng.random_range(16..40), false, Duration::from_millis(100));
+    let keys = rng.random_range(16..40);
+    let placed = false;
+    let fetch_max = Duration::from_millis(100);
     let fetch_long = ms(rng, 4_000..20_000);
     script.data = Data { keys, placed, value_bytes_max: 4_000, fetch_max, fetch_long, ..script.data.clone() };
     script.node.updaters = rng.random_range(1..=3);
     // Longer than the last key has to wait.
-    (script.node.request_patience, script.node.update_timeout) = (Duration::from_secs(600), Duration::from_secs(120));
+    script.node.request_patience = Duration::from_secs(600);
+    script.node.update_timeout = Duration::from_secs(120);
     script.traffic = None;
     let machines = script.machines();
     let at = ms(rng, CALM_MS);

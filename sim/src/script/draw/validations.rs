@@ -13,7 +13,8 @@ const REQUESTS: usize = 3;
 
 /// Adds them to most scripts. The pushes of a burst are close enough to overlap with each other's checks and updates.
 pub(super) fn add(seed: u64, script: &mut Script) {
-    let (mut rng, machines) = (StdRng::seed_from_u64(seed.rotate_left(35)), script.machines());
+    let mut rng = StdRng::seed_from_u64(seed.rotate_left(35));
+    let machines = script.machines();
     // Those requests wait for a key's first change, which must stay where it is.
     let awaits = script.requests.iter().any(|request| request.what == RequestKind::HttpAwaited);
     if awaits || script.data.keys == 0 || rng.random_bool(0.25) {

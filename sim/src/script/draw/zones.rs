@@ -14,14 +14,16 @@ pub fn add_zones(seed: u64, script: &mut Script) {
     script.node.zone_copy_ttl = if rng.random_bool(0.7) { ms(rng, 2_000..20_000) } else { Duration::ZERO };
     // The expected counts assume neither zone copies nor further faults.
     script.expect = Expect::default();
-    let (at, lasts) = (script.lasts.mul_f64(rng.random_range(0.25..0.7)), ms(rng, 5_000..30_000));
+    let at = script.lasts.mul_f64(rng.random_range(0.25..0.7));
+    let lasts = ms(rng, 5_000..30_000);
     let lost = script.cluster.zone_of(rng.random_range(0..script.cluster.nodes));
     let machines = script.machines();
     let in_zone = |is_inside: bool| -> Vec<Name> {
         let numbers = (0..machines.len()).filter(|number| (script.cluster.zone_of(*number) == lost) == is_inside);
         numbers.map(|number| machines[number].clone()).collect()
     };
-    let (inside, outside) = (in_zone(true), in_zone(false));
+    let inside = in_zone(true);
+    let outside = in_zone(false);
     let (kind, lasts) = match rng.random_range(0..8) {
         _ if outside.is_empty() => return,
         0 | 1 => (FaultKind::Crash { nodes: inside, disk: Left::Kept }, Some(lasts)),

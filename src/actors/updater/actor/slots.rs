@@ -26,7 +26,8 @@ impl State {
         }
         let needs_slot = self.running.get(key).is_none_or(|job| matches!(job.slot, Slot::Reclaimed { .. }));
         let Some((work, reason, _)) = self.flights.current(key).filter(|_| needs_slot) else { return };
-        let (context, mut priority) = (&self.parts.context, Priority::from(reason));
+        let context = &self.parts.context;
+        let mut priority = Priority::from(reason);
         if reason == UpdateReason::Request {
             let mut consumers = self.flights.waiters(key).iter().map(|waiter| waiter.interest.demand.consumer);
             priority.consumer = consumers.find(|one| *one != Consumer::Background).unwrap_or(Consumer::Background);
@@ -56,8 +57,10 @@ impl State {
     }
 
     pub(super) fn start(&mut self, key: Key, work: Work, reason: UpdateReason) {
-        let (parts, waiters) = (&self.parts, self.flights.waiters(&key));
-        let (progress, cancel) = (Progress::default(), CancellationToken::new());
+        let parts = &self.parts;
+        let waiters = self.flights.waiters(&key);
+        let progress = Progress::default();
+        let cancel = CancellationToken::new();
         let dependents = watch::Sender::new(BTreeSet::from([key.clone()]));
         let task = Task {
             key: key.clone(),
@@ -86,7 +89,8 @@ impl State {
     }
 
     fn spawn(&self, job: Task) -> AbortOnDropHandle<()> {
-        let (parts, updater) = (self.parts.clone(), self.myself.clone());
+        let parts = self.parts.clone();
+        let updater = self.myself.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             let span = trace::span!(parent: &job.cause, "update", key = %job.key, reason = ?job.reason);
             let run = AssertUnwindSafe(job::run(&parts, &job).instrument(span)).catch_unwind();

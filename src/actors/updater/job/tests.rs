@@ -6,7 +6,9 @@ use crate::{
 
 #[tokio::test]
 async fn what_a_node_did_not_claim_counts_as_older_than_what_others_got_meanwhile() {
-    let (name, key, data) = (NodeName::new("a").unwrap(), Key::new("k").unwrap(), Memory::default());
+    let name = NodeName::new("a").unwrap();
+    let key = Key::new("k").unwrap();
+    let data = Memory::default();
     let [node] = nodes(config(1), [data.clone()]).await;
     let shared = node.shared();
     let scanned = async {
@@ -24,7 +26,8 @@ async fn what_a_node_did_not_claim_counts_as_older_than_what_others_got_meanwhil
 
 #[tokio::test(start_paused = true)]
 async fn an_update_that_makes_progress_may_take_long_and_one_that_stands_still_may_not() {
-    let (progress, limit) = (Progress::default(), Duration::from_secs(600));
+    let progress = Progress::default();
+    let limit = Duration::from_secs(600);
     let moves = async {
         for _ in 0..20 {
             tokio::time::sleep(limit / 2).await;
@@ -38,7 +41,8 @@ async fn an_update_that_makes_progress_may_take_long_and_one_that_stands_still_m
 
 #[tokio::test(start_paused = true)]
 async fn a_very_slow_update_ends_after_a_day() {
-    let (progress, begun) = (Progress::default(), Instant::now());
+    let progress = Progress::default();
+    let begun = Instant::now();
     let crawls = async {
         loop {
             tokio::time::sleep(Duration::from_secs(60)).await;

@@ -56,7 +56,8 @@ fn the_last_writer_wins_and_a_later_forget_ends_a_pin() {
 #[test]
 fn of_two_intents_of_the_same_time_one_counts_for_more_and_the_other_learns_it() {
     let of = |node, intent| Record { key: key(1), stamp: stamp(5, node), intent };
-    let (pin, forget) = (of(2, PIN), of(1, Intent::Forget));
+    let pin = of(2, PIN);
+    let forget = of(1, Intent::Forget);
     let catalog = catalog(&[pin.clone(), forget.clone()]);
     assert_eq!(catalog.standing(&key(1)).pinned, Some(3));
     assert_eq!(catalog.later_than(&pin), None);
@@ -89,7 +90,8 @@ fn a_large_catalog_travels_in_pages() {
     let records: Vec<Record> = (0..3 * PAGE)
         .map(|number| Record { key: Key::new(format!("k{number}")).unwrap(), ..record(0, 1, PIN) })
         .collect();
-    let (from, mut to) = (catalog(&records), catalog(&[record(7, 0, Intent::Forget)]));
+    let from = catalog(&records);
+    let mut to = catalog(&[record(7, 0, Intent::Forget)]);
     pull(&mut to, &from);
     assert_eq!((to.len(), from.page(None, PAGE).records.len()), (records.len() + 1, PAGE));
 }
@@ -119,7 +121,9 @@ proptest! {
     fn merging_is_commutative_associative_and_idempotent(
         a in some_records(), b in some_records(), c in some_records(),
     ) {
-        let (a, b, c) = (catalog(&a), catalog(&b), catalog(&c));
+        let a = catalog(&a);
+        let b = catalog(&b);
+        let c = catalog(&c);
         prop_assert_eq!(merged(&a, &b), merged(&b, &a));
         prop_assert_eq!(merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
         prop_assert_eq!(merged(&a, &a), a);
@@ -133,7 +137,8 @@ proptest! {
         for (at, with) in order.iter().take(records.len()).enumerate() {
             shuffled.swap(at, with.index(records.len()));
         }
-        let (one, other) = (catalog(&records), catalog(&shuffled));
+        let one = catalog(&records);
+        let other = catalog(&shuffled);
         prop_assert_eq!(&one, &other);
         let again: Vec<Record> = one.records().collect();
         prop_assert_eq!((catalog(&again).digest(), again.len()), (one.digest(), one.len()));
@@ -146,7 +151,8 @@ proptest! {
     fn collecting_garbage_changes_no_valid_record(
         steps in proptest::collection::vec((0..6u8, 0..3usize, 0..3usize, any_record()), 1..120),
     ) {
-        let (mut members, mut complete) = (vec![Catalog::default(); 3], Catalog::default());
+        let mut members = vec![Catalog::default(); 3];
+        let mut complete = Catalog::default();
         for (now, (what, one, other, wanted)) in (1..).zip(steps) {
             match what {
                 0..=2 => {
@@ -180,7 +186,8 @@ proptest! {
 
 #[test]
 fn a_deny_rule_outlasts_pins_forgets_and_the_floor_of_a_member_that_never_had_it() {
-    let (mut new, mut upgraded) = (Catalog::default(), Catalog::default());
+    let mut new = Catalog::default();
+    let mut upgraded = Catalog::default();
     for (ms, intent) in (1..).zip([Intent::Deny { reason: "bad".into() }, Intent::Pin { replicas: 2 }, Intent::Forget])
     {
         assert!(new.apply(&record(1, ms, intent)));

@@ -30,7 +30,8 @@ impl Entry {
     pub(crate) fn mark_gone(&mut self, now: Duration, state: MemberState) {
         if self.member.state.is_alive() {
             self.member.state = state;
-            (self.gone_at, self.gone_before) = (Some(now), Duration::ZERO);
+            self.gone_at = Some(now);
+            self.gone_before = Duration::ZERO;
         }
     }
 

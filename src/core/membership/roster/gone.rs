@@ -36,7 +36,8 @@ impl Roster {
                     entry.settled = false;
                 }
                 Some(entry) if entry.gone_at.is_some() && entry.member.incarnation < seen.incarnation => {
-                    let (name, age) = (seen.name.clone(), departed.age);
+                    let name = seen.name.clone();
+                    let age = departed.age;
                     // Reports carry no zone, and a member on the ring without one would disable zones.
                     departed.seen.facts.zone.clone_from(&entry.member.zone);
                     self.take_in(now, departed.seen);
@@ -120,7 +121,9 @@ impl Roster {
         let gone = self.entries.values().filter(|entry| !entry.member.observer);
         let gone = gone.filter_map(|entry| {
             let Member { name, incarnation, address, weight, state, .. } = &entry.member;
-            let (name, left, age_s) = (name.clone(), *state == MemberState::Left, entry.gone_for(now)?.as_secs());
+            let name = name.clone();
+            let left = *state == MemberState::Left;
+            let age_s = entry.gone_for(now)?.as_secs();
             Some(GoneMember { name, incarnation: *incarnation, address: *address, weight: *weight, left, age_s })
         });
         let told = self.unconfirmed.iter().map(|(name, (heard, Departed { seen, age }))| GoneMember {
@@ -133,7 +136,8 @@ impl Roster {
         });
         let gone = gone.chain(told.filter(|told| !self.entries.contains_key(&told.name)));
         let removed = self.removals.told(now).map(|(name, incarnation, age)| {
-            let (name, age_s) = (name.clone(), age.as_secs());
+            let name = name.clone();
+            let age_s = age.as_secs();
             RemovedMember { name, incarnation, age_s }
         });
         GoneMembers { gone: gone.take(GONE_MAX).collect(), removed: removed.collect() }

@@ -155,7 +155,8 @@ impl Roster {
             alive.map(|member| (member.name.clone(), member.incarnation)).collect()
         };
         if alive(&mut before.iter()) != alive(&mut self.entries.values().map(|entry| &entry.member)) {
-            (self.since, self.alive_since) = (now, now);
+            self.since = now;
+            self.alive_since = now;
         } else if ring_changed {
             self.since = now;
         }
@@ -215,7 +216,8 @@ impl Roster {
         if known.is_none() && !state.is_alive() {
             // Its heartbeats may just not have arrived yet.
             if seen.facts.role != Role::Observer && state == MemberState::Dead && self.unconfirmed.len() < GONE_MAX {
-                let (name, age) = (seen.name.clone(), Duration::ZERO);
+                let name = seen.name.clone();
+                let age = Duration::ZERO;
                 self.is_stale |= !self.unconfirmed.contains_key(&name);
                 self.unconfirmed.entry(name).or_insert((now, Departed { seen, age }));
             }

@@ -280,7 +280,10 @@ proptest! {
             let (start, alive) = &mut others[usize::from(which)];
             match what {
                 0 if *alive => *alive = false,
-                0 => (*start, *alive) = (*start + 1, true),
+                0 => {
+                    *start = *start + 1;
+                    *alive = true;
+                }
                 1 => {
                     let who = name(&format!("x{which}"));
                     let known = rosters[one].view().member(&who).map(|member| member.incarnation);

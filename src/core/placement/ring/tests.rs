@@ -40,7 +40,8 @@ fn placement_is_the_same_on_every_platform_and_in_every_version() {
 
 #[test]
 fn a_ring_of_other_members_keeps_the_options() {
-    let (members, few) = ([(node(1), 100), (node(2), 100)], RingOptions { virtual_nodes: 1, depth: 1 });
+    let members = [(node(1), 100), (node(2), 100)];
+    let few = RingOptions { virtual_nodes: 1, depth: 1 };
     let ring = Ring::build([], few).with_members(members.clone());
     assert_eq!(ring.fingerprint(), Ring::build(members.clone(), few).fingerprint());
     assert_ne!(ring.fingerprint(), Ring::build(members, RingOptions::default()).fingerprint());
@@ -194,7 +195,8 @@ proptest! {
             (Just(listed.clone()), Just(listed).prop_shuffle())
         }),
     ) {
-        let (one, other) = (ring_of(&members.0), ring_of(&members.1));
+        let one = ring_of(&members.0);
+        let other = ring_of(&members.1);
         prop_assert_eq!(one.fingerprint(), other.fingerprint());
         for number in 0..50 {
             prop_assert_eq!(names(one.preference(&key(number))), names(other.preference(&key(number))));
@@ -207,7 +209,9 @@ proptest! {
         before.remove(&joins);
         let mut after = before.clone();
         after.insert(joins, 100);
-        let (without, with, joiner) = (build(&before), build(&after), node(joins));
+        let without = build(&before);
+        let with = build(&after);
+        let joiner = node(joins);
         for number in 0..200 {
             let old: Vec<_> = without.owners(&key(number), replicas).collect();
             let new: Vec<_> = with.owners(&key(number), replicas).collect();

@@ -77,7 +77,8 @@ fn a_late_beginner_resumes_in_the_middle_though_it_is_below_the_floor() {
 #[test]
 fn a_relay_that_is_catching_up_does_not_pass_for_complete() {
     let writer = writer(0..8);
-    let (mut relay, mut copy) = (Ledger::new(options(0)), Ledger::new(options(0)));
+    let mut relay = Ledger::new(options(0));
+    let mut copy = Ledger::new(options(0));
     follow(&mut relay, writer.ledger(), 3);
     follow(&mut copy, &relay, 100);
     assert_eq!(copy.version(), relay.version());
@@ -89,7 +90,8 @@ fn a_relay_that_is_catching_up_does_not_pass_for_complete() {
 #[test]
 fn a_new_copy_takes_nothing_from_a_sender_behind_its_base() {
     let mut writer = writer(0..8);
-    let (mut behind, mut copy) = (Ledger::new(options(0)), Ledger::new(options(0)));
+    let mut behind = Ledger::new(options(0));
+    let mut copy = Ledger::new(options(0));
     follow(&mut behind, writer.ledger(), 100);
     writer.remove(&key(6));
     follow(&mut copy, writer.ledger(), 2);
@@ -133,7 +135,8 @@ fn a_malformed_delta_is_refused() {
         |delta| delta.changes[2].version = Version(9),
     ];
     for (number, spoil) in spoil.into_iter().enumerate() {
-        let (mut copy, mut bad) = (Ledger::new(options(0)), good.clone());
+        let mut copy = Ledger::new(options(0));
+        let mut bad = good.clone();
         spoil(&mut bad);
         assert!(matches!(copy.apply(bad), Err(ApplyError::Malformed(_))), "{number}");
         assert_eq!(copy.position(), Position::default());
@@ -186,7 +189,8 @@ fn a_repeated_claim_reports_what_it_was_before() {
     follow(&mut copy, writer.ledger(), 9);
     writer.set(&key(0), ClaimState::failed("disk", 1));
     let applied = follow(&mut copy, writer.ledger(), 9);
-    let (before, after) = (Some(HolderState::Ready), Some(HolderState::Failed));
+    let before = Some(HolderState::Ready);
+    let after = Some(HolderState::Failed);
     assert_eq!(applied.changed, [Changed { key: key(0), before, after }]);
 }
 

@@ -29,7 +29,9 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut slots: [Slot; NODES] = Default::default();
         let mut activities = [const { Activity::Idle }; NODES];
-        let (mut count, mut last_fence, mut releases) = (0, 0, vec![0]);
+        let mut count = 0;
+        let mut last_fence = 0;
+        let mut releases = vec![0];
         for _ in 0..1_000 {
             let me = rng.random_range(0..NODES);
             let other = |index: usize| (me + 1 + index) % NODES;
@@ -62,7 +64,9 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
                     let expected = state(0, count).memory.filter(|_| count > 0);
                     assert_eq!(grant.predecessor.and_then(|handoff| handoff.memory), expected, "seed {seed}");
                     assert!(grant.fence > last_fence && grant.superseded.is_none(), "seed {seed}");
-                    (count, last_fence, starts) = (count + 1, grant.fence, starts + 1);
+                    count = count + 1;
+                    last_fence = grant.fence;
+                    starts = starts + 1;
                     Activity::Running(grant.fence)
                 }
                 Activity::Running(fence) => {

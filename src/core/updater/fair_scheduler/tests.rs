@@ -125,7 +125,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn shares_are_kept_and_no_key_waits_for_ever(steps in steps(), updaters in 1..6usize) {
-        let (mut scheduler, mut now) = (FairScheduler::new(Shares::pool(updaters), TIMEOUT), NOW);
+        let mut scheduler = FairScheduler::new(Shares::pool(updaters), TIMEOUT);
+        let mut now = NOW;
         for step in steps {
             match step {
                 Step::Queue(origin, number, urgent) => {

@@ -139,7 +139,8 @@ fn an_update_gets_its_answer_from_a_later_request_to_the_origin_whatever_else_is
     let orders = all.iter().flat_map(|before| all.iter().map(move |after| (before, after)));
     for ((before, after), runs) in orders.flat_map(|order| [(order, false), (order, true)]) {
         for update in &updates {
-            let (mut flights, key) = (Flights::new(10), key("a"));
+            let mut flights = Flights::new(10);
+            let key = key("a");
             flights.admit(NOW, &key, before.clone(), UpdateReason::Repair, None);
             if runs {
                 flights.start_next(&key);
@@ -172,7 +173,8 @@ fn refreshes_that_wait_together_copy_from_the_node_that_was_named_last() {
 
 #[test]
 fn a_refresh_in_backoff_joins_only_a_flight_that_will_ask_the_origin() {
-    let (mut flights, refresh) = (Flights::new(10), Work::Refresh { from: Vec::new() });
+    let mut flights = Flights::new(10);
+    let refresh = Work::Refresh { from: Vec::new() };
     let request = |flights: &mut Flights<u32>| {
         flights.admit_in_backoff(&key("a"), &refresh, Ensured::Pending, UpdateReason::Request, Some(1))
     };
@@ -191,7 +193,8 @@ fn a_refresh_in_backoff_joins_only_a_flight_that_will_ask_the_origin() {
 
 #[test]
 fn a_caller_in_backoff_does_not_turn_a_planned_copy_or_removal_into_a_fetch() {
-    let (mut flights, copy) = (Flights::new(10), Work::Ensure { origin: OriginAccess::PeersOnly });
+    let mut flights = Flights::new(10);
+    let copy = Work::Ensure { origin: OriginAccess::PeersOnly };
     let request = |flights: &mut Flights<u32>| {
         flights.admit_in_backoff(&key("a"), &ENSURE, Ensured::NotFound, UpdateReason::Request, Some(1))
     };

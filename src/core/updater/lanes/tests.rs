@@ -83,7 +83,8 @@ fn clients_go_first_and_background_work_keeps_one_slot() {
 
 #[test]
 fn refusals_lower_the_concurrency_of_their_origin_for_a_moment() {
-    let (lanes, later) = (&mut lanes(), NOW + NOTABLE_WAIT);
+    let lanes = &mut lanes();
+    let later = NOW + NOTABLE_WAIT;
     for key in offer(lanes, Lane::Small, "a", ALICE, 500) {
         lanes.of(&key).record(later, &key, Signal::Refused);
         lanes.leave(later, &key);
@@ -99,7 +100,8 @@ fn refusals_lower_the_concurrency_of_their_origin_for_a_moment() {
 proptest! {
     #[test]
     fn no_lane_exceeds_its_slots_and_every_key_runs(offers in prop::collection::vec((0..6usize, 0..4u8, 0..4usize, 1..30usize), 1..12)) {
-        let (lanes, mut running) = (&mut lanes(), Vec::new());
+        let lanes = &mut lanes();
+        let mut running = Vec::new();
         for (lane, origin, consumer, count) in offers {
             let consumer = [ALICE, BOB, Consumer::Node, Consumer::Background][consumer];
             running.extend(offer(lanes, Lane::ALL[lane], &origin.to_string(), consumer, count));

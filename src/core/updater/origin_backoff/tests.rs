@@ -80,7 +80,8 @@ fn rate_limits_for_three_keys_in_a_row_cover_the_origin_for_a_minute() {
 
 #[test]
 fn probes_skip_unconfirmed_keys_and_failing_origins() {
-    let (mut backoff, failed) = (OriginBackoff::default(), || Err(UpdateError::Failed("500".into())));
+    let mut backoff = OriginBackoff::default();
+    let failed = || Err(UpdateError::Failed("500".into()));
     for (number, result) in
         [Ok(None), failed(), failed(), Ok(Some(false)), failed(), failed(), failed()].iter().enumerate()
     {
@@ -94,7 +95,8 @@ fn probes_skip_unconfirmed_keys_and_failing_origins() {
 
 #[test]
 fn a_missing_part_does_not_affect_other_parts_or_keys() {
-    let (mut backoff, part) = (OriginBackoff::default(), |name: &str| Query::Part(name.into()));
+    let mut backoff = OriginBackoff::default();
+    let part = |name: &str| Query::Part(name.into());
     backoff.suspend(NOW, &key(0), part("a"), SECOND);
     let cases = [(NOW, 0, "a"), (NOW, 0, "b"), (NOW, 1, "a"), (NOW + SECOND, 0, "a")];
     let suspended = cases.map(|(at, number, name)| backoff.suspended_until(at, &key(number), part(name)).is_some());

@@ -75,7 +75,9 @@ async fn read(
         let permit = u32::try_from(bytes).ok().and_then(|bytes| budget.clone().try_acquire_many_owned(bytes).ok());
         permit.ok_or_else(|| Problem::overloaded("too many large webhooks are in progress; redeliver this one"))
     };
-    let (mut chunks, mut buffer, mut memory) = (body.into_data_stream(), Vec::new(), reserve(0)?);
+    let mut chunks = body.into_data_stream();
+    let mut buffer = Vec::new();
+    let mut memory = reserve(0)?;
     while let Some(chunk) = chunks.try_next().await.map_err(|error| Problem::bad_request(error.to_string()))? {
         if buffer.len() + chunk.len() > bytes_max {
             return Err(Problem::too_large(format!("a webhook's body is limited to {} MiB", bytes_max >> 20)));

@@ -32,7 +32,8 @@ impl Files {
             return None;
         }
         let Block { version, range: extent } = &download.extent;
-        let (mut headers, size) = (self.incoming_headers(name, request).await?, extent.end - extent.start);
+        let mut headers = self.incoming_headers(name, request).await?;
+        let size = extent.end - extent.start;
         let modified = headers.typed_get::<LastModified>().map(Into::into);
         let (mut response, range) = head_of(request, Validators { size, etag: version.etag.parse().ok()?, modified });
         let permit = self.downloads.try_acquire()?;
@@ -51,7 +52,8 @@ impl Files {
     /// Returns the headers with which the object that is being downloaded will be served.
     async fn incoming_headers(&self, name: &Key, request: &Parts) -> Option<HeaderMap> {
         let mut head = request.clone();
-        (head.method, head.headers) = (Method::HEAD, HeaderMap::new());
+        head.method = Method::HEAD;
+        head.headers = HeaderMap::new();
         Some(self.incoming.respond(name, &head).await.ok()??.into_parts().0.headers)
     }
 }

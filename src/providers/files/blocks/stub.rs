@@ -46,7 +46,8 @@ where
     }
     // The range may only exceed the stub, and this response lacks the headers that would show it.
     let mut head = request.clone();
-    (head.method, head.headers) = (Method::HEAD, HeaderMap::new());
+    head.method = Method::HEAD;
+    head.headers = HeaderMap::new();
     let stored = Box::pin(ask_store(head)).await?;
     Ok(respond(file, request, stored.headers()).unwrap_or(response))
 }

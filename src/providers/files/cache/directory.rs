@@ -42,9 +42,13 @@ pub(super) async fn read(store: &KeyStore, key: &Key) -> io::Result<Option<Manif
 
 /// Atomically and durably replaces the manifest of its key, adding the blobs in `draft`. Blocks.
 pub(super) fn replace(store: &KeyStore, draft: StagingDir, manifest: &Manifest) -> io::Result<()> {
-    let (key, version, durable) = (&manifest.key, manifest.data, &store.durable);
-    let (key_dir, fresh) = (store.key_dir(key), draft.path().join(CONTENTS));
-    let (files, held) = (durable.system(), key_dir.join(CONTENTS));
+    let key = &manifest.key;
+    let version = manifest.data;
+    let durable = &store.durable;
+    let key_dir = store.key_dir(key);
+    let fresh = draft.path().join(CONTENTS);
+    let files = durable.system();
+    let held = key_dir.join(CONTENTS);
     let is_there = |path: PathBuf| files.about(&path).is_ok();
     let named: BTreeSet<&str> = manifest.objects.values().map(|object| object.sha256.as_str()).collect();
     if let Some(lost) = named.iter().find(|name| !is_there(fresh.join(name)) && !is_there(held.join(name))) {

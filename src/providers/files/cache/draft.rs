@@ -70,7 +70,9 @@ impl Draft {
     where
         S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
     {
-        let (number, size, mut buffer) = (self.writes.fetch_add(1, Ordering::Relaxed), expected.size, Vec::new());
+        let number = self.writes.fetch_add(1, Ordering::Relaxed);
+        let size = expected.size;
+        let mut buffer = Vec::new();
         while number == 0 && size.unwrap_or(0).max(buffer.len() as u64) <= CONTENT_BYTES_MAX {
             let Some(chunk) = bytes.try_next().await? else {
                 let written = Written::of(&buffer).verify(expected)?;
@@ -85,8 +87,8 @@ impl Draft {
             }
         }
         let staging = self.staging().await?;
-        let (part, bytes) =
-            (staging.path().join(format!("part-{number}")), stream::iter([Ok(buffer.into())]).chain(bytes));
+        let part = staging.path().join(format!("part-{number}"));
+        let bytes = stream::iter([Ok(buffer.into())]).chain(bytes);
         Box::pin(write(&self.store.durable, part, |sha256| blob_path(staging, sha256), bytes, expected, incoming)).await
     }
 

@@ -135,7 +135,8 @@ impl Journal {
     }
 
     async fn try_put(self: &Arc<Self>, key: &Key, record: Bytes) -> io::Result<()> {
-        let (path, (reply, mut result)) = (record::path_of(&self.store, key), oneshot::channel());
+        let path = record::path_of(&self.store, key);
+        let (reply, mut result) = oneshot::channel();
         self.state().queue.push(((path, record), reply));
         loop {
             let committing = tokio::select! {
@@ -160,7 +161,8 @@ impl Journal {
         if records.is_empty() {
             return;
         }
-        let (store, file) = (self.store.clone(), self.path_of(&self.state().active));
+        let store = self.store.clone();
+        let file = self.path_of(&self.state().active);
         let committed = self.store.durable.run(move |_| Ok((segment::commit(&store, &file, &records), records))).await;
         let active = &mut self.state().active;
         let before = active.bytes;
@@ -231,7 +233,8 @@ impl Journal {
     }
 
     async fn retire(&self, sealed: Arc<Segment>) -> io::Result<()> {
-        let (store, file) = (self.store.clone(), self.path_of(&sealed));
+        let store = self.store.clone();
+        let file = self.path_of(&sealed);
         self.store.durable.run(move |_| segment::retire(&store, &[file], &sealed.records)).await?;
         self.state().sealed = None;
         Ok(())
@@ -240,7 +243,8 @@ impl Journal {
     /// Rewrites the records of `failed` that have not been replaced since.
     async fn restore(&self, failed: &Segment) -> io::Result<()> {
         let _committing = self.committing.lock().await;
-        let (store, mut records) = (self.store.clone(), failed.records.clone());
+        let store = self.store.clone();
+        let mut records = failed.records.clone();
         records.retain(|path, _| !self.state().active.records.contains_key(path));
         let restore = move |_: &_| records.iter().try_for_each(|(path, record)| segment::restore(&store, path, record));
         self.store.durable.run(restore).await

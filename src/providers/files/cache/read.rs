@@ -79,7 +79,8 @@ impl Cache {
 
     /// Reads the manifest of `key` from disk.
     pub(super) async fn load(&self, key: &Key) -> io::Result<Option<Manifest>> {
-        let (mut form, mut manifest) = (self.form_of(key).await?, None);
+        let mut form = self.form_of(key).await?;
+        let mut manifest = None;
         if matches!(form, Form::Directory) {
             manifest = directory::read(&self.store, key).await?;
             form = self.form_of(key).await?;
@@ -132,7 +133,9 @@ impl Cache {
 
     /// Opens the content of `object`. Fails with `NotFound` if an update has replaced it.
     pub(crate) async fn open(&self, key: &Key, object: &Object) -> io::Result<FileReader> {
-        let (key_dir, sha256, size) = (self.store.key_dir(key), object.sha256.clone(), object.size);
+        let key_dir = self.store.key_dir(key);
+        let sha256 = object.sha256.clone();
+        let size = object.size;
         let path = key_dir.with_extension(record::EXTENSION);
         let opened = self.store.durable.lookup(move |reads| {
             let in_record = || record::open_content(reads, &path, &sha256, size).transpose();
@@ -150,7 +153,8 @@ impl Cache {
         if let Some(object) = record::small_object(manifest) {
             return Ok(self.open(key, object).await.iter().map(|_| object.sha256.clone()).collect());
         }
-        let (dir, manifest) = (self.store.key_dir(key).join(CONTENTS), Arc::clone(manifest));
+        let dir = self.store.key_dir(key).join(CONTENTS);
+        let manifest = Arc::clone(manifest);
         let found = self.store.durable.run(move |durable| {
             let about = |sha256: &String| durable.system().about(&dir.join(sha256));
             let whole = |object: &&Object| about(&object.sha256).is_ok_and(|found| found.length == object.size);

@@ -50,7 +50,8 @@ pub(super) fn small_object(manifest: &Manifest) -> Option<&Object> {
 
 /// Encodes a manifest and the content of its only object.
 pub(super) fn encode(manifest: &Manifest, content: &[u8]) -> Bytes {
-    let (text, sha256) = (manifest.to_bytes(), &manifest.objects[""].sha256);
+    let text = manifest.to_bytes();
+    let sha256 = &manifest.objects[""].sha256;
     let length = u32::try_from(text.len()).expect("the manifest of one object is small").to_be_bytes();
     [MAGIC, &length, sha256.as_bytes(), &stamp(manifest.data), &text, content].concat().into()
 }

@@ -57,7 +57,8 @@ pub(super) fn retire(store: &KeyStore, segments: &[PathBuf], records: &Records) 
 
 /// Restores the records that a crash has lost or torn, and empties the journal. May itself be interrupted.
 pub(super) fn recover(store: &KeyStore) -> io::Result<()> {
-    let (durable, folder) = (&store.durable, folder(store));
+    let durable = &store.durable;
+    let folder = folder(store);
     let mut segments: Vec<_> =
         durable.system().list(&folder)?.into_iter().map(|entry| folder.join(entry.name)).collect();
     segments.sort();
@@ -83,7 +84,8 @@ pub(super) fn recover(store: &KeyStore) -> io::Result<()> {
 
 /// Returns `None` at the end, or at a torn frame.
 fn next_record(frames: &mut Bytes) -> Option<Bytes> {
-    let (length, checksum) = (frames.try_get_u32().ok()? as usize, frames.try_get_u32().ok()?);
+    let length = frames.try_get_u32().ok()? as usize;
+    let checksum = frames.try_get_u32().ok()?;
     (crc32fast::hash(frames.get(..length)?) == checksum).then(|| frames.split_to(length))
 }
 

@@ -27,7 +27,8 @@ impl Cache {
 
     /// Returns the disk usage. The journal is emptied first if it is large enough to cause evictions.
     pub(crate) async fn capacity(&self) -> io::Result<Capacity> {
-        let (capacity, journal) = (self.store.capacity().await?, self.journal.clone());
+        let capacity = self.store.capacity().await?;
+        let journal = self.journal.clone();
         if journal.bytes() <= capacity.total / 200 {
             return Ok(capacity);
         }

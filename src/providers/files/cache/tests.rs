@@ -31,7 +31,8 @@ async fn put(cache: &Arc<Cache>, name: &str, text: &[u8]) -> Result<(), UpdateEr
     let parts: Vec<_> = text.chunks(60_000).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
     let Written { sha256, sums, .. } =
         draft.write(stream::iter(parts), Expected { size: Some(size), sha256: None }, None).await?;
-    let (content_type, validator) = ("text/plain".to_owned(), String::new());
+    let content_type = "text/plain".to_owned();
+    let validator = String::new();
     let object = Object { size, sha256, modified: 0, content_type, validator, sums, headers: BTreeMap::new() };
 
     let mut manifest = Manifest::new(key(name), [(String::new(), object)].into());
@@ -53,7 +54,8 @@ async fn found(root: &Path, name: &str) -> Option<Vec<u8>> {
 #[tokio::test]
 async fn concurrent_commits_share_a_sync_and_the_journal_restores_their_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (cache, names) = (Arc::new(open(dir.path())), Vec::from_iter((0..40).map(|number| number.to_string())));
+    let cache = Arc::new(open(dir.path()));
+    let names = Vec::from_iter((0..40).map(|number| number.to_string()));
     put(&cache, "removed", b"x").await.unwrap();
     cache.remove(&key("removed")).await.unwrap();
     try_join_all(names.iter().map(|name| put(&cache, name, name.as_bytes()))).await.unwrap();
@@ -72,7 +74,8 @@ async fn concurrent_commits_share_a_sync_and_the_journal_restores_their_files() 
 #[tokio::test]
 async fn a_key_changes_its_form_with_its_size_and_survives_a_deleted_data_folder() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, name) = (dir.path().join("files"), key("a"));
+    let root = dir.path().join("files");
+    let name = key("a");
     let cache = Arc::new(open(&root));
     for (size, is_record) in [(0, true), ((1 << 20) + 1, false), (1 << 20, true)] {
         put(&cache, "a", &vec![7; size]).await.unwrap();
@@ -92,7 +95,8 @@ async fn a_key_changes_its_form_with_its_size_and_survives_a_deleted_data_folder
 #[tokio::test]
 async fn unchanged_refreshes_advance_the_version_without_unbounded_growth() {
     let dir = tempfile::tempdir().unwrap();
-    let (cache, name) = (Arc::new(open(dir.path())), key("a"));
+    let cache = Arc::new(open(dir.path()));
+    let name = key("a");
     put(&cache, "a", b"text").await.unwrap();
     let content = cache.manifest(&name).await.unwrap().unwrap().version();
     for time in 1..200 {
@@ -175,7 +179,9 @@ async fn the_conversion_includes_a_key_that_is_being_written_in_the_old_form() {
     let dir = tempfile::tempdir().unwrap();
     put(&Arc::new(open(dir.path())), "large", &vec![7; 2 << 20]).await.unwrap();
     fs::remove_dir_all(dir.path().join("journal")).unwrap();
-    let (cache, name, staged) = (Arc::new(open(dir.path())), key("a"), dir.path().join("staged"));
+    let cache = Arc::new(open(dir.path()));
+    let name = key("a");
+    let staged = dir.path().join("staged");
     put(&cache, "a", b"x").await.unwrap();
     let writing = cache.locks.lock(&name).await;
     fs::rename(cache.store.key_dir(&name), &staged).unwrap();

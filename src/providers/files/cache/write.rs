@@ -79,7 +79,8 @@ impl Cache {
             self.change(&key, |cache, key| async move { cache.convert_key(&key).await }).await
         };
         let mut results = keys.map(convert).buffer_unordered(CONVERSION_CONCURRENCY).boxed();
-        let (mut converted, mut outcome) = (0, Ok(()));
+        let mut converted = 0;
+        let mut outcome = Ok(());
         while let Some(result) = results.next().await {
             match result {
                 Ok(was_converted) => converted += u64::from(was_converted),
@@ -113,7 +114,9 @@ impl Cache {
         F: Future<Output = io::Result<T>> + Send + 'static,
     {
         let lock = self.locks.lock(key).await;
-        let (changed, cache, key) = (change(self.clone(), key.clone()), self.clone(), key.clone());
+        let changed = change(self.clone(), key.clone());
+        let cache = self.clone();
+        let key = key.clone();
         let task = tokio::spawn(async move {
             let _lock = lock;
             changed.await.inspect_err(|_| cache.forget(&key))
@@ -132,7 +135,8 @@ impl Cache {
     }
 
     async fn write_record(&self, draft: Draft, mut manifest: Manifest) -> io::Result<Manifest> {
-        let (key, object) = (manifest.key.clone(), manifest.objects.get_mut("").expect("it fits into a record"));
+        let key = manifest.key.clone();
+        let object = manifest.objects.get_mut("").expect("it fits into a record");
         let content = self.small_content(&key, object, &draft).await?;
         drop(draft);
         if object.sums.is_empty() {
@@ -154,7 +158,8 @@ impl Cache {
         {
             draft.stage(&reused.sha256, self.small_content(&key, reused, &draft).await?).await?;
         }
-        let (store, staging) = (self.store.clone(), draft.into_staging().await?);
+        let store = self.store.clone();
+        let staging = draft.into_staging().await?;
         let replace = move |_: &_| directory::replace(&store, staging, &manifest).map(|()| manifest);
         let manifest = self.store.durable.run(replace).await?;
         self.journal.remove(&key).await?;

@@ -96,7 +96,8 @@ impl Directory {
         path: &Key,
         work: fn(&Self, &Path) -> io::Result<T>,
     ) -> Result<T, UpdateError> {
-        let (this, path) = (self.clone(), path.clone());
+        let this = self.clone();
+        let path = path.clone();
         let task = blocking(move || {
             let mut names = path.components().skip(this.skipped);
             let resolved = names.try_fold(this.root.clone(), |folder, name| this.resolve(&folder, name));
@@ -123,7 +124,8 @@ impl Directory {
 
     /// Does not descend into linked folders, which could form a cycle.
     fn walk(&self, start: &Path) -> io::Result<Vec<(String, Metadata)>> {
-        let (mut files, mut folders) = (Vec::new(), vec![(start.to_owned(), String::new())]);
+        let mut files = Vec::new();
+        let mut folders = vec![(start.to_owned(), String::new())];
         while let Some((folder, prefix)) = folders.pop() {
             for entry in unless_absent(fs::read_dir(&folder))?.into_iter().flatten() {
                 let entry = entry?;

@@ -178,9 +178,13 @@ impl Source {
         if !etag.starts_with('"') {
             return self.restartable(path, content);
         }
-        let (source, path, name) = (self.clone(), path.clone(), path.to_string());
+        let source = self.clone();
+        let path = path.clone();
+        let name = path.to_string();
         let rest = move |offset| {
-            let (source, path, etag) = (source.clone(), path.clone(), etag.clone());
+            let source = source.clone();
+            let path = path.clone();
+            let etag = etag.clone();
             async move { source.read_from(&path, offset, &etag).await.map(|rest| rest.bytes) }.boxed()
         };
         Content { bytes: resumable(name, content.bytes, rest), ..content }
@@ -189,7 +193,8 @@ impl Source {
     /// Repeats an interrupted download of a web server once, and continues if it starts with the same bytes.
     fn restartable(&self, path: &Key, content: Content) -> Content {
         let Self::Web(web) = self.clone() else { return content };
-        let (path, metadata) = (path.clone(), content.metadata.clone());
+        let path = path.clone();
+        let metadata = content.metadata.clone();
         let again = async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) };
         Content { bytes: restarting(content.bytes, again.boxed(), 0), ..content }
     }

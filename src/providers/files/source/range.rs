@@ -32,9 +32,13 @@ impl Source {
     /// [`UpdateError::NotFound`] if the origin has another version or none, or does not serve this range.
     pub(in crate::providers::files) async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
         let bytes = self.request_range(version, range.clone()).await?;
-        let (source, version, name) = (self.clone(), version.clone(), version.file.to_string());
+        let source = self.clone();
+        let version = version.clone();
+        let name = version.file.to_string();
         let rest = move |offset| {
-            let (source, version, rest) = (source.clone(), version.clone(), range.start + offset..range.end);
+            let source = source.clone();
+            let version = version.clone();
+            let rest = range.start + offset..range.end;
             async move { source.request_range(&version, rest).await }.boxed()
         };
         Ok(resumable(name, bytes, rest))
@@ -78,7 +82,8 @@ impl Web {
     }
 
     async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
-        let (etag, bytes) = (header_value(&version.etag)?, format!("bytes={}-{}", range.start, range.end - 1));
+        let etag = header_value(&version.etag)?;
+        let bytes = format!("bytes={}-{}", range.start, range.end - 1);
         let conditions = vec![(header::IF_MATCH, etag.clone()), (header::RANGE, header_value(&bytes)?)];
         let (mut url, mut response) = self.send(Method::GET, &version.file, conditions.clone()).await?;
         // A CDN may ignore a range while it fills its cache, or reject a link that it has just signed.

@@ -53,7 +53,9 @@ pub(super) fn error_code(xml: &[u8]) -> Option<String> {
 /// and fail the whole listing on the latter. Returns `None` if `xml` is not a listing, which would otherwise pass as empty.
 pub(super) fn filter_listing(xml: &[u8]) -> Option<Vec<u8>> {
     let xml = xml.strip_prefix("\u{feff}".as_bytes()).unwrap_or(xml);
-    let (mut reader, mut filtered, mut is_listing) = (Reader::from_reader(xml), Vec::new(), false);
+    let mut reader = Reader::from_reader(xml);
+    let mut filtered = Vec::new();
+    let mut is_listing = false;
     loop {
         let start = usize::try_from(reader.buffer_position()).ok()?;
         match reader.read_event().ok()? {

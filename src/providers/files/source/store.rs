@@ -68,7 +68,8 @@ impl Store {
     /// Opens a bucket, configured by the `AWS_*` variables.
     pub(super) fn s3(url: Url, ca: &OriginCa) -> object_store::Result<Self> {
         install_crypto_provider();
-        let (options, (_, prefix)) = (s3_options(ca)?, ObjectStoreScheme::parse(&url)?);
+        let options = s3_options(ca)?;
+        let (_, prefix) = ObjectStoreScheme::parse(&url)?;
         let client = ClassifyingClient(ReqwestConnector::default().connect(&options)?);
         let builder =
             AmazonS3Builder::from_env().with_url(url.as_str()).with_retry(retries()).with_client_options(options);
@@ -81,7 +82,8 @@ impl Store {
     }
 
     pub(super) fn webdav(http: OriginHttp) -> object_store::Result<Self> {
-        let (url, client) = (http.origin.clone(), HttpClient::new(http));
+        let url = http.origin.clone();
+        let client = HttpClient::new(http);
         let builder = HttpBuilder::new().with_url(&url[..Position::BeforePath]).with_retry(retries());
         let store = builder.with_http_connector(ClassifyingClient(client)).build()?;
         Ok(Self { store: Arc::new(store), prefix: Path::from_url_path(url.path())?, url, skipped: 0, is_signed: false })
@@ -146,7 +148,8 @@ impl Store {
     fn content_of(&self, result: object_store::Result<GetResult>) -> Result<Content, UpdateError> {
         let url = self.url.clone();
         let object = result.map_err(|error| update_error(&url, &error))?;
-        let (metadata, representation) = (metadata_of(&object.meta), representation_of(&object));
+        let metadata = metadata_of(&object.meta);
+        let representation = representation_of(&object);
         let bytes = object.into_stream().map_err(move |error| update_error(&url, &error)).boxed();
         Ok(Content { metadata, representation, bytes })
     }

@@ -77,7 +77,8 @@ impl Web {
 
     /// Reads the rest of an object, if it still has this `ETag`.
     pub(super) async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {
-        let (etag, range) = (header_value(etag)?, header_value(&format!("bytes={offset}-"))?);
+        let etag = header_value(etag)?;
+        let range = header_value(&format!("bytes={offset}-"))?;
         let headers = vec![(header::IF_MATCH, etag.clone()), (header::IF_RANGE, etag.clone()), (header::RANGE, range)];
         let (url, response) = self.send(Method::GET, path, headers).await?;
         if response.status() != StatusCode::PARTIAL_CONTENT {

@@ -47,7 +47,8 @@ pub(super) async fn respond(repo: &Arc<Repo>, at: Location, options: Options) ->
 async fn page(repo: Arc<Repo>, route: String, at: Location, options: Options) -> Result<Response<Bytes>> {
     let blob = repo.file(&at).await?;
     let count = repo.content(blob.id).await?.split_inclusive(|byte| *byte == b'\n').count();
-    let (start, end) = (options.start, options.end.min(count));
+    let start = options.start;
+    let end = options.end.min(count);
     if start > count.max(1) {
         return Err(BrowseError::Invalid(format!(
             "`start` is {start}, but the file has {}",
@@ -65,9 +66,11 @@ async fn page(repo: Arc<Repo>, route: String, at: Location, options: Options) ->
 
 /// Parses records of `COMMIT ORIGINAL_LINE LINE`, then `NAME VALUE` lines, and then the content after a tab.
 fn parse(output: &[u8]) -> Option<Vec<BlameLine>> {
-    let (mut input, mut lines) = (output.split(|byte| *byte == b'\n'), Vec::new());
+    let mut input = output.split(|byte| *byte == b'\n');
+    let mut lines = Vec::new();
     while let Some(first) = input.next().filter(|line| !line.is_empty()) {
-        let (mut first, mut fields) = (first.split(|byte| *byte == b' '), BTreeMap::new());
+        let mut first = first.split(|byte| *byte == b' ');
+        let mut fields = BTreeMap::new();
         let content = loop {
             match input.next()? {
                 [b'\t', content @ ..] => break content,
@@ -95,7 +98,8 @@ fn parse(output: &[u8]) -> Option<Vec<BlameLine>> {
 /// Reverses git's C-style quoting of a path.
 fn unquote(path: &[u8]) -> Option<Vec<u8>> {
     let [b'"', quoted @ .., b'"'] = path else { return Some(path.to_vec()) };
-    let (mut input, mut path) = (quoted.iter().copied(), Vec::new());
+    let mut input = quoted.iter().copied();
+    let mut path = Vec::new();
     while let Some(byte) = input.next() {
         path.push(match byte {
             b'\\' => match input.next()? {

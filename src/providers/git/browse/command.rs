@@ -108,7 +108,9 @@ pub(super) struct Runner {
 
 impl Runner {
     pub(super) fn new(mirrors: &Mirrors, queue: FairQueue) -> Self {
-        let (program, readers, store) = (mirrors.program.clone(), mirrors.readers.clone(), mirrors.store.clone());
+        let program = mirrors.program.clone();
+        let readers = mirrors.readers.clone();
+        let store = mirrors.store.clone();
         Self { queue, program, readers, store, git_dirs: Default::default() }
     }
 

@@ -50,8 +50,10 @@ enum Format {
 
 impl Options {
     pub(super) fn parse(start: Start, query: &mut Query<'_>) -> Result<Self> {
-        let (binary, patch) = (query.flag("binary")?.unwrap_or(false), query.flag("patch")?.unwrap_or(true));
-        let (skip, limit) = (query.skip()?, query.limit(1_000)?);
+        let binary = query.flag("binary")?.unwrap_or(false);
+        let patch = query.flag("patch")?.unwrap_or(true);
+        let skip = query.skip()?;
+        let limit = query.limit(1_000)?;
         let format = match query.bytes("format")?.as_deref() {
             None | Some(b"patch") => Format::Patch { binary },
             Some(b"json") => Format::Json { patch, skip, limit },
@@ -108,7 +110,8 @@ async fn compare(repo: Arc<Repo>, route: String, (base, commit): Pair, options: 
 
 /// Parses the three sections of the output, each of which lists all files: statuses, line counts, and optional patches.
 fn parse(mut output: &[u8]) -> Option<Vec<FileDiff>> {
-    let (rest, mut files) = (&mut output, Vec::new());
+    let rest = &mut output;
+    let mut files = Vec::new();
     while rest.starts_with(b":") {
         let (status, renamed_from) = match take_field(rest)?.rsplit(|byte| *byte == b' ').next()?.first()? {
             b'A' => ("added", None),
@@ -122,7 +125,8 @@ fn parse(mut output: &[u8]) -> Option<Vec<FileDiff>> {
     }
     for file in &mut files {
         let mut counts = take_field(rest)?.split(|byte| *byte == b'\t').map(number);
-        (file.additions, file.deletions) = (counts.next()?, counts.next()?);
+        file.additions = counts.next()?;
+        file.deletions = counts.next()?;
         if file.renamed_from.is_some() {
             // Both paths follow as separate fields.
             take_field(rest).and(take_field(rest))?;

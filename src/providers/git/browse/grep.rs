@@ -136,7 +136,8 @@ impl Search {
         let is_near =
             |(path, at): &(FilePath, usize), line: &GrepLine| *path == line.path && at.abs_diff(line.line) <= context;
         // Context waits here until it is known to belong to a match on this page.
-        let (mut before, mut last_match) = (VecDeque::new(), None);
+        let mut before = VecDeque::new();
+        let mut last_match = None;
         while let Some(line) = read_line(&mut stdout).await? {
             match line.column {
                 None if last_match.as_ref().is_some_and(|last| is_near(last, &line)) => {
@@ -185,7 +186,8 @@ async fn read_line(stdout: &mut BufReader<Output>) -> Result<Option<GrepLine>> {
 }
 
 fn parse_line(name: &[u8], rest: &[u8]) -> Option<GrepLine> {
-    let ((_, path), (line, rest)) = (split_once(name, b':')?, split_once(rest, 0)?);
+    let (_, path) = split_once(name, b':')?;
+    let (line, rest) = split_once(rest, 0)?;
     let matched = split_once(rest, 0).and_then(|(column, content)| Some((number(column)?, content)));
     let context = rest.strip_prefix(b"\x1b[1m").unwrap_or(rest);
     let content = matched.map_or(context.strip_suffix(b"\x1b[m").unwrap_or(context), |(_, content)| content);

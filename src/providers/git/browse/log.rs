@@ -58,7 +58,8 @@ pub(super) async fn page(
     arguments.extend(base.map(|base| format!("^{base}")));
     let output = repo.output(Command::new(arguments, at.commit).paths(&paths)).await?;
     let ids: Vec<_> = output.split(|byte| *byte == b'\n').filter_map(ObjectId::parse).skip(dropped).collect();
-    let (mut commits, mut bytes) = (Vec::new(), 0);
+    let mut commits = Vec::new();
+    let mut bytes = 0;
     for info in repo.infos(&ids).await? {
         if commits.len() == limit || bytes >= PAGE_BYTES_MAX as u64 {
             break;

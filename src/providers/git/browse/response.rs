@@ -89,7 +89,9 @@ pub(super) fn file_path(path: &[u8]) -> FilePath {
 /// Formats Unix seconds and a zone such as `-0330` as RFC 3339.
 pub(super) fn date(seconds: &[u8], zone: &[u8]) -> Option<String> {
     let zone = number::<i64>(zone).filter(|zone| (-2359..=2359).contains(zone) && zone.abs() % 100 < 60).unwrap_or(0);
-    let (hours, minutes, sign) = (zone / 100, zone % 100, if zone < 0 { '-' } else { '+' });
+    let hours = zone / 100;
+    let minutes = zone % 100;
+    let sign = if zone < 0 { '-' } else { '+' };
     let local =
         OffsetDateTime::from_unix_timestamp(number::<i64>(seconds)?.checked_add(hours * 3_600 + minutes * 60)?).ok()?;
     let (hour, minute, second) = local.to_hms();

@@ -59,7 +59,8 @@ impl<'a> BrowsePath<'a> {
     /// Splits at the first `-` component, or at one of GitHub's routes after `depth` components. Returns `None` for other paths.
     pub(crate) fn split(path: &'a str, depth: Option<NonZeroUsize>) -> Option<Self> {
         path.match_indices('/').enumerate().find_map(|(components, (at, _))| {
-            let (repository, rest) = (&path[..at], &path[at + 1..]);
+            let repository = &path[..at];
+            let rest = &path[at + 1..];
             match rest.split_once('/')? {
                 ("-", rest) => Some(Self { repository, rest, is_github_style: false }),
                 ("raw" | "archive" | "tarball" | "zipball", _) if depth?.get() == components => {
@@ -85,7 +86,8 @@ impl<'a> BrowsePath<'a> {
         }
         let (name, target) = self.rest.split_once('/').unwrap_or((self.rest, ""));
         let mut query = Query::parse(request.uri.query().unwrap_or_default())?;
-        let (mut target, mut base) = (decode(target)?, None);
+        let mut target = decode(target)?;
+        let mut base = None;
         let read = match name {
             "refs" if target.is_empty() => {
                 let operation = Operation::Refs(refs::Options::parse(&mut query)?);
@@ -104,7 +106,8 @@ impl<'a> BrowsePath<'a> {
             "diff" if split_range(&target).is_err() => Read::Diff(diff::Options::parse(diff::Start::Base, &mut query)?),
             "diff" | "merge-base" => {
                 let (left, from, right) = split_range(&target)?;
-                (base, target) = (Some(left.to_vec()), right.to_vec());
+                base = Some(left.to_vec());
+                target = right.to_vec();
                 if name == "diff" { Read::Diff(diff::Options::parse(from, &mut query)?) } else { Read::MergeBase }
             }
             "blame" => Read::Blame(blame::Options::parse(&mut query)?),

@@ -70,8 +70,10 @@ pub(super) async fn page(repo: &Repo, at: &Location, options: Options) -> Result
 }
 
 async fn walk(repo: &Repo, prefix: Vec<u8>, top: Entries, options: &Options) -> Result<Listing> {
-    let (mut stack, mut listing) = (vec![(prefix, top)], Listing::default());
-    let (mut listed_bytes, mut read_bytes) = (0, 0);
+    let mut stack = vec![(prefix, top)];
+    let mut listing = Listing::default();
+    let mut listed_bytes = 0;
+    let mut read_bytes = 0;
     while let Some((prefix, entries)) = stack.last_mut() {
         let Some(entry) = entries.next() else {
             stack.pop();

@@ -141,7 +141,8 @@ impl Batches {
     async fn request(&self, repository: &Key, batch: Batch) -> Result<Links, UpdateError> {
         let request = async {
             let links = Server::new(&self.origin, repository).await?.batch(&batch).await?;
-            let (mut cache, now) = (self.cache(), Instant::now());
+            let mut cache = self.cache();
+            let now = Instant::now();
             for (object, link) in batch.iter().zip(&links) {
                 if let Ok(link) = link {
                     cache.insert_link(repository, object, link, now);

@@ -64,7 +64,8 @@ impl BatchCache {
     }
 
     pub(super) fn insert_link(&mut self, repository: &Key, object: &Pointer, link: &Download, now: Instant) {
-        let (key, bytes) = ((repository.clone(), object.clone()), entry_bytes(repository));
+        let key = (repository.clone(), object.clone());
+        let bytes = entry_bytes(repository);
         self.confirmed.insert_weighted(key.clone(), (), bytes, now, CONFIRMED_TTL);
         let headers: usize = link.header.iter().flatten().map(|(name, value)| name.len() + value.len()).sum();
         self.links.insert_weighted(key, link.clone(), bytes + link.href.len() + headers, now, LINK_TTL);
@@ -91,7 +92,10 @@ mod tests {
     #[test]
     fn an_entry_belongs_to_one_repository_and_a_link_is_used_once() {
         let objects: Vec<_> = (0..=100).map(|size| Pointer { oid: "a".repeat(64), size }).collect();
-        let (mut cache, now, own, other) = (BatchCache::default(), Instant::now(), key("a"), key("b"));
+        let mut cache = BatchCache::default();
+        let now = Instant::now();
+        let own = key("a");
+        let other = key("b");
         let link = Download { href: "https://host/a".to_owned(), header: None };
         cache.insert_batch(&own, &objects, now);
         cache.insert_link(&own, &objects[0], &link, now);

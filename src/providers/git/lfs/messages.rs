@@ -150,7 +150,8 @@ fn message(status: StatusCode, content: &impl Serialize) -> Response<Body> {
 
 /// Serializes a download request.
 pub(super) fn request(objects: &[Pointer]) -> Vec<u8> {
-    let (operation, transfers) = ("download".to_owned(), vec!["basic".to_owned()]);
+    let operation = "download".to_owned();
+    let transfers = vec!["basic".to_owned()];
     let request = BatchRequest { operation, transfers, hash_algo: sha256(), objects: objects.to_vec() };
     serde_json::to_vec(&request).expect("texts and numbers")
 }
@@ -220,7 +221,8 @@ mod tests {
         let response = response("https://h/r/", vec![pointer('a'), pointer('b')], &[(pointer('b'), missing)].into());
         assert_eq!(response.headers()[header::CONTENT_TYPE], MEDIA_TYPE);
         let parsed: Value = serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap();
-        let (a, b) = ("a".repeat(64), "b".repeat(64));
+        let a = "a".repeat(64);
+        let b = "b".repeat(64);
         let objects = json!([
             { "oid": a, "size": 7, "actions": { "download": { "href": format!("https://h/r/{a}/7") } } },
             { "oid": b, "size": 7, "error": { "code": 404, "message": "gone" } },

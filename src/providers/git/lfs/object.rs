@@ -196,16 +196,19 @@ impl LfsObject<'_> {
 
     /// Writes and verifies the content. Clients can read it as it arrives.
     async fn store(&self, bytes: ByteStream<'_>, context: &UpdateContext) -> Result<(), UpdateError> {
-        let (store, pointer) = (self.lfs.store.clone(), self.pointer.clone());
+        let store = self.lfs.store.clone();
+        let pointer = self.pointer.clone();
         let staging = store.staging()?;
         let incoming =
             self.lfs.incoming.begin(self.key, Some(pointer.size), move |request| Ok(Some(pointer.head_of(request))));
-        let (partial, complete) = (staging.path().join("part"), staging.path().join(OBJECT));
+        let partial = staging.path().join("part");
+        let complete = staging.path().join(OBJECT);
         let expected = Expected { size: Some(self.pointer.size), sha256: Some(&self.pointer.oid) };
         let name = |_: &str| complete.clone();
         let written = Box::pin(write(&store.durable, partial, name, bytes, expected, Some(&incoming)));
         let Written { sha256, sums, .. } = incoming.offer_after(STREAM_AFTER, context, written).await?;
-        let (version, key) = (context.version(sha256), self.key.clone());
+        let version = context.version(sha256);
+        let key = self.key.clone();
         let published = self.lfs.store.durable.run(move |durable| {
             durable.write_new(&staging.path().join(SUMS), sums.as_bytes())?;
             write_version(durable, staging.path(), version)?;

@@ -91,7 +91,8 @@ impl<'a> Server<'a> {
         let mut headers = headers_of(&access).ok_or_else(invalid)?;
         headers.values_mut().for_each(|value| value.set_sensitive(true));
         let batch_url = format!("{}/objects/batch", access.href.trim_end_matches('/'));
-        (remote.url, remote.authorization) = (access.href, headers.remove(header::AUTHORIZATION));
+        remote.url = access.href;
+        remote.authorization = headers.remove(header::AUTHORIZATION);
         Ok(Self { origin, url: origin.pin_host(&mut remote).await?, remote, batch_url, headers })
     }
 

@@ -106,7 +106,8 @@ mod tests {
         let own = pointer.key_in(&key("org/repo")).unwrap();
         assert_eq!(own.as_str(), format!("org/repo/info/lfs/objects/{oid}/70"));
         assert_eq!(Pointer::of(&own), Some((key("org/repo"), pointer)));
-        let (upper, short) = ("0A".repeat(32), "0a".repeat(31));
+        let upper = "0A".repeat(32);
+        let short = "0a".repeat(31);
         let others = [format!("{oid}/070"), format!("{oid}/+7"), format!("{oid}/7/8"), oid];
         for name in others.into_iter().chain([format!("{upper}/7"), format!("{short}/7"), "batch".to_owned()]) {
             assert_eq!(Pointer::of(&key(&format!("org/repo/info/lfs/objects/{name}"))), None, "{name}");

@@ -70,7 +70,8 @@ impl Activities {
 impl Activity {
     /// Takes a turn. Call this before the origin is asked.
     pub(super) fn turn(self: Arc<Self>, scope: Scope) -> Arc<Turn> {
-        let (replaced, mut turns) = (lock(&self.replaced).clone(), lock(&self.turns));
+        let replaced = lock(&self.replaced).clone();
+        let mut turns = lock(&self.turns);
         let number = self.started.fetch_add(1, Ordering::Relaxed);
         let turn = Arc::new(Turn { activity: self.clone(), scope, number, replaced, overtaken: Mutex::default() });
         turns.retain(|other| other.upgrade().is_some_and(|other| !other.is_obsolete()));

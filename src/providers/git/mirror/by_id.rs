@@ -41,7 +41,8 @@ impl Mirrors {
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
         let turn = self.activities.of(key).turn(Scope::none());
-        let (ours, mut missing) = (self.references(key).await?, Vec::new());
+        let ours = self.references(key).await?;
+        let mut missing = Vec::new();
         let is_valid = |id: &ObjectId| ours.format().unwrap_or(Format::Sha1) == id.format();
         for id in wanted.iter().filter_map(|id| ObjectId::parse(id.as_bytes())).filter(is_valid) {
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
@@ -50,7 +51,8 @@ impl Mirrors {
             }
         }
         let update = async {
-            let (_objects, mut fetched) = (turn.activity.objects.read().await, Vec::new());
+            let _objects = turn.activity.objects.read().await;
+            let mut fetched = Vec::new();
             let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
             // Each takes its own fetch, because one unknown id fails a whole request.
             for ids in missing.chunks(CONCURRENCY) {

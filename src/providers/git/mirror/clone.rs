@@ -54,9 +54,11 @@ impl Mirrors {
         if references.format().is_none() && peer.is_none() {
             self.origin.confirm_repository(remote).await?;
         }
-        let (version, replacing) = (context.version(references.digest()), self.activities.replace(key).await);
+        let version = context.version(references.digest());
+        let replacing = self.activities.replace(key).await;
         self.indexing.stop(&self.store.key_dir(key));
-        let (store, published) = (Arc::clone(&self.store), key.clone());
+        let store = Arc::clone(&self.store);
+        let published = key.clone();
         let publish = move |durable: &Durable| {
             write_version(durable, staging.path(), version)?;
             store.publish(&published, staging).map(|()| replacing)
@@ -151,7 +153,8 @@ impl Mirrors {
         context: &UpdateContext,
     ) -> Result<(StagingDir, Outcome), UpdateError> {
         let staging = self.store.staging()?;
-        let (path, kind) = (path_text(staging.path())?, if scope.is_all() { "--mirror" } else { "--bare" });
+        let path = path_text(staging.path())?;
+        let kind = if scope.is_all() { "--mirror" } else { "--bare" };
         let clone = self.program.to_remote(["clone", "--quiet", kind, "--template=", "--", &remote.url, &path], remote);
         let outcome = self.monitored(self.program.run(clone), staging.path(), context).await?;
         if outcome.success {
@@ -197,7 +200,8 @@ impl Mirrors {
     /// # Errors
     /// The mirror cannot be read.
     pub(crate) async fn make_bundle(&self, folder: &Path) -> Result<(), UpdateError> {
-        let (durable, dir) = (&self.store.durable, folder.to_owned());
+        let durable = &self.store.durable;
+        let dir = folder.to_owned();
         // Read first, so that the pack has all that they reach, even during another update.
         let references = self.read(folder).await?;
         let Some(hash) = durable.run(move |durable| only_pack(durable, &dir)).await? else { return Ok(()) };

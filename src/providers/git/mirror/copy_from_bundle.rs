@@ -66,7 +66,8 @@ impl Mirrors {
         let format = named.clone().find_map(|(id, _)| Format::of(id)).ok_or_else(|| unusable("has no references"))?;
         self.init(folder, format).await?;
         // Check connectivity, as a clone does.
-        let (path, check) = (path_text(folder)?, "--check-self-contained-and-connected");
+        let path = path_text(folder)?;
+        let check = "--check-self-contained-and-connected";
         let unpack = self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None);
         let unpacked = self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?.checked()?;
         let hash = unpacked.stdout.trim().rsplit('\t').next().unwrap_or_default().to_owned();
@@ -91,11 +92,12 @@ fn request(key: &Key, method: Method) -> http::request::Builder {
 /// Finds the first peer with a large bundle, and all peers with the same one.
 async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
     let ask = |peer: &NodeName| {
-        let (peer, request) = (peer.clone(), request(key, Method::HEAD).body(empty()).expect("a valid path"));
+        let peer = peer.clone();
+        let request = request(key, Method::HEAD).body(empty()).expect("a valid path");
         async move {
             let response = tokio::time::timeout(PROBE_TIMEOUT, context.fetch(&peer, key, request)).await.ok()?.ok()?;
-            let (etag, bytes) =
-                (response.headers().typed_get::<ETag>()?, response.headers().typed_get::<ContentLength>()?.0);
+            let etag = response.headers().typed_get::<ETag>()?;
+            let bytes = response.headers().typed_get::<ContentLength>()?.0;
             (response.status() == StatusCode::OK).then_some((peer, etag, bytes))
         }
     };
@@ -109,9 +111,12 @@ async fn offered(key: &Key, context: &UpdateContext) -> Option<Offer> {
 
 /// Returns a function that requests a range of the bundle.
 fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> FetchRange {
-    let (key, context) = (key.clone(), context.clone());
+    let key = key.clone();
+    let context = context.clone();
     Arc::new(move |holder, range| {
-        let (key, context, length) = (key.clone(), context.clone(), range.end - range.start);
+        let key = key.clone();
+        let context = context.clone();
+        let length = range.end - range.start;
         let asked = format!("bytes={}-{}", range.start, range.end - 1);
         let mut request = request(&key, Method::GET).header(header::RANGE, asked).body(empty()).expect("a valid path");
         request.headers_mut().typed_insert(IfMatch::from(etag.clone()));
@@ -121,7 +126,8 @@ fn parts_of(key: &Key, etag: ETag, context: &UpdateContext) -> FetchRange {
             if response.status() != StatusCode::PARTIAL_CONTENT {
                 return Err(broken(&response.status()));
             }
-            let (mut body, mut part) = (response.into_body(), BytesMut::new());
+            let mut body = response.into_body();
+            let mut part = BytesMut::new();
             while let Some(frame) = body.frame().await {
                 part.extend_from_slice(&frame.map_err(|error| broken(&error))?.into_data().unwrap_or_default());
                 if part.len() as u64 > length {

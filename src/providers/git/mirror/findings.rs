@@ -57,7 +57,8 @@ impl Default for Findings {
 impl Findings {
     /// Keeps the latest listing of a scope.
     pub(super) fn keep(&self, key: &Key, listing: Listing) {
-        let (mut all, subject) = (lock(&self.listings), (key.clone(), listing.turn.scope.clone()));
+        let mut all = lock(&self.listings);
+        let subject = (key.clone(), listing.turn.scope.clone());
         if all.get(&subject, Instant::now()).is_none_or(|kept| kept.turn.number < listing.turn.number) {
             let weight = listing.references.records().len() + (32 << 10);
             all.remove(&subject);
@@ -71,7 +72,8 @@ impl Findings {
 
     /// Replaces what is known about the references that `turn` has decided.
     pub(super) fn set_skipped(&self, key: &Key, turn: &Turn, plan: &Plan) {
-        let (overtaken, mut all) = (turn.overtaken(), lock(&self.skipped));
+        let overtaken = turn.overtaken();
+        let mut all = lock(&self.skipped);
         let mut skipped = all.remove(key).unwrap_or_default();
         skipped.retain(|name, _| !turn.scope.covers(name) || overtaken.covers(name));
         skipped.extend(plan.skipped.clone());

@@ -58,7 +58,9 @@ pub(crate) struct Indexing {
 
 impl Indexing {
     pub(crate) fn new(program: &Program, store: &Arc<KeyStore>, readers: &Readers) -> Self {
-        let (program, store, readers) = (program.clone(), store.clone(), readers.clone());
+        let program = program.clone();
+        let store = store.clone();
+        let readers = readers.clone();
         Self {
             program,
             store,
@@ -75,8 +77,12 @@ impl Indexing {
         if failed || self.is_running(&key_dir) {
             return;
         }
-        let (program, store, readers) = (self.program.clone(), self.store.clone(), self.readers.clone());
-        let (permit, failed, folder) = (self.permit.clone(), self.failed.clone(), key_dir.clone());
+        let program = self.program.clone();
+        let store = self.store.clone();
+        let readers = self.readers.clone();
+        let permit = self.permit.clone();
+        let failed = self.failed.clone();
+        let folder = key_dir.clone();
         let task = tokio::spawn(async move {
             for _ in 0..POLLS_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -124,7 +130,8 @@ async fn index(program: &Program, store: &KeyStore, folder: &Path) -> Result<(),
     if !has_free_space(store.capacity().await?) {
         return Err(UpdateError::NoRoom("the disk is nearly full".to_owned()));
     }
-    let (path, preferred) = (folder.to_string_lossy(), format!("--preferred-pack={largest}.pack"));
+    let path = folder.to_string_lossy();
+    let preferred = format!("--preferred-pack={largest}.pack");
     let jobs: [&[&str]; 2] =
         [&["commit-graph", "write", "--reachable"], &["multi-pack-index", "write", "--bitmap", &preferred]];
     for job in jobs {

@@ -130,7 +130,8 @@ mod tests {
 
     #[tokio::test]
     async fn listings_are_current_and_end_with_the_clone() {
-        let (clones, key) = (PendingClones::default(), key("a"));
+        let clones = PendingClones::default();
+        let key = key("a");
         let registration =
             clones.register(&key, &Template::parse("file:///{key}").unwrap().remote(&key).unwrap(), Scope::all());
         let clone = clones.get(&key).unwrap();

@@ -47,7 +47,8 @@ impl Mirrors {
     /// Marks the mirror if `edits` delete or rewind references.
     pub(super) async fn schedule_prune(&self, key: &Key, ours: &References, edits: &Edits) -> io::Result<()> {
         let old = Vec::from_iter(edits.keys().filter_map(|name| ours.get(name)).map(|tip| tip.id));
-        let (key_dir, mark) = (self.store.key_dir(key), self.store.key_dir(key).join(MARK));
+        let key_dir = self.store.key_dir(key);
+        let mark = self.store.key_dir(key).join(MARK);
         if old.is_empty() || self.store.durable.run(move |durable| durable.exists(&mark)).await? {
             return Ok(());
         }
@@ -76,7 +77,8 @@ impl Mirrors {
 
     /// Prunes the mirror if that is due. A failure is logged and does not fail the update.
     pub(crate) async fn prune(&self, key: &Key, context: &UpdateContext) {
-        let (key_dir, kept) = (self.store.key_dir(key), self.unreachable_kept);
+        let key_dir = self.store.key_dir(key);
+        let kept = self.unreachable_kept;
         match self.store.durable.run(move |durable| is_due(durable, &key_dir, kept)).await {
             Ok(true) => {}
             Ok(false) => return,
@@ -89,7 +91,8 @@ impl Mirrors {
 
     async fn repack(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
         let key_dir = self.store.key_dir(key);
-        let (path, activity) = (&path_text(&key_dir)?, self.activities.of(key));
+        let path = &path_text(&key_dir)?;
+        let activity = self.activities.of(key);
         let _repacking = activity.repacking.lock().await;
         // A pack whose references are still to come would look unreachable.
         let Ok(exclusive) = activity.objects.try_write() else { return Ok(()) };
@@ -130,8 +133,10 @@ impl Mirrors {
     /// Removes packs from a mirror once it has no readers.
     async fn retire(&self, key_dir: &Path, names: Vec<String>) -> Result<(), UpdateError> {
         for _ in 0..POLLS_MAX {
-            let (readers, store) = (self.readers.clone(), Arc::clone(&self.store));
-            let (key_dir, names) = (key_dir.to_owned(), names.clone());
+            let readers = self.readers.clone();
+            let store = Arc::clone(&self.store);
+            let key_dir = key_dir.to_owned();
+            let names = names.clone();
             let retired = self.store.durable.run(move |durable| {
                 let staging = store.staging()?;
                 // Only rename while readers are locked out, because deleting large files is slow. Indexes move first,
@@ -157,7 +162,8 @@ impl Mirrors {
 }
 
 fn is_due(durable: &Durable, key_dir: &Path, kept: Duration) -> io::Result<bool> {
-    let (delay, now) = (kept / REPACK_DELAY_SHARE, durable.system().now());
+    let delay = kept / REPACK_DELAY_SHARE;
+    let now = durable.system().now();
     let older = |path: &Path, age: Duration| match durable.system().about(path) {
         // A future time comes from a wrong clock, and must not postpone pruning.
         Ok(file) => Ok(now.duration_since(file.modified).unwrap_or(Duration::MAX) >= age),

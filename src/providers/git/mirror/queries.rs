@@ -109,7 +109,9 @@ impl RepoQueries {
 
     /// Caches the result of an object lookup. A slow lookup in an older version does not overwrite a hit.
     pub(super) fn record(&self, key: &Key, id: &str, presence: Presence) {
-        let (mut caches, id, now) = (self.caches(), id.to_owned(), Instant::now());
+        let mut caches = self.caches();
+        let id = id.to_owned();
+        let now = Instant::now();
         let mut objects = caches.objects.remove(key).unwrap_or_else(|| TtlMap::new(OBJECTS_MAX));
         if !matches!(objects.get(&id, now), Some(Presence::Present)) {
             objects.insert(id, presence, now, RESULT_TTL);
@@ -165,7 +167,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_description_is_shared_until_it_expires_or_the_mirror_is_updated() {
-        let (queries, runs) = (RepoQueries::default(), Cell::new(0));
+        let queries = RepoQueries::default();
+        let runs = Cell::new(0);
         let describe = async |updated_ms| {
             let describe = slow(&runs, Ok(Description { updated_ms, ..Description::default() }));
             assert_eq!(queries.description(&key("a"), updated_ms, describe).await.unwrap().updated_ms, updated_ms);
@@ -179,7 +182,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_object_stays_present_during_updates_but_not_in_a_replaced_mirror() {
-        let (queries, version) = (RepoQueries::default(), Some(DataVersion::of_unknown_age("x")));
+        let queries = RepoQueries::default();
+        let version = Some(DataVersion::of_unknown_age("x"));
         let has = async |name, version, found| {
             queries.has_object(&key(name), version, "id", async { Ok(found) }).await.unwrap()
         };

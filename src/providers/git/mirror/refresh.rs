@@ -112,7 +112,8 @@ impl Mirrors {
 
     /// Creates an empty repository at `path`, unless it exists.
     pub(crate) async fn init(&self, path: &Path, format: Format) -> Result<(), UpdateError> {
-        let (path, format) = (path_text(path)?, format!("--object-format={}", format.name()));
+        let path = path_text(path)?;
+        let format = format!("--object-format={}", format.name());
         let init = ["init", "--quiet", "--bare", "--template=", &format, "--", &path];
         self.program.run(self.program.command(init, None)).await?.checked().map(drop)
     }
@@ -135,8 +136,10 @@ impl Mirrors {
 
     /// Keeps the number of packs small.
     pub(crate) async fn compact(&self, key: &Key) -> Result<(), UpdateError> {
-        let (key_dir, activity) = (self.store.key_dir(key), self.activities.of(key));
-        let (path, packs) = (path_text(&key_dir)?, key_dir.join("objects/pack"));
+        let key_dir = self.store.key_dir(key);
+        let activity = self.activities.of(key);
+        let path = path_text(&key_dir)?;
+        let packs = key_dir.join("objects/pack");
         let Ok(_repacking) = activity.repacking.try_lock() else { return Ok(()) };
         if self.store.durable.run(move |durable| count_packs(durable, &packs)).await? <= PACKS_MAX {
             return Ok(());

@@ -53,7 +53,8 @@ impl Mirrors {
         let Locked { ours, version, .. } = self.lock(key).await?;
         let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
         let plan = self.fetch_from_peer(key, peer, &transfer, &ours).await?;
-        let (locked, changed) = (self.lock(key).await?, !plan.is_empty());
+        let locked = self.lock(key).await?;
+        let changed = !plan.is_empty();
         if !locked.version.is_same_data(version) {
             // An update from the origin has overtaken this copy.
             return Ok(false);
@@ -83,7 +84,8 @@ impl Mirrors {
         };
         check_format(ours, &theirs)?;
         let plan = Plan::copy(ours, &theirs);
-        let (wants, mut bases) = (Vec::from_iter(plan.wants(ours)), bases(ours, &plan.edits));
+        let wants = Vec::from_iter(plan.wants(ours));
+        let mut bases = bases(ours, &plan.edits);
         for ids in wants.chunks(BATCH_IDS) {
             transfer.fetch(ids, &bases).await?.checked()?;
             bases.extend(ids.iter().take(OTHERS_MAX));

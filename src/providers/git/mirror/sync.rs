@@ -153,7 +153,8 @@ impl Mirrors {
             let wants = plan.wants(&ours);
             Ok::<_, SyncError>((if wants.is_empty() { BTreeSet::new() } else { bases(&ours, &plan.edits) }, wants))
         };
-        let ((mut bases, mut wants), mut _fetch) = (needs().await?, None);
+        let (mut bases, mut wants) = needs().await?;
+        let mut _fetch = None;
         if !wants.is_empty() {
             _fetch = Some(activity.start_fetch(&wants).await);
             (bases, wants) = needs().await?;
@@ -172,7 +173,8 @@ impl Mirrors {
         let failure = moved.map(|(name, it)| {
             format!("{} has moved, but cannot be fetched: {}", String::from_utf8_lossy(name), it.reason)
         });
-        let (changed, dating) = (!plan.is_empty(), if failure.is_some() { Dating::Minimal } else { dating });
+        let changed = !plan.is_empty();
+        let dating = if failure.is_some() { Dating::Minimal } else { dating };
         let version = dating.after(locked.version, transfer.context);
         let _locked = if changed || listing.turn.scope.is_all() {
             self.commit(key, locked, plan, version).await?
@@ -255,7 +257,8 @@ impl Mirrors {
         version: DataVersion,
     ) -> Result<Locked, UpdateError> {
         self.schedule_prune(key, &locked.ours, &plan.edits).await?;
-        let (key_dir, pack_cache) = (self.store.key_dir(key), self.pack_cache.clone());
+        let key_dir = self.store.key_dir(key);
+        let pack_cache = self.pack_cache.clone();
         let commit = move |durable: &Durable| {
             let new = plan.apply(&locked.ours);
             let digest = new.digest();

@@ -62,7 +62,8 @@ impl Transfer<'_> {
     ) -> Result<Option<Broken>, UpdateError> {
         let (suspects, others): (Vec<_>, Vec<_>) = wants.into_iter().partition(|id| suspects.contains_key(id));
         let mut batches = Vec::from_iter(suspects.chunks(BATCH_IDS).chain(others.chunks(BATCH_IDS)));
-        let (mut broken, mut failures) = (Broken::new(), 0);
+        let mut broken = Broken::new();
+        let mut failures = 0;
         while let Some(ids) = batches.pop() {
             let outcome = self.fetch(ids, &bases).await?;
             match broken_object(&outcome.stderr) {
@@ -102,7 +103,8 @@ impl Transfer<'_> {
                 .try_for_each(|(name, text)| durable.append_unsynced(&scratch.path().join(name), text.as_bytes()))?;
             Ok(scratch)
         };
-        let (scratch, path) = (mirrors.store.durable.run(create).await?, path_text(folder)?);
+        let scratch = mirrors.store.durable.run(create).await?;
+        let path = path_text(folder)?;
         let options = ["--no-tags", "--no-write-fetch-head", "--no-recurse-submodules", "--no-auto-gc", "--stdin"];
         let mut run =
             mirrors.program.to_remote([&["-C", &path, "fetch"], &options[..], &["--", &remote.url]].concat(), remote);

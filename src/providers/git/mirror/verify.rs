@@ -132,7 +132,8 @@ mod tests {
     #[tokio::test]
     async fn any_flipped_byte_of_a_hashed_file_is_found() {
         let dir = tempfile::tempdir().unwrap();
-        let (durable, path) = (Durable::default(), dir.path().join("x.pack"));
+        let durable = Durable::default();
+        let path = dir.path().join("x.pack");
         let content = b"PACK and more".repeat(9);
         let written = [&content[..], &Sha1::digest(&content)].concat();
         for flipped in [None, Some(0), Some(content.len()), Some(written.len() - 1)] {

@@ -121,7 +121,8 @@ async fn pin(url: &Url) -> Result<Vec<SocketAddr>, UpdateError> {
     if is_proxied(url) {
         return Ok(Vec::new());
     }
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port_or_known_default().unwrap_or_default();
     public_addresses(host, port).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::PermissionDenied => UpdateError::Forbidden(REFUSED.to_owned()),
         _ => UpdateError::Unavailable(format!("cannot resolve {host}")),

@@ -112,7 +112,8 @@ pub(super) fn is_smart(response: &Response<Body>) -> bool {
 
 /// Reads a response up to its first reference. The content type is not proof: servers also use it for error packets.
 async fn is_advertisement(response: Response<Body>) -> Result<bool, UpdateError> {
-    let (is_smart, mut body) = (is_smart(&response), chunks(response.into_body()));
+    let is_smart = is_smart(&response);
+    let mut body = chunks(response.into_body());
     if is_smart {
         let mut parser = AdvertisementParser::default();
         while let Some(chunk) = body.try_next().await? {

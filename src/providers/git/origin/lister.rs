@@ -100,7 +100,8 @@ impl Lister<'_> {
 
     /// Reads the response to `GET info/refs`.
     async fn advertised(&self, (url, response): (Url, Response<Body>)) -> Result<Option<References>, UpdateError> {
-        let (response, mut parser) = (successful((url.clone(), response))?, AdvertisementParser::default());
+        let response = successful((url.clone(), response))?;
+        let mut parser = AdvertisementParser::default();
         let listed = if is_smart(&response) { self.read(response, &mut parser).await? } else { None };
         if let Some((format, url)) = parser.version_2.zip(url.as_str().strip_suffix(INFO_REFS)) {
             return self.ls_refs(url, format).await;
@@ -131,7 +132,9 @@ impl Lister<'_> {
         response: Response<Body>,
         parser: &mut AdvertisementParser,
     ) -> Result<Option<References>, UpdateError> {
-        let (mut body, mut builder, mut stage) = (chunks(response.into_body()), self.builder(), Stage::Start);
+        let mut body = chunks(response.into_body());
+        let mut builder = self.builder();
+        let mut stage = Stage::Start;
         let stalled = |_| UpdateError::Unavailable("the origin's reference listing has stalled".to_owned());
         loop {
             let chunk = match stage {
@@ -155,8 +158,9 @@ impl Lister<'_> {
         let program = &self.origin.program;
         let mut run = program.at_remote(self.remote, "git-upload-pack", "")?;
         run.set("GIT_PROTOCOL", "version=2");
-        let (mut parser, mut builder, mut stage) =
-            (AdvertisementParser::without_preface(), self.builder(), Ok(Stage::Start));
+        let mut parser = AdvertisementParser::without_preface();
+        let mut builder = self.builder();
+        let mut stage = Ok(Stage::Start);
         let on_output = |chunk: &[u8]| {
             if stage.is_ok() {
                 stage = parser.push(chunk, |line| _ = builder.push(line).map(self.on_name));

@@ -137,7 +137,8 @@ impl CatFilePool {
         run.set("GIT_DIR", key_dir).set("GIT_NO_REPLACE_OBJECTS", "1").has_input = true;
         configure(&mut run, vec![("core.deltaBaseCacheLimit".to_owned(), "16m".into())]);
         let Running { process, stdin, stdout, stderr } = self.program.start(&run)?;
-        let (state, expires) = (Arc::downgrade(&self.state), Instant::now() + LIFETIME);
+        let state = Arc::downgrade(&self.state);
+        let expires = Instant::now() + LIFETIME;
         let expire = async move {
             sleep_until(expires).await;
             if let Some(state) = state.upgrade() {

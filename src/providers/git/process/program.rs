@@ -90,7 +90,8 @@ impl Process for Counted {
 impl Program {
     /// Writes git's configuration below `root`. Blocks.
     pub(crate) fn new(tools: Arc<dyn Tools>, durable: &Durable, root: &Path, config: &GitConfig) -> io::Result<Self> {
-        let (settings, home) = (root.join("gitconfig"), root.join("home"));
+        let settings = root.join("gitconfig");
+        let home = root.join("home");
         durable.system().create_folder(&home)?;
         durable.write_new(&settings, settings_text(config.stall).as_bytes())?;
         let path = root.join("ca-bundle.pem");
@@ -325,7 +326,9 @@ type OnLine<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
 /// Passes each line to `on_line`, and returns the first [`STDOUT_BYTES_KEPT`] bytes.
 async fn read_stdout(stdout: impl AsyncRead + Unpin, on_line: OnLine<'_>) -> io::Result<String> {
-    let (mut stdout, mut kept, mut line) = (BufReader::new(stdout), Vec::new(), Vec::new());
+    let mut stdout = BufReader::new(stdout);
+    let mut kept = Vec::new();
+    let mut line = Vec::new();
     while (&mut stdout).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
         on_line(&line);
         kept.extend(line.drain(..).take(STDOUT_BYTES_KEPT - kept.len()));
@@ -335,7 +338,8 @@ async fn read_stdout(stdout: impl AsyncRead + Unpin, on_line: OnLine<'_>) -> io:
 
 /// Reads a stream to its end, and returns the last [`STDERR_BYTES_KEPT`] bytes.
 pub(crate) async fn tail(mut from: impl AsyncRead + Unpin) -> String {
-    let (mut kept, mut buffer) = (Vec::new(), vec![0; 4 << 10]);
+    let mut kept = Vec::new();
+    let mut buffer = vec![0; 4 << 10];
     while let Ok(read) = from.read(&mut buffer).await
         && read > 0
     {

@@ -43,8 +43,8 @@ pub(crate) async fn monitored<T>(
     loop {
         let ended = tokio::time::timeout(INTERVAL, &mut work).await;
         let current = sample(repository, &store.durable, tools).await;
-        let (grown, computed) =
-            (current.bytes.saturating_sub(previous.bytes), current.usage.ticks > previous.usage.ticks);
+        let grown = current.bytes.saturating_sub(previous.bytes);
+        let computed = current.usage.ticks > previous.usage.ticks;
         // Bytes from a peer are already counted by the context.
         if context.peers().is_empty() {
             context.note_progress(grown);
@@ -77,7 +77,8 @@ struct Sample {
 }
 
 async fn sample(repository: &Path, durable: &Durable, tools: &Arc<dyn Tools>) -> Sample {
-    let (repository, tools) = (repository.to_owned(), tools.clone());
+    let repository = repository.to_owned();
+    let tools = tools.clone();
     let measure = move |durable: &Durable| {
         let bytes = tree_bytes(durable, &repository.join("objects")).unwrap_or(0);
         Ok(Sample { bytes, usage: tools.usage(&repository) })

@@ -51,7 +51,8 @@ impl Process {
         // Includes the CPU time of children that have exited.
         let ticks = ticks(11)? + ticks(12)? + ticks(13)? + ticks(14)?;
         let mut pages = statm.split_whitespace().skip(1).map_while(|field| field.parse::<u64>().ok());
-        let (resident, shared) = (pages.next()?, pages.next()?);
+        let resident = pages.next()?;
+        let shared = pages.next()?;
         let memory = resident.saturating_sub(shared) * rustix::param::page_size() as u64;
         Some(Self { number, group: headers.get(2)?.parse().ok()?, ticks, memory })
     }

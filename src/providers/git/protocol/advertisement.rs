@@ -92,7 +92,8 @@ impl AdvertisementParser {
 
 fn translate(line: &[u8], emit: &mut impl FnMut(&[u8])) -> Option<()> {
     let mut words = line.split(|byte| matches!(byte, b' ' | 0));
-    let (id, name) = (words.next().filter(|id| is_object_id(id))?, words.next()?);
+    let id = words.next().filter(|id| is_object_id(id))?;
+    let name = words.next()?;
     let attribute = |label: &[u8]| words.clone().find_map(|word| word.strip_prefix(label));
     if name == b"HEAD"
         && let Some(target) = attribute(b"symref=HEAD:").or_else(|| attribute(b"symref-target:"))
@@ -130,7 +131,9 @@ mod tests {
     }
 
     fn parse(body: &[u8], chunk_bytes: usize) -> Option<String> {
-        let (mut parser, mut text, mut stage) = (AdvertisementParser::default(), Vec::new(), Stage::Start);
+        let mut parser = AdvertisementParser::default();
+        let mut text = Vec::new();
+        let mut stage = Stage::Start;
         for chunk in body.chunks(chunk_bytes) {
             stage = parser.push(chunk, |line| text.extend_from_slice(line)).ok()?;
         }

@@ -17,7 +17,8 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<(response::Parts, usize)
         httparse::Status::Partial if bytes.len() < HEAD_BYTES_MAX => return Ok(None),
         httparse::Status::Partial => return Err(format!("more than {HEAD_BYTES_MAX} bytes")),
     };
-    let (mut status, mut headers) = (StatusCode::OK, HeaderMap::new());
+    let mut status = StatusCode::OK;
+    let mut headers = HeaderMap::new();
     for line in lines {
         if line.name.eq_ignore_ascii_case("status") {
             status = line.value.get(..3).and_then(|code| StatusCode::from_bytes(code).ok()).ok_or("invalid status")?;
@@ -27,7 +28,8 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<(response::Parts, usize)
         headers.append(name, HeaderValue::from_bytes(line.value).map_err(|error| error.to_string())?);
     }
     let (mut parts, ()) = http::Response::new(()).into_parts();
-    (parts.status, parts.headers) = (status, headers);
+    parts.status = status;
+    parts.headers = headers;
     Ok(Some((parts, length)))
 }
 

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn the_digest_is_the_one_that_stored_versions_were_derived_from() {
-        let (head, tag) = ("ref: refs/a\tHEAD\nID\tHEAD\n", "ID\trefs/t\nID\trefs/t^{}\n");
+        let head = "ref: refs/a\tHEAD\nID\tHEAD\n";
+        let tag = "ID\trefs/t\nID\trefs/t^{}\n";
         let unsorted = parse(&format!("{head}{tag}ref: refs/a\trefs/b\nID\trefs/b\n"));
         assert_eq!(unsorted.digest()[..], Sha256::digest(text(&format!("{head}ID\trefs/a\nID\trefs/b\n{tag}")))[..]);
     }

@@ -39,7 +39,8 @@ pub(crate) fn response(references: References, command: &Command) -> impl Iterat
     let line = |id: &[u8], name: &[u8], label: &[u8], value: Option<&[u8]>| {
         packet(&[id, b" ", name, value.map_or(&[], |_| label), value.unwrap_or_default(), b"\n"].concat())
     };
-    let (target, peels) = (references.default_branch().filter(|_| command.has("symrefs")), command.has("peel"));
+    let target = references.default_branch().filter(|_| command.has("symrefs"));
+    let peels = command.has("peel");
     let head = references.head_id().map(|id| line(id.to_string().as_bytes(), b"HEAD", b" symref-target:", target));
     let mut next = Some(Vec::new());
     let chunks = std::iter::from_fn(move || {
@@ -66,9 +67,11 @@ mod tests {
     #[test]
     fn a_long_response_parses_to_the_same_references() {
         let records: String = (0..2_500).map(|n| format!("{n:040} refs/{n:04}\n^{:040}\n", n + 1)).collect();
-        let (references, all) = (References::new(Head::parse(b"ref: refs/0007"), records.into()), Scope::all());
+        let references = References::new(Head::parse(b"ref: refs/0007"), records.into());
+        let all = Scope::all();
         let command = Command { name: "ls-refs".into(), arguments: vec!["peel".into(), "symrefs".into()] };
-        let (mut parser, mut builder) = (AdvertisementParser::without_preface(), ListingBuilder::new(&all, None));
+        let mut parser = AdvertisementParser::without_preface();
+        let mut builder = ListingBuilder::new(&all, None);
         let stages = response(references.clone(), &command)
             .map(|chunk| parser.push(&chunk, |line| _ = builder.push(line)).unwrap());
         assert_eq!(Vec::from_iter(stages)[3..], [Stage::References, Stage::Complete]);

@@ -118,7 +118,9 @@ impl Command {
     }
 
     fn parse(mut bytes: &[u8]) -> Option<Self> {
-        let (mut name, mut arguments, mut is_argument) = (None, Vec::new(), false);
+        let mut name = None;
+        let mut arguments = Vec::new();
+        let mut is_argument = false;
         loop {
             let (packet, rest) = first(bytes)?;
             bytes = rest;

@@ -146,7 +146,8 @@ fn differences<'a>(
     theirs: impl Iterator<Item = Reference<'a>>,
     is_same: impl Fn(Reference<'a>, Reference<'a>) -> bool,
 ) -> Edits {
-    let (mut ours, mut edits) = (ours.peekable(), Edits::new());
+    let mut ours = ours.peekable();
+    let mut edits = Edits::new();
     for new in theirs {
         while let Some(old) = ours.next_if(|old| old.name < new.name) {
             edits.insert(old.name.to_vec(), None);

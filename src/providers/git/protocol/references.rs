@@ -189,7 +189,8 @@ impl References {
     }
 
     pub(crate) fn edited(&self, edits: &Edits) -> Self {
-        let (mut records, mut copied) = (Vec::with_capacity(self.records.len() + 128 * edits.len()), 0);
+        let mut records = Vec::with_capacity(self.records.len() + 128 * edits.len());
+        let mut copied = 0;
         for (name, tip) in edits {
             let at = self.offset_of(name).max(copied);
             records.extend_from_slice(&self.records[copied..at]);
@@ -197,7 +198,8 @@ impl References {
             let exists = Reference::take(&mut rest).is_some_and(|one| one.name == name);
             copied = if exists { self.records.len() - rest.len() } else { at };
             if let Some(tip) = tip {
-                let (id, peeled) = (tip.id.to_string(), tip.peeled.map(|id| id.to_string()));
+                let id = tip.id.to_string();
+                let peeled = tip.peeled.map(|id| id.to_string());
                 Reference { name, id: id.as_bytes(), peeled: peeled.as_deref().map(str::as_bytes) }.write(&mut records);
             }
         }
@@ -220,7 +222,9 @@ impl References {
 
     /// Returns where the record of `name` is, or would be.
     fn offset_of(&self, name: &[u8]) -> usize {
-        let (all, mut low, mut high) = (&self.records[..], 0, self.records.len());
+        let all = &self.records[..];
+        let mut low = 0;
+        let mut high = self.records.len();
         while low < high {
             let line_at = |at: usize| memrchr(b'\n', &all[low..at]).map_or(low, |newline| low + newline + 1);
             let line = line_at(low.midpoint(high));
@@ -244,7 +248,8 @@ mod tests {
     proptest! {
         #[test]
         fn edits_and_lookups_agree_with_a_map(steps in prop::collection::vec(prop::collection::btree_map("[ab/-]{1,3}", 0..4u8, 0..9), 1..5)) {
-            let (mut references, mut model) = (References::default(), Edits::new());
+            let mut references = References::default();
+            let mut model = Edits::new();
             let id = |number: u8| ObjectId::parse(format!("{number:040}").as_bytes()).unwrap();
             for step in steps {
                 let tip = |number| (number > 0).then(|| Tip { id: id(number), peeled: (number == 3).then(|| id(9)) });

@@ -23,7 +23,8 @@ fn bitmaps(provider: &Git, name: &str) -> Vec<String> {
 }
 
 async fn is_sound(lab: &Lab, provider: &Arc<Git>, name: &str) -> bool {
-    let (path, front) = (provider.path_of(&key(name)), Front::new(provider.clone()).await);
+    let path = provider.path_of(&key(name));
+    let front = Front::new(provider.clone()).await;
     let clone = format!("clone-{}", fs::read_dir(lab.dir.path()).unwrap().count());
     lab.git(&["clone", "-q", &front.url(name), &clone]).await;
     lab.git(&["-C", &clone, "fsck", "--strict"]).await;
@@ -41,7 +42,8 @@ async fn indexed(provider: &Git, old: &str) -> String {
 #[tokio::test]
 async fn a_mirror_is_indexed_again_only_when_much_has_arrived() {
     let lab = Lab::new().await;
-    let (holder, repo) = (lab.provider("a"), key("org/repo"));
+    let holder = lab.provider("a");
+    let repo = key("org/repo");
     grow(&lab, 3 << 20).await;
     holder.update(&repo, alone()).await.unwrap();
     let first = indexed(&holder, "").await;
@@ -62,7 +64,8 @@ async fn no_index_names_objects_that_were_deleted() {
     let lab = Lab::new().await;
     let mut config = GitConfig::new(lab.template(), lab.path("a"));
     config.unreachable_kept = Duration::ZERO;
-    let (provider, repo) = (Arc::new(Git::open(config).unwrap()), key("org/repo"));
+    let provider = Arc::new(Git::open(config).unwrap());
+    let repo = key("org/repo");
     grow(&lab, 2 << 20).await;
     provider.update(&repo, alone()).await.unwrap();
     indexed(&provider, "").await;

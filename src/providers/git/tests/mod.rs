@@ -142,12 +142,15 @@ impl Front {
         let address = listener.local_addr().unwrap();
         let advertised = Arc::new(AtomicUsize::new(0));
         let headers = Arc::new(Mutex::new(BTreeSet::new()));
-        let (count, names) = (Arc::clone(&advertised), Arc::clone(&headers));
+        let count = Arc::clone(&advertised);
+        let names = Arc::clone(&headers);
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (provider, count, names) = (Arc::clone(&provider), Arc::clone(&count), Arc::clone(&names));
+                let provider = Arc::clone(&provider);
+                let count = Arc::clone(&count);
+                let names = Arc::clone(&names);
                 let service = service_fn(move |request: Request<Incoming>| {
                     count.fetch_add(usize::from(request.uri().path().ends_with("/info/refs")), Ordering::Relaxed);
                     names.lock().unwrap().extend(request.headers().keys().map(ToString::to_string));

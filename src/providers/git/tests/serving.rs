@@ -40,10 +40,12 @@ async fn named(provider: &Git) -> Option<DataVersion> {
 
 #[tokio::test]
 async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_references() {
-    let (lab, key) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let key = key("org/repo");
     let provider = lab.provider("a");
     provider.update(&key, alone()).await.unwrap();
-    let (old, store) = (named(&provider).await.unwrap(), &provider.mirrors.store);
+    let old = named(&provider).await.unwrap();
+    let store = &provider.mirrors.store;
     lab.commit("two").await;
     lab.push("trunk").await;
     let ahead = lab.provider("b");
@@ -60,7 +62,8 @@ async fn while_an_update_changes_a_mirror_answers_name_the_version_of_their_refe
 
 #[tokio::test]
 async fn a_change_of_only_the_default_branch_is_a_newer_version() {
-    let (lab, key) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let key = key("org/repo");
     lab.push("trunk:next").await;
     let provider = lab.provider("a");
     provider.update(&key, alone()).await.unwrap();

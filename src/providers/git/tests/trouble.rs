@@ -100,7 +100,8 @@ async fn a_check_whether_the_origin_has_a_repository_does_not_fetch_it() {
     lab.git(&["init", "-q", "--bare", "up/org/empty"]).await;
     assert!(matches!(there("org/empty").await, Ok(Some(false))), "there is nothing to fetch again");
     assert_eq!(git.keys().count().await, 0);
-    let (address, unreachable) = (free_address().await, "org/repo");
+    let address = free_address().await;
+    let unreachable = "org/repo";
     let git = lab.provider_of("b", &format!("http://{address}/{{key}}"));
     assert!(matches!(git.is_at_origin(&key(unreachable)).await, Err(UpdateError::Unavailable(_))));
 }

@@ -19,7 +19,8 @@ async fn text(response: Result<Response<Body>, ServeError>) -> String {
 
 #[tokio::test]
 async fn each_kind_of_change_is_detected_until_it_is_fetched() {
-    let (lab, repo) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let repo = key("org/repo");
     let local = lab.provider("a");
     let front = Front::new(local.clone()).await;
     let over_http = lab.provider_of("b", &front.url("{key}"));
@@ -42,7 +43,8 @@ async fn each_kind_of_change_is_detected_until_it_is_fetched() {
 
 #[tokio::test]
 async fn an_excluded_commit_is_fetched_only_by_id_and_kept_under_a_hidden_expiring_reference() {
-    let (lab, repo) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let repo = key("org/repo");
     lab.commit("two").await;
     lab.push("trunk:refs/pull/1/head").await;
     let id = lab.head(&lab.path("work/.git")).await;
@@ -67,7 +69,8 @@ async fn an_excluded_commit_is_fetched_only_by_id_and_kept_under_a_hidden_expiri
 
 #[tokio::test]
 async fn a_listing_that_raced_with_an_update_is_not_served_after_the_push_is_undone() {
-    let (lab, repo) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let repo = key("org/repo");
     let provider = lab.provider("a");
     provider.update(&repo, alone()).await.unwrap();
     // The request reads the version, and then the update completes while it waits for its body.
@@ -85,7 +88,8 @@ async fn a_listing_that_raced_with_an_update_is_not_served_after_the_push_is_und
 
 #[tokio::test]
 async fn mirrors_keep_references_in_files_whatever_git_defaults_to() {
-    let (lab, repo) = (Lab::new().await, key("org/repo"));
+    let lab = Lab::new().await;
+    let repo = key("org/repo");
     let script = "#!/bin/sh\nGIT_DEFAULT_REF_FORMAT=${GIT_DEFAULT_REF_FORMAT:-reftable} exec git \"$@\"\n";
     let provider = lab.provider_with("a", script);
     provider.update(&repo, alone()).await.unwrap();

@@ -91,8 +91,9 @@ impl<'a> Index<'a> {
             };
             self.text = read.await.map_err(|error| exchange.failure(error))?.to_bytes();
         }
-        let (permit, text, package) =
-            (exchange.site.rewrites.clone().acquire_owned().await, self.text.clone(), self.package.clone());
+        let permit = exchange.site.rewrites.clone().acquire_owned().await;
+        let text = self.text.clone();
+        let package = self.package.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             work(&String::from_utf8_lossy(&text), &package)
@@ -123,7 +124,8 @@ impl Listings {
     }
 
     pub(super) async fn releases(&self, index: &mut Index<'_>) -> Result<Arc<[Release]>, MountError> {
-        let (version, format) = (index.version(), index.format);
+        let version = index.version();
+        let format = index.format;
         let parse = index.run(move |text, package| format.list(text, package).map(Arc::from));
         if let Some(version) = version { self.parsed.get_or_insert_async(&version, parse).await } else { parse.await }
     }
@@ -133,7 +135,9 @@ impl Listings {
         if let Some(tag) = index.head.headers.get_mut(header::ETAG).filter(|_| !refused.is_empty()) {
             *tag = format!("\"{}\"", short_hash(&format!("{tag:?}{refused:?}"))).parse().expect("it is hexadecimal");
         }
-        let (version, url, format) = (index.version(), index.exchange.mirror_url()?, index.format);
+        let version = index.version();
+        let url = index.exchange.mirror_url()?;
+        let format = index.format;
         let filter = index.run(move |text, package| {
             let mut editor = Editor::new(text);
             if !refused.is_empty() {

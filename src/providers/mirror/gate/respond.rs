@@ -48,13 +48,15 @@ pub(in crate::providers::mirror) struct Gate {
 
 impl Gate {
     pub(in crate::providers::mirror) fn new(engine: Arc<Engine>, config: &MirrorConfig) -> Result<Self, MirrorError> {
-        let (min_age, mut exempt) = (Some(config.min_age).filter(|age| !age.is_zero()), DenyList::default());
+        let min_age = Some(config.min_age).filter(|age| !age.is_zero());
+        let mut exempt = DenyList::default();
         config.exemptions()?.iter().for_each(|pattern| exempt.set(pattern, Some(&Arc::default())));
         Ok(Self { engine, min_age, exempt, mature: Cache::new(MATURE_ENTRIES), listings: Listings::new() })
     }
 
     pub(in crate::providers::mirror) fn name<'k>(&self, key: &'k Key) -> Name<'k> {
-        let (Engine { site, preset, kind, .. }, whole) = (&*self.engine, base_name(key));
+        let Engine { site, preset, kind, .. } = &*self.engine;
+        let whole = base_name(key);
         let path = whole.strip_prefix(&site.prefix).unwrap_or(whole);
         let package = preset.family(path);
         let (owner, file) = whole.split_at(whole.len() - path.len() + package.len());
@@ -120,20 +122,24 @@ impl Gate {
     /// Returns what applies to the package of `key`, if anything does.
     fn policy<'a>(&'a self, rules: &'a DenyList, key: &'a Key) -> Option<Policy<'a>> {
         let name = (self.min_age.is_some() || !rules.is_empty()).then(|| self.name(key))?;
-        let (denied, exempt) = (rules.concerning(name.owner), self.exempt.concerning(name.owner));
+        let denied = rules.concerning(name.owner);
+        let exempt = self.exempt.concerning(name.owner);
         let min_age = self.min_age.filter(|_| name.rule(&exempt).is_none());
         (min_age.is_some() || !denied.is_empty()).then_some(Policy { name, denied, exempt, min_age })
     }
 
     /// Responds to a read.
     pub(in crate::providers::mirror) async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
-        let (rules, preset, key) = (exchange.cluster.deny_rules(), self.engine.preset, exchange.key);
+        let rules = exchange.cluster.deny_rules();
+        let preset = self.engine.preset;
+        let key = exchange.key;
         if let Some(policy) = self.policy(&rules, key).filter(|_| preset.package(exchange.path).is_some())
             && let Some(format) = policy.name.versions.and_then(|versions| versions.index())
         {
             exchange.cluster.check_denied(key)?;
-            let (name, is_npm, is_artifact) =
-                (policy.name, self.engine.kind == MirrorKind::Npm, !self.engine.is_mutable(key));
+            let name = policy.name;
+            let is_npm = self.engine.kind == MirrorKind::Npm;
+            let is_artifact = !self.engine.is_mutable(key);
             let is_redirected = self.engine.kind == MirrorKind::Pypi
                 && name.file.is_empty()
                 && !exchange.request.uri.path().ends_with('/');
@@ -157,8 +163,9 @@ impl Gate {
         policy: &Policy<'_>,
         format: &'static dyn IndexFormat,
     ) -> Reply {
-        let (name, is_npm, dated) =
-            (policy.name, self.engine.kind == MirrorKind::Npm, dated_index(policy.name, format)?);
+        let name = policy.name;
+        let is_npm = self.engine.kind == MirrorKind::Npm;
+        let dated = dated_index(policy.name, format)?;
         let tag = Some(name.file).filter(|file| is_npm && !file.is_empty());
         // npm's abbreviated metadata has no times, and all clients accept the full form.
         let key = if is_npm && policy.min_age.is_some() || tag.is_some() { &dated } else { exchange.key };
@@ -267,7 +274,8 @@ async fn conventional_name(
     alias: &str,
     lifetime: Lifetime,
 ) -> Result<Option<String>, MountError> {
-    let (stored, mut names) = (Box::pin(exchange.whole(index, lifetime)).await?.into_body(), BTreeMap::new());
+    let stored = Box::pin(exchange.whole(index, lifetime)).await?.into_body();
+    let mut names = BTreeMap::new();
     let select = |name: &str, _: &str, url: &str| {
         let first = names.entry(url.to_owned()).or_insert_with(|| name.to_owned());
         (name == alias).then(|| first.clone())

@@ -101,7 +101,8 @@ impl Preset for Cargo {
 async fn serve_config(exchange: &Exchange<'_>) -> Reply {
     // Keeps the origin's `dl` current for the downloads that follow.
     let stored = exchange.whole(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
-    let (url, requires_login) = (exchange.mirror_url()?, exchange.request.extensions.get::<RequiresLogin>().is_some());
+    let url = exchange.mirror_url()?;
+    let requires_login = exchange.request.extensions.get::<RequiresLogin>().is_some();
     let config = json!({ "dl": format!("{url}/crates"), "api": url, "auth-required": requires_login });
     let mut response = json_response(StatusCode::OK, &config);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

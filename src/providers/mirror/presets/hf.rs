@@ -178,7 +178,8 @@ impl Preset for Hf {
     }
 
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
-        let (location, path) = (Location::of(fetch.path), fetch.path.replacen("/@", "/", 1));
+        let location = Location::of(fetch.path);
+        let path = fetch.path.replacen("/@", "/", 1);
         let has_type = matches!(segments(location.repository)[..], ["datasets" | "spaces", ..] | [_, _, _]);
         let api = if has_type { "api" } else { "api/models" };
         match location.section {
@@ -279,8 +280,8 @@ fn describe_file(mut fetched: Fetched, commit: &str) -> Fetched {
         fetched = fetched.expecting(Format::NotHtml);
     }
     let Some(tag) = fetched.header(LINKED_ETAG).or(fetched.header("etag")).map(str::to_owned) else { return fetched };
-    let (hex, size) =
-        (tag.trim_start_matches("W/").trim_matches('"'), fetched.response.headers().typed_get::<ContentLength>());
+    let hex = tag.trim_start_matches("W/").trim_matches('"');
+    let size = fetched.response.headers().typed_get::<ContentLength>();
     let digest = Digest::new("sha256", hex).or_else(|| Digest::git_blob(hex, size?.0));
     fetched.store(LINKED_ETAG, tag);
     fetched.verified(digest)
@@ -294,7 +295,8 @@ async fn fetch_branch(
 ) -> Result<Fetched, UpdateError> {
     let head =
         fetch.unconditional(Method::HEAD).file(&format!("{repository}/resolve/{revision}/.gitattributes")).await?;
-    let (status, code) = (head.response.status(), head.header(ERROR_CODE));
+    let status = head.response.status();
+    let code = head.header(ERROR_CODE);
     if !(status.is_success() || status == StatusCode::NOT_FOUND && code.is_none_or(|code| code == "EntryNotFound")) {
         return Ok(head);
     }
@@ -311,8 +313,8 @@ async fn fetch_branch(
 
 /// Serves a file or metadata of a branch from the commit in its pointer.
 async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
-    let (Exchange { site, cluster, .. }, Location { repository, section, revision, file }) =
-        (exchange, Location::of(exchange.path));
+    let Exchange { site, cluster, .. } = exchange;
+    let Location { repository, section, revision, file } = Location::of(exchange.path);
     let (section, branch) = if section.is_empty() { ("revision", "main") } else { (section, revision) };
     let key = site.key(&format!("{repository}/@{BRANCH}/{branch}"))?;
     if !cluster.supports_content() && !cluster.is_held(&key) {
@@ -395,7 +397,8 @@ async fn serve_paths_info(exchange: &Exchange<'_>) -> Reply {
         let others = queries[1..].iter().filter_map(|query| Some(query.split_once('&')?.1));
         let form = Vec::from_iter([&*queries[0]].into_iter().chain(others)).join("&");
         let key = key_of(&format!("!{}", short_hash(&form)))?;
-        let (is_held, passed) = (exchange.cluster.is_held(&key), key_of(TOO_LONG)?);
+        let is_held = exchange.cluster.is_held(&key);
+        let passed = key_of(TOO_LONG)?;
         let found = LONG_QUERY
             .scope(form, exchange.text(if is_held { &key } else { &passed }, Lifetime::Forever))
             .await?
@@ -424,7 +427,8 @@ pub(in crate::providers::mirror) fn path_queries(body: &[u8]) -> Result<Vec<Stri
             Err(_) => form_urlencoded::parse(body).filter(|pair| pair.0 == name).map(|pair| pair.1.into()).collect(),
         }
     };
-    let (paths, expand) = (values("paths"), values("expand").iter().any(|value| value.eq_ignore_ascii_case("true")));
+    let paths = values("paths");
+    let expand = values("expand").iter().any(|value| value.eq_ignore_ascii_case("true"));
     if !(1..=PATHS_MAX).contains(&paths.len()) {
         return Err(format!("paths-info expects a POST with 1 to {PATHS_MAX} `paths`"));
     }

@@ -102,14 +102,16 @@ impl Preset for Pypi {
             true => (fetch.url(&page), None),
             false => (fetch.url(&format!("simple/{page}")), (!root.is_empty()).then(|| fetch.url(&page))),
         };
-        let (path, variant) = (project.to_owned(), Some((JSON, PREFER_JSON)));
+        let path = project.to_owned();
+        let variant = Some((JSON, PREFER_JSON));
         let index = Index { path, url, other_url, variant, accept: "text/html", parser: Parser::Text(rewrite) };
         if let Some(version) = file.strip_prefix(API) {
             let url = index
                 .url
                 .join(&format!("../../pypi/{project}{}/json", to_url(version)))
                 .map_err(|_| UpdateError::NotFound)?;
-            let (accept, parser) = ("application/json", Parser::Text(rewrite_api));
+            let accept = "application/json";
+            let parser = Parser::Text(rewrite_api);
             return fetch.document(&Index { url, other_url: None, variant: None, accept, parser, ..index }).await;
         }
         if file.is_empty() {
@@ -143,8 +145,8 @@ impl Preset for Pypi {
 /// Serves the file that the project's index has at `path`.
 async fn serve_by_origin_path(exchange: &Exchange<'_>, project: &str, path: &str) -> Reply {
     let default = Some(exchange.site.key(project)?).filter(|key| exchange.cluster.is_held(key));
-    let (index, end) =
-        (default.unwrap_or(exchange.site.key(&with_header(project, &header::ACCEPT, JSON))?), format!("/{path}"));
+    let index = default.unwrap_or(exchange.site.key(&with_header(project, &header::ACCEPT, JSON))?);
+    let end = format!("/{path}");
     let is_it = |url: &str| {
         Url::parse(url).is_ok_and(|url| from_url(&format!("_{}", url.path())).is_ok_and(|it| it.ends_with(&end)))
     };

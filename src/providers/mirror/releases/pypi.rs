@@ -87,7 +87,9 @@ impl IndexFormat for Pypi {
         if is_html(editor.text) {
             return Ok(visit_tags(editor.text, |tag| _ = filter_anchor(editor, &tag, package, refused))?);
         }
-        let (mut root, mut remaining, mut omitted) = (json(editor.text)?, BTreeSet::new(), BTreeSet::new());
+        let mut root = json(editor.text)?;
+        let mut remaining = BTreeSet::new();
+        let mut omitted = BTreeSet::new();
         for files in file_lists(&mut root) {
             files.retain_mut(|file| {
                 let Some(Release { file: name, version, .. }) = of_object(file, package) else { return true };

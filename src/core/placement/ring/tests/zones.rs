@@ -64,7 +64,8 @@ proptest! {
         let changed = members.keys().nth(changed.index(members.len())).unwrap();
         let mut others = members.clone();
         others.remove(changed);
-        let (with, without) = (zoned(&members, SMALL), zoned(&others, SMALL));
+        let with = zoned(&members, SMALL);
+        let without = zoned(&others, SMALL);
         for key in keys(30) {
             prop_assert!(with.owners(&key, replicas).all(|name| name == changed || without.owns(name, &key, replicas)));
         }
@@ -73,7 +74,8 @@ proptest! {
     #[test]
     fn ineligible_nodes_count_as_absent(members in any_members(), eligible in vec(any::<bool>(), 24)) {
         let others: Members = members.clone().into_iter().zip(eligible).filter_map(|(one, is)| is.then_some(one)).collect();
-        let (all, fewer) = (zoned(&members, SMALL), zoned(&others, SMALL));
+        let all = zoned(&members, SMALL);
+        let fewer = zoned(&others, SMALL);
         for key in keys(30) {
             let order: Vec<_> = all.preference_among(&key, |name| others.contains_key(name)).collect();
             prop_assert_eq!(order.len(), others.len());
@@ -101,9 +103,11 @@ proptest! {
 
     #[test]
     fn weights_balance_the_nodes_of_equal_zones(zones in 2..=4u8, weights in vec(100..300u32, 1..4), replicas in 1..=4usize) {
-        let (count, replicas) = (12_000, replicas.min(zones.into()));
+        let count = 12_000;
+        let replicas = replicas.min(zones.into());
         let members = members((0..zones).flat_map(|zone| weights.iter().map(move |weight| (zone, *weight))));
-        let (ring, mut owned) = (zoned(&members, RingOptions::default()), BTreeMap::<_, f64>::new());
+        let ring = zoned(&members, RingOptions::default());
+        let mut owned = BTreeMap::<_, f64>::new();
         for owner in keys(count).flat_map(|key| ring.owners(&key, replicas)) {
             *owned.entry(owner).or_default() += 1.0;
         }

@@ -19,7 +19,9 @@ pub(super) struct Deflated {
 }
 
 pub(super) fn deflate(mut input: impl Read, output: impl Write) -> io::Result<Deflated> {
-    let (mut encoder, mut crc, mut block) = (DeflateEncoder::new(output, LEVEL), crc32fast::Hasher::new(), Vec::new());
+    let mut encoder = DeflateEncoder::new(output, LEVEL);
+    let mut crc = crc32fast::Hasher::new();
+    let mut block = Vec::new();
     while input.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         crc.update(&block);
         encoder.write_all(&block)?;

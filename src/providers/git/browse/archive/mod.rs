@@ -122,8 +122,10 @@ impl Options {
 }
 
 fn top_directory(key: &Key, at: &Location, style: &Style) -> Result<String> {
-    let (components, commit) = (Vec::from_iter(key.components()), at.commit);
-    let (name, reference) = (components[components.len() - 1], at.reference.as_deref());
+    let components = Vec::from_iter(key.components());
+    let commit = at.commit;
+    let name = components[components.len() - 1];
+    let reference = at.reference.as_deref();
     let revision = |spell: fn(&[u8]) -> String, reference: Option<&[u8]>| {
         format!("{name}-{}", reference.map_or_else(|| commit.to_string(), spell))
     };
@@ -251,7 +253,8 @@ impl Archive {
         if stdout.fill_buf().await?.is_empty() {
             return job.finish().await.and(Err(BrowseError::suspect("git archive wrote nothing")));
         }
-        let (tar, (sender, chunks)) = (SyncIoBridge::new(stdout), mpsc::channel(2));
+        let tar = SyncIoBridge::new(stdout);
+        let (sender, chunks) = mpsc::channel(2);
         let compression = spawn_blocking(move || {
             let mut output = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender));
             match format {

@@ -31,7 +31,8 @@ pub(super) fn for_each(
     mut input: impl Read,
     mut visit: impl FnMut(&Header, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut block, mut extended) = ([0; BLOCK_BYTES], Vec::new());
+    let mut block = [0; BLOCK_BYTES];
+    let mut extended = Vec::new();
     loop {
         input.read_exact(&mut block)?;
         if block == [0; BLOCK_BYTES] {
@@ -54,8 +55,13 @@ pub(super) fn for_each(
 fn parse(block: &[u8; BLOCK_BYTES], mut extended: &[u8]) -> Option<Header> {
     let field = |at: usize, length: usize| block[at..at + length].split(|byte| *byte == 0).next().unwrap_or_default();
     let octal = |digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 8).ok();
-    let (name, mode, size, modified) = (field(0, 100), field(100, 8), field(124, 12), field(136, 12));
-    let (type_flag, target, prefix) = (block[156], field(157, 100), field(345, 155));
+    let name = field(0, 100);
+    let mode = field(100, 8);
+    let size = field(124, 12);
+    let modified = field(136, 12);
+    let type_flag = block[156];
+    let target = field(157, 100);
+    let prefix = field(345, 155);
     let kind = match type_flag {
         b'5' => Kind::Directory,
         b'2' => Kind::Link(target.to_vec()),

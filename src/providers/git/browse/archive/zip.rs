@@ -31,7 +31,9 @@ const EXTRA_ZIP64: u16 = 1;
 
 /// Writes the entries of `input` as a zip file with a short `comment`.
 pub(super) fn from_tar(input: impl Read, mut output: impl Write, comment: &str) -> io::Result<()> {
-    let (mut directory, mut offset, mut count) = (Vec::new(), 0, 0);
+    let mut directory = Vec::new();
+    let mut offset = 0;
+    let mut count = 0;
     tar::for_each(input, |header, content| {
         if header.path.len() > usize::from(u16::MAX) || directory.len() > DIRECTORY_BYTES_MAX {
             return Err(io::Error::other("the paths are too many or too long for a zip file"));
@@ -83,7 +85,8 @@ impl Entry<'_> {
     }
 
     fn local_header(&self) -> Vec<u8> {
-        let (mut out, extra) = (b"PK\x03\x04".to_vec(), self.extra_field(&[0, 0]));
+        let mut out = b"PK\x03\x04".to_vec();
+        let extra = self.extra_field(&[0, 0]);
         self.put_shared_fields(&mut out, &extra);
         out.put_slice(&self.header.path);
         out.put_slice(&extra);
@@ -91,7 +94,8 @@ impl Entry<'_> {
     }
 
     fn descriptor(&self) -> Vec<u8> {
-        let (mut out, width) = (b"PK\x07\x08".to_vec(), if self.is_zip64() { 8 } else { 4 });
+        let mut out = b"PK\x07\x08".to_vec();
+        let width = if self.is_zip64() { 8 } else { 4 };
         out.put_u32_le(self.content.crc);
         out.put_uint_le(self.content.compressed_size, width);
         out.put_uint_le(self.content.size, width);

@@ -83,7 +83,8 @@ impl CacheKey {
         let mut hash = Sha256::new();
         let headers = ["content-type", "content-encoding", "git-protocol"].map(|name| head.headers.get(name));
         let headers = headers.map(|value| value.map_or(&b""[..], |value| value.as_bytes()));
-        let (method, query) = (head.method.as_str(), head.uri.query().unwrap_or_default());
+        let method = head.method.as_str();
+        let query = head.uri.query().unwrap_or_default();
         for part in [&version.digest().to_be_bytes()[..], method.as_bytes(), service.as_bytes(), query.as_bytes()]
             .into_iter()
             .chain(headers)
@@ -191,7 +192,8 @@ impl PackCache {
         };
         let client = head.headers.get(CLIENT).cloned();
         let priority = || backend.priority_of(client.as_ref());
-        let (backend, request) = (backend.clone(), Request::from_parts(head, sent));
+        let backend = backend.clone();
+        let request = Request::from_parts(head, sent);
         let span = trace::span_within!("git", service);
         let (started, mut has_started) = tokio::sync::oneshot::channel();
         let produce = async move {
@@ -248,7 +250,8 @@ impl PackCache {
                 reader
             }
             None => {
-                let (path, space) = (self.0.file(), self.0.space.clone());
+                let path = self.0.file();
+                let space = self.0.space.clone();
                 let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
                 let reader = writer.reader().expect("nothing was written yet");
                 in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority });

@@ -128,7 +128,8 @@ impl Writer {
     /// Creates a writer that spools to `path` once the response exceeds `in_memory_max`.
     pub(super) fn new(durable: &Durable, path: PathBuf, in_memory_max: u64, space: Arc<Space>) -> Self {
         let (state, positions, is_damaged, moved) = Default::default();
-        let (disk, taken) = (Disk::Unused.into(), AtomicU64::new(0));
+        let disk = Disk::Unused.into();
+        let taken = AtomicU64::new(0);
         Self { state, is_damaged, positions, moved, durable: durable.clone(), path, in_memory_max, disk, space, taken }
     }
 
@@ -140,7 +141,9 @@ impl Writer {
         }
         let next = Arc::new(AtomicUsize::new(0));
         positions.push(Arc::downgrade(&next));
-        let (state, is_damaged, moved) = (self.state.subscribe(), self.is_damaged.clone(), self.moved.clone());
+        let state = self.state.subscribe();
+        let is_damaged = self.is_damaged.clone();
+        let moved = self.moved.clone();
         Some(Reader { state, next, is_damaged, moved })
     }
 
@@ -164,7 +167,8 @@ impl Writer {
             return;
         }
         self.state.send_modify(|state| {
-            let (end, checksum) = (state.length() + bytes.len() as u64, crc32fast::hash(&bytes));
+            let end = state.length() + bytes.len() as u64;
+            let checksum = crc32fast::hash(&bytes);
             state.chunks.push(Chunk { location: Location::Memory(bytes), end, checksum });
         });
         let mut disk = self.disk.lock().await;
@@ -272,7 +276,8 @@ pub(crate) struct Reader {
 impl Clone for Reader {
     fn clone(&self) -> Self {
         let next = Arc::new(AtomicUsize::new(self.next.load(Ordering::Acquire)));
-        let (is_damaged, moved) = (self.is_damaged.clone(), self.moved.clone());
+        let is_damaged = self.is_damaged.clone();
+        let moved = self.moved.clone();
         Self { state: self.state.clone(), next, is_damaged, moved }
     }
 }

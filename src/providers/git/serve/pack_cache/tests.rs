@@ -32,7 +32,8 @@ impl Fixture {
     }
 
     async fn produce(&self, key_dir: &str, content: &Bytes) -> Result<Response<Body>, ServeError> {
-        let (runs, content) = (self.runs.clone(), content.clone());
+        let runs = self.runs.clone();
+        let content = content.clone();
         let produce = async move {
             runs.fetch_add(1, Ordering::SeqCst);
             let (mut sender, body) = Channel::<Bytes, BoxError>::new(1);
@@ -72,7 +73,8 @@ fn content(length: usize) -> Bytes {
 async fn all_who_ask_for_the_same_at_once_or_later_get_the_bytes_of_one_run() {
     let fixture = Fixture::new(&Durable::default());
     for (number, length) in [0, 500, 9_000, 400_000].into_iter().enumerate() {
-        let (key_dir, content) = (format!("/{length}"), content(length));
+        let key_dir = format!("/{length}");
+        let content = content(length);
         for round in 0..2 {
             let all = join_all((0..20).map(|_| fixture.read(&key_dir, &content))).await;
             assert!(all.iter().all(|read| read.as_ref() == Ok(&content)), "{length} bytes, round {round}");
@@ -101,7 +103,8 @@ async fn what_was_used_last_stays_within_the_space_for_all() {
 #[tokio::test]
 async fn git_goes_on_while_anyone_reads_and_ends_with_the_last_one() {
     let fixture = Fixture::new(&Durable::default());
-    let (ended, running) = (Arc::new(AtomicBool::new(false)), Channel::<Bytes, BoxError>::new(1));
+    let ended = Arc::new(AtomicBool::new(false));
+    let running = Channel::<Bytes, BoxError>::new(1);
     let (mut sender, body) = running;
     let first = fixture.pack_cache.share(
         cache_key("/a"),

@@ -50,8 +50,8 @@ pub(super) async fn listed_id(site: &Site, repository: &str, commit: &str, file:
 pub(super) async fn lacks(site: &Site, repository: &str, commit: &str, path: &str) -> bool {
     /// The hub may truncate a longer list.
     const FILES_MAX: usize = 10_000;
-    let (metadata, folder) =
-        (read_json(site, &format!("{repository}/@revision/{commit}")).await, path.replace("%2F", "/") + "/");
+    let metadata = read_json(site, &format!("{repository}/@revision/{commit}")).await;
+    let folder = path.replace("%2F", "/") + "/";
     let files = metadata["siblings"].as_array().filter(|files| (1..FILES_MAX).contains(&files.len()));
     files.is_some_and(|files| files.iter().all(|file| !(path_in_key(&file["rfilename"]) + "/").starts_with(&folder)))
 }
