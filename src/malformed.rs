@@ -213,7 +213,9 @@ mod tests {
             0 if at < bytes.len() => bytes[at] ^= 1 << rng.random_range(0..8),
             1 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xfb, 0xfc, 0xfd, 0xff][rng.random_range(0..8)],
             2 => bytes.insert(at, rng.random()),
-            3 if at < bytes.len() => _ = bytes.remove(at),
+            3 if at < bytes.len() => {
+                bytes.remove(at);
+            }
             4 => bytes.truncate(at),
             _ => {
                 let part = bytes[at..(at + rng.random_range(0..16)).min(bytes.len())].to_vec();
@@ -237,11 +239,15 @@ mod tests {
         let found: Vec<Vec<u8>> = found.map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
         let samples = [(input.samples)(), found, kept(name)].concat();
         assert!(samples.len() > 20, "nothing is kept of {name}");
-        samples.iter().for_each(|bytes| read(bytes));
+        for bytes in samples.iter() {
+            read(bytes);
+        }
         while began.elapsed() < lasts() {
             for _ in 0..100 {
                 let mut bytes = samples[rng.random_range(0..samples.len())].clone();
-                (0..rng.random_range(0..6)).for_each(|_| change(&mut rng, &mut bytes));
+                for _ in 0..rng.random_range(0..6) {
+                    change(&mut rng, &mut bytes);
+                }
                 read(&bytes);
             }
         }

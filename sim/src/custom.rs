@@ -173,11 +173,11 @@ impl Simulation {
             let number: usize = name.strip_prefix("key/")?.parse().ok()?;
             self.data.keys.get(number % self.data.keys.len().max(1)).map(ToString::to_string)
         };
-        script.requests.iter_mut().for_each(|request| {
+        for request in script.requests.iter_mut() {
             if let Some(name) = named(&request.key) {
                 request.key = name;
             }
-        });
+        }
         // The nodes have the user's handlers and actors, not those that such requests need.
         script.requests.retain(|request| !request.key.starts_with("missing/") && !request.what.is_to_program());
         let mut options = Options::new(self.seed, script);

@@ -94,7 +94,9 @@ impl Provider for Shelf {
         let written = self.disk.write(key.as_str(), self.values.bytes(key).unwrap_or_default()).await;
         if written.is_err() {
             self.values.lose(key);
-            before.into_iter().for_each(|bytes| self.values.insert(key.clone(), bytes));
+            if let Some(bytes) = before {
+                self.values.insert(key.clone(), bytes);
+            }
         }
         Ok(written?)
     }

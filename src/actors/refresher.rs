@@ -135,13 +135,15 @@ impl Actor for Refresher {
                 Request::Refreshed { key, changed } => state.refreshed(&key, changed),
                 Request::Deleted(key) => state.schedule_drop(&key),
                 Request::Due { key, reply } => {
-                    _ = reply.send(state.schedule.due_in(state.parts.context.uptime(), &key))
+                    let _ = reply.send(state.schedule.due_in(state.parts.context.uptime(), &key));
                 }
             },
             Message::Walked(page) => state.walked(page),
             Message::Ended { deleted } => {
                 state.running -= 1;
-                deleted.iter().for_each(|key| state.deleted(key));
+                for key in deleted.iter() {
+                    state.deleted(key);
+                }
                 state.ask_for_due();
             }
             Message::Surveyed { origin, began, verdict } => state.surveyed(origin, began, verdict),
@@ -302,7 +304,9 @@ impl State {
         }
         let ttl = self.parts.context.present.borrow().drop_deleted.clamp(Duration::from_secs(1), VERDICT_TTL);
         self.verdicts.insert(origin, (verdict, began), self.parts.context.uptime(), ttl);
-        keys.iter().for_each(|key| self.deleted(key));
+        for key in keys.iter() {
+            self.deleted(key);
+        }
     }
 
     fn drop_copies(&mut self, key: Key) {

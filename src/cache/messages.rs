@@ -126,6 +126,8 @@ mod tests {
                 b"\xa3dfrom\xa3dnodeankincarnation\x01gversion\x02fmissed\x03egroup\x04",
             ),
         ];
-        pinned.iter().for_each(|(encoded, expected)| assert_eq!(encoded, expected));
+        for (encoded, expected) in pinned.iter() {
+            assert_eq!(encoded, expected);
+        }
     }
 }

@@ -208,7 +208,9 @@ mod tests {
         during.insert(&entry);
         assert!(store.unblock(id.clone(), 7));
         let after = store.ticket(&id);
-        [before, during].into_iter().for_each(|ticket| ticket.insert(&entry));
+        for ticket in [before, during] {
+            ticket.insert(&entry);
+        }
         assert!(store.get(&id).is_none());
         after.insert(&entry);
         assert!(store.get(&id).is_some());

@@ -42,7 +42,9 @@ pub(super) async fn deny(Deny { pattern, reason, remove, ask, .. }: &Deny) -> Re
     let Some(pattern) = pattern else {
         return print(ask.endpoint.get("deny", &[]).await?, ask.json, |rules: &Vec<DenyRule>| {
             let mut table = Table::new(&["pattern", "reason"]);
-            rules.iter().for_each(|rule| table.row([rule.pattern.to_string(), rule.reason.clone()]));
+            for rule in rules.iter() {
+                table.row([rule.pattern.to_string(), rule.reason.clone()]);
+            }
             table.text()
         });
     };

@@ -38,7 +38,9 @@ pub(super) async fn du(Du { prefix, limit, ask }: &Du) -> Result<(), Failure> {
         let mut table = Table::new(&["size", "pinned", "name"]);
         for source in &space.sources {
             table.row(row(&source.total, ""));
-            source.largest.iter().for_each(|package| table.row(row(package, "  ")));
+            for package in source.largest.iter() {
+                table.row(row(package, "  "));
+            }
             if source.omitted > 0 {
                 table.row([String::new(), String::new(), format!("  and {} more; see --limit", source.omitted)]);
             }

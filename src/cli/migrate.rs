@@ -113,7 +113,9 @@ pub(super) async fn run(migrate: &Migrate) -> Result<(), Failure> {
     let failed = fetched.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect::<Vec<String>>();
     let so_far = async || Some(format!("{} of {}", completed.load(Ordering::Relaxed), counted(missing, "key", "keys")));
     let failed = with_progress(failed, so_far).await;
-    failed.iter().for_each(|failed| output::stderr_line(failed));
+    for failed in failed.iter() {
+        output::stderr_line(failed);
+    }
     let failed = failed.len();
     if migrate.json {
         let document = json!({

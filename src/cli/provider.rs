@@ -382,7 +382,9 @@ impl ProviderOptions {
         let source = self.credentials_file().unwrap_or(Path::new("origin_credentials")).display();
         let credentials = OriginCredentials::parse(&text).with_context(|| source.to_string())?;
         let credentials = credentials.with_default_for(self.named_hosts());
-        credentials.warnings().iter().for_each(|warning| tracing::warn!("{source}: {warning}"));
+        for warning in credentials.warnings().iter() {
+            tracing::warn!("{source}: {warning}");
+        }
         if !self.git.as_ref().is_some_and(|template| without_user(template).contains("://{key}")) {
             for host in credentials.hosts_except(&self.named_hosts()) {
                 tracing::warn!(

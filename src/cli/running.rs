@@ -85,7 +85,9 @@ impl Drop for Entry {
         if self.locked.is_some() {
             let _ = fs::remove_file(&self.path);
             // This succeeds only if the folder is empty.
-            let _ = self.path.parent().map(fs::remove_dir);
+            if let Some(folder) = self.path.parent() {
+                let _ = fs::remove_dir(folder);
+            }
         }
     }
 }

@@ -143,7 +143,9 @@ pub(crate) fn check(options: &CheckOptions) -> Result<(), Failure> {
 pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<&Watchdog>) -> Result<(), Failure> {
     let settings = options.sources.read()?;
     if let Some(data) = &settings.own.data {
-        settings.own.secrets().for_each(|file| secret::restore_mode(file, data));
+        for file in settings.own.secrets() {
+            secret::restore_mode(file, data);
+        }
     }
     let plan = options.plan(settings.clone())?;
     log.follow(plan.log.as_deref()).map_err(Failure::Usage)?;

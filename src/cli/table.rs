@@ -30,7 +30,9 @@ impl Table {
     /// Removes the last column if it has no values.
     pub(crate) fn trim(&mut self) {
         if self.rows.iter().skip(1).all(|row| row.last().is_none_or(String::is_empty)) {
-            self.rows.iter_mut().for_each(|row| drop(row.pop()));
+            for row in self.rows.iter_mut() {
+                let _ = row.pop();
+            }
         }
     }
 

@@ -93,7 +93,9 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
     let snapshot = RefCell::new(Snapshot { status: Some(status), members, ..Snapshot::default() });
     let mut following = pin!(follow(&top.endpoint, "", EVENT_HISTORY, |item| {
         // The next status request reports connection errors.
-        item.into_iter().for_each(|(_, event)| snapshot.borrow_mut().add_event(event));
+        if let Ok((_, event)) = item {
+            snapshot.borrow_mut().add_event(event);
+        }
         Ok(())
     }));
     // Poll concurrently, so that an unresponsive node does not block the keyboard.

@@ -424,7 +424,9 @@ impl Client {
         let mut pages = pin!(pages(&self.shared.ports.registry, None, self.shared.context.limits.page_keys));
         while let Some(page) = pages.next().await {
             let page = page.map_err(|_| ForecastError::Interrupted)?;
-            page.keys.iter().for_each(|key| forecaster.add(key, self.shared.lookup.policy.replicas(key)));
+            for key in page.keys.iter() {
+                forecaster.add(key, self.shared.lookup.policy.replicas(key));
+            }
         }
         let sizes = self.sizes(forecaster.sample().cloned().collect()).await;
         Ok(forecaster.finish(sizes))

@@ -107,7 +107,11 @@ impl Durable {
     ) -> io::Result<T> {
         let durable = self.clone();
         let (done, outcome) = oneshot::channel();
-        self.system.run(Box::new(move || _ = done.send(work(&durable)))).await;
+        self.system
+            .run(Box::new(move || {
+                let _ = done.send(work(&durable));
+            }))
+            .await;
         outcome.await.map_err(|_| io::Error::other("a file operation panicked"))?
     }
 

@@ -212,7 +212,9 @@ impl FileSystem for Os {
         match Handle::try_current() {
             Ok(runtime) => {
                 let begun = runtime.spawn_blocking(work);
-                Box::pin(async move { _ = begun.await })
+                Box::pin(async move {
+                    let _ = begun.await;
+                })
             }
             Err(_) => {
                 work();

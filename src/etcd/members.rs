@@ -203,7 +203,11 @@ impl State {
         match news {
             News::Seen { entries, listing, taken } => self.seen(&entries, listing, taken, myself),
             News::Recorded(facts) => self.recorded(*facts),
-            News::Unregistered => drop(self.leaving.take().map(|reply| reply.send(()))),
+            News::Unregistered => {
+                if let Some(reply) = self.leaving.take() {
+                    let _ = reply.send(());
+                }
+            }
             News::Broken(error) => self.broken(&error),
         }
     }
@@ -268,7 +272,9 @@ impl State {
     fn seen(&mut self, entries: &[Entry], listing: bool, taken: oneshot::Sender<()>, myself: &ActorRef<Message>) {
         if listing {
             let listed_before = std::mem::take(&mut self.others);
-            listed_before.into_values().for_each(|other| self.lapse(other));
+            for other in listed_before.into_values() {
+                self.lapse(other);
+            }
         }
         for entry in entries {
             let Some(Place::Member(name)) = self.layout.place(&entry.name) else { continue };
@@ -281,7 +287,9 @@ impl State {
                 }
                 None => {
                     let gone = self.others.remove(&name);
-                    gone.into_iter().for_each(|other| self.lapse(other));
+                    if let Some(other) = gone {
+                        self.lapse(other);
+                    }
                 }
             }
             self.compare_clocks(listing);

@@ -253,7 +253,9 @@ impl State {
             Some(reply) if claim == ClaimState::Fetching => self.intend(&key, Some(claim), why, Reply::Claim(reply)),
             reply => {
                 self.note(&key, Some(claim), why);
-                let _ = reply.map(|reply| reply.send(Ok(())));
+                if let Some(reply) = reply {
+                    let _ = reply.send(Ok(()));
+                }
             }
         }
     }

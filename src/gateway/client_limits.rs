@@ -45,10 +45,14 @@ impl Caller {
             Self::Subject(name) => hash.write(name.as_bytes()),
             // The zero byte separates addresses from subject names.
             Self::Address(IpAddr::V4(address)) => {
-                [&[0], &address.octets()[..]].iter().for_each(|part| hash.write(part))
+                for part in [&[0], &address.octets()[..]].iter() {
+                    hash.write(part);
+                }
             }
             Self::Address(IpAddr::V6(address)) => {
-                [&[0], &address.octets()[..]].iter().for_each(|part| hash.write(part))
+                for part in [&[0], &address.octets()[..]].iter() {
+                    hash.write(part);
+                }
             }
             Self::Operator | Self::Others => {}
         }

@@ -130,7 +130,9 @@ async fn route(
     let key = &plan.key;
     let acl_key = &plan.acl_key;
     let mount = plan.mount;
-    log.inspect(|line| line.set_key(&plan));
+    if let Some(line) = log {
+        line.set_key(&plan);
+    }
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
     let (json, body) = peek_json(&parts, body).await?;
@@ -147,7 +149,9 @@ async fn route(
         Some(mount) => authorize_package(principal, mount, acl_key)?,
         None => authorize(state, principal, acl_key, request.headers()).await?,
     }
-    mount.inspect(|mount| describe_client(principal, mount, key, request.extensions_mut()));
+    if let Some(mount) = mount {
+        describe_client(principal, mount, key, request.extensions_mut());
+    }
     joined(state).await?;
     if state.client_limits.limits_new_keys() {
         let refusal = QuotaRefusal::default();

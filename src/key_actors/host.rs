@@ -60,7 +60,9 @@ pub(super) struct Entry<A: KeyActor> {
 
 impl<A: KeyActor> Entry<A> {
     pub(super) fn answer_callers(&mut self, located: &Located<A>) {
-        self.callers.drain(..).for_each(|caller| drop(caller.send(located.clone())));
+        for caller in self.callers.drain(..) {
+            let _ = caller.send(located.clone());
+        }
     }
 }
 

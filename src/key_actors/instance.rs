@@ -166,7 +166,9 @@ impl<A: KeyActor> Delivery<A> {
     pub(super) fn handled(&self) -> impl Future<Output = ()> + use<A> {
         let mut progress = self.progress.clone();
         let before = self.started_before;
-        async move { _ = progress.wait_for(|progress| progress.finished > before).await }
+        async move {
+            let _ = progress.wait_for(|progress| progress.finished > before).await;
+        }
     }
 
     /// Waits for the reply, or finds out why there is none.
@@ -242,7 +244,7 @@ impl<A: KeyActor> Actor for Observed<A> {
     async fn handle(&self, me: ActorRef<A::Msg>, message: A::Msg, state: &mut Self::State) -> Result<(), BoxError> {
         self.progress.send_modify(|progress| {
             progress.is_pending = false;
-            progress.started = progress.started + 1;
+            progress.started += 1;
         });
         self.run(self.actor.handle(me, message, state.as_mut().expect(HAS_STATE))).await?;
         self.progress.send_modify(|progress| progress.finished += 1);

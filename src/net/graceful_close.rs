@@ -48,7 +48,9 @@ impl Handling<'_> {
 
 impl Drop for Handling<'_> {
     fn drop(&mut self) {
-        self.messages.inspect(|messages| messages.has_lost_one.store(true, Ordering::SeqCst));
+        if let Some(messages) = self.messages {
+            messages.has_lost_one.store(true, Ordering::SeqCst);
+        }
     }
 }
 

@@ -246,7 +246,9 @@ impl NodeBuilder {
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();
         let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };
-        self.services.into_iter().for_each(|service| service.start(home.clone()));
+        for service in self.services {
+            service.start(home.clone());
+        }
         self.clients.resolve(&home.shared);
         Ok(node)
     }

@@ -25,7 +25,9 @@ pub(crate) fn share(shared: &Arc<Shared>, key: &Key, answer: Option<&Answer>) {
     for node in other_keepers(shared, key) {
         let sender = shared.clone();
         let request = Remember { key: key.clone(), answer: answer.cloned() };
-        shared.context.spawn(async move { _ = call(&sender, &node, request).await });
+        shared.context.spawn(async move {
+            let _ = call(&sender, &node, request).await;
+        });
     }
 }
 

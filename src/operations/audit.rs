@@ -56,7 +56,7 @@ async fn check(shared: &Arc<Shared>, mut cursor: Option<Key>, keys_min: usize, p
     for _ in 0..pages_max {
         let mut page = page(&shared.ports.registry, cursor, shared.context.limits.slice_keys).await.ok()?;
         page.keys.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there));
-        checked = checked + page.keys.len();
+        checked += page.keys.len();
         cursor = page.next;
         stream::iter(page.keys).for_each_concurrent(CONCURRENCY, |key| check_key(shared, key)).await;
         if cursor.is_none() || checked >= keys_min {

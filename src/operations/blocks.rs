@@ -115,7 +115,9 @@ async fn follow_links(shared: &Shared) {
             && shared.lookup.policy.pinned(&link).is_some()
         {
             let keys = key_sets::with_content(&shared.into(), vec![link]).await.unwrap_or_default();
-            keys.iter().for_each(|key| shared.lookup.intents.changed(key));
+            for key in keys.iter() {
+                shared.lookup.intents.changed(key);
+            }
             shared.ports.balancer.keys_changed(keys);
         }
     }

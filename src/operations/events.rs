@@ -200,7 +200,9 @@ async fn ask_one(shared: Arc<Shared>, name: NodeName, mut backfill: Option<TaskT
             Ok(events) if events.is_empty() && asked.elapsed() < RETRY => tokio::time::sleep(POLL_TIMEOUT).await,
             Ok(events) => {
                 after = events.last().map_or(after, |event| event.id);
-                events.into_iter().for_each(|event| shared.events.hear(event));
+                for event in events {
+                    shared.events.hear(event);
+                }
             }
             // It may be upgraded.
             Err(CallError::Unknown) => tokio::time::sleep(POLL_TIMEOUT).await,

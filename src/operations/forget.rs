@@ -86,7 +86,9 @@ async fn forget_all(parts: &Parts, mut ack: IntentAck, keys: &[Key]) -> Result<I
             Err(IntentError::Full { .. }) => ack.skipped += batch.len(),
             Err(error) => return Err(error),
         }
-        batch.iter().for_each(|key| parts.keys.lookup.index.count_change(key));
+        for key in batch.iter() {
+            parts.keys.lookup.index.count_change(key);
+        }
     }
     Ok(ack)
 }

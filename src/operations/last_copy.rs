@@ -92,7 +92,9 @@ impl<'a> LastCopyGuard<'a> {
             match self.rule(&key) {
                 LastCopyRule::Keep => {}
                 LastCopyRule::Confirm => by_origin.entry(self.origins.name_of(&key)).or_default().push(key),
-                LastCopyRule::Drop => _ = cleared.insert(key),
+                LastCopyRule::Drop => {
+                    cleared.insert(key);
+                }
             }
         }
         let probes = stream::iter(by_origin.into_values()).map(|keys| self.confirm_at_one_origin(keys, stop));

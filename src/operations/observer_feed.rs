@@ -57,7 +57,9 @@ impl FeedState {
 
     /// Returns the same nodes, all marked dead.
     pub(crate) fn lost(mut self) -> Self {
-        self.0.values_mut().for_each(|seen| seen.alive = false);
+        for seen in self.0.values_mut() {
+            seen.alive = false;
+        }
         self
     }
 }

@@ -40,9 +40,10 @@ pub(crate) async fn collect(shared: &Shared, prefix: &str) -> Collected {
             (ask(shared, &node, Space { prefix: prefix.to_owned(), after }).await, node)
         });
         for (page, node) in join_all(calls).await {
-            let page = page
-                .inspect_err(|error| _ = collected.missing.insert(node.clone(), error.to_string()))
-                .unwrap_or_default();
+            if let Err(error) = &page {
+                collected.missing.insert(node.clone(), error.to_string());
+            }
+            let page = page.unwrap_or_default();
             for (name, bytes, is_pinned) in page.sizes {
                 let (all, pinned) = collected.sizes.entry(name).or_default();
                 *all += bytes;

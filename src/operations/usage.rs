@@ -48,7 +48,9 @@ pub(crate) async fn collect(shared: &Shared) -> Collected {
         while let Some((response, name)) = responses.next().await {
             match response {
                 Ok(report) => collected.sum.merge(report),
-                Err(reason) => _ = collected.missing.insert(name, reason),
+                Err(reason) => {
+                    collected.missing.insert(name, reason);
+                }
             }
         }
         collected

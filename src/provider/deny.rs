@@ -149,10 +149,14 @@ mod tests {
             rest in "([/@][ab])?",
         ) {
             let mut list = DenyList::default();
-            patterns.iter().flat_map(Key::new).for_each(|pattern| list.set(&pattern, Some(&"".into())));
+            for pattern in patterns.iter().flat_map(Key::new) {
+                list.set(&pattern, Some(&"".into()));
+            }
             let matches = |rule: &&Rule| rule.matches(&format!("{package}{rest}"));
             assert_eq!(list.concerning(&package).into_iter().filter(matches).count(), list.iter().filter(matches).count());
-            patterns.iter().flat_map(Key::new).for_each(|pattern| list.set(&pattern, None));
+            for pattern in patterns.iter().flat_map(Key::new) {
+                list.set(&pattern, None);
+            }
             assert!(list.is_empty());
         }
     }

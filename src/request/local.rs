@@ -60,7 +60,9 @@ pub(crate) async fn serve_local(
         return Ok(handled(shared, key, request).await);
     }
     if !matches!(purpose, Purpose::Export) {
-        (0..uses_of(&mut request).min(USES_MAX)).for_each(|_| shared.traffic.note_use(key));
+        for _ in 0..uses_of(&mut request).min(USES_MAX) {
+            shared.traffic.note_use(key);
+        }
     }
     let span = trace::span!("provider", %key);
     trace::pass_on(&span, request.headers_mut());

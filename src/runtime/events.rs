@@ -158,7 +158,9 @@ impl Events {
         let is_first = feed.is_none();
         let feed = feed.get_or_insert_with(|| {
             let mut feed = Feed::default();
-            known.log.after(0).into_iter().cloned().for_each(|event| feed.push(event));
+            for event in known.log.after(0).into_iter().cloned() {
+                feed.push(event);
+            }
             feed
         });
         Some((place, feed.begin(), is_first))

@@ -139,7 +139,11 @@ mod tests {
         const LAST: u64 = 1_000_000;
         let mark = SharedMark::default();
         std::thread::scope(|scope| {
-            scope.spawn(|| (1..=LAST).for_each(|number| mark.store(LedgerDigest { version: number, digest: number })));
+            scope.spawn(|| {
+                for number in 1..=LAST {
+                    mark.store(LedgerDigest { version: number, digest: number });
+                }
+            });
             loop {
                 let LedgerDigest { version, digest } = mark.load();
                 assert_eq!(version, digest);

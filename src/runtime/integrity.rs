@@ -70,7 +70,9 @@ impl Integrity {
         let keys: Vec<Key> = read.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
         let now = context.uptime();
         let mut damaged = self.damaged();
-        keys.iter().for_each(|key| damaged.set(key, now));
+        for key in keys.iter() {
+            damaged.set(key, now);
+        }
     }
 
     /// Records that the copy of `key` here is damaged, also for the next start. Returns whether that was unknown.
@@ -115,7 +117,9 @@ impl Integrity {
     pub(crate) fn to_heal(&self, now: Duration, pause: Duration) -> Vec<Key> {
         let mut damaged = self.damaged();
         let due = damaged.take_due(now, usize::MAX);
-        due.iter().for_each(|key| damaged.set(key, now + pause));
+        for key in due.iter() {
+            damaged.set(key, now + pause);
+        }
         due
     }
 

@@ -63,7 +63,9 @@ struct Loan {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        let _ = self.reclaim.take().map(|reclaim| self.updater.send(reclaim));
+        if let Some(reclaim) = self.reclaim.take() {
+            let _ = self.updater.send(reclaim);
+        }
     }
 }
 

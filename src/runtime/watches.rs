@@ -88,11 +88,15 @@ impl Watches {
 
 impl Changes for Watches {
     fn changed(&self, key: &Key) {
-        self.readers().iter().filter(|reader| reader.about.includes(key)).for_each(|reader| reader.tell(Some(key)));
+        for reader in self.readers().iter().filter(|reader| reader.about.includes(key)) {
+            reader.tell(Some(key));
+        }
     }
 
     fn all_changed(&self) {
-        self.readers().iter().for_each(|reader| reader.tell(None));
+        for reader in self.readers().iter() {
+            reader.tell(None);
+        }
     }
 }
 
@@ -166,7 +170,9 @@ mod tests {
     fn a_reader_that_is_too_far_behind_is_told_so_and_goes_on() {
         let watches = Arc::new(Watches::default());
         let watch = watches.join(About::Prefix(String::new())).unwrap();
-        (0..=BEHIND_MAX + 1).for_each(|number| watches.changed(&key(number)));
+        for number in 0..=BEHIND_MAX + 1 {
+            watches.changed(&key(number));
+        }
         assert_eq!((watch.take(), watch.take()), (Some(News::Lost), None));
         watches.changed(&key("a"));
         assert_eq!(watch.take(), Some(News::Key(key("a"))));

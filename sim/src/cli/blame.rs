@@ -53,7 +53,9 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
         let after = cause + AROUND;
         plot(&inevitable);
         show(&whole, &violation.detail, before, after);
-        violation.key().into_iter().for_each(|key| show_key(&whole, key, before, after));
+        if let Some(key) = violation.key() {
+            show_key(&whole, key, before, after);
+        }
     }
     Ok(status(&whole))
 }
@@ -80,9 +82,15 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
     let mut claims = BTreeMap::new();
     for event in &so_far {
         match &event.what {
-            Happened::Fault { number, .. } => _ = faults.insert(*number, *event),
-            Happened::Over { number } if event.at <= before => _ = faults.remove(number),
-            Happened::Claim { machine, key, state } if names(detail, key) => _ = claims.insert((key, machine), *state),
+            Happened::Fault { number, .. } => {
+                faults.insert(*number, *event);
+            }
+            Happened::Over { number } if event.at <= before => {
+                faults.remove(number);
+            }
+            Happened::Claim { machine, key, state } if names(detail, key) => {
+                claims.insert((key, machine), *state);
+            }
             _ => {}
         }
     }
@@ -118,7 +126,9 @@ fn show_key(whole: &Outcome, key: &str, before: Duration, after: Duration) {
 fn list(title: &str, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.collect();
     println!("{title}:{}", if lines.is_empty() { " none" } else { "" });
-    lines.iter().take(LINES_MAX).for_each(|line| println!("  {line}"));
+    for line in lines.iter().take(LINES_MAX) {
+        println!("  {line}");
+    }
     if lines.len() > LINES_MAX {
         println!("  and {} more", lines.len() - LINES_MAX);
     }

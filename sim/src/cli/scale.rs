@@ -25,9 +25,11 @@ pub(crate) fn tell(nodes: usize, seed: u64, plaintext: bool) -> anyhow::Result<u
     let (progress, news) = mpsc::channel();
     let end = progress.clone();
     let showing = thread::spawn(move || show(news.into_iter().map_while(identity)));
-    let measured = measure(seed, script, move |step| _ = progress.send(Some(step)));
-    _ = end.send(None);
-    _ = showing.join();
+    let measured = measure(seed, script, move |step| {
+        let _ = progress.send(Some(step));
+    });
+    let _ = end.send(None);
+    let _ = showing.join();
     measured.map(|_| 0).map_err(anyhow::Error::msg)
 }
 

@@ -179,7 +179,9 @@ fn one(
     if let Some(script) = outcome.branched.as_ref().filter(|_| status != 0) {
         match keep(seed, script) {
             Ok(replay) => ran.replay = replay,
-            Err(error) => _ = sum.trouble.get_or_insert(error),
+            Err(error) => {
+                sum.trouble.get_or_insert(error);
+            }
         }
     }
     if status != 0 {
@@ -236,7 +238,9 @@ fn tell(sum: &Sum, what: &What, took: Duration) -> u8 {
         println!("these probes never fired, so the sweep shows nothing about them: {}", silent.join(", "));
     }
     let failed = || sum.ran.iter().filter(|ran| ran.status != 0);
-    failed().for_each(|ran| println!("failed: {}", ran.replay));
+    for ran in failed() {
+        println!("failed: {}", ran.replay);
+    }
     println!("{} of {} seeds failed", sum.failures(), sum.ran.len());
     failed().map(|ran| ran.status).min().unwrap_or(if toothless { LIVENESS } else { 0 })
 }

@@ -199,13 +199,17 @@ impl Machine {
     /// Removes one stop.
     pub fn go_on(&mut self, now: Duration) {
         self.stops = self.stops.saturating_sub(1);
-        self.process().into_iter().for_each(|process| process.go_on(now));
+        if let Some(process) = self.process() {
+            process.go_on(now);
+        }
     }
 
     /// Makes it slow, or, with `None`, as fast as usual.
     pub fn set_every(&mut self, every: Option<Duration>, now: Duration) {
         self.every = every;
-        self.process().into_iter().for_each(|process| process.set_every(every, now));
+        if let Some(process) = self.process() {
+            process.set_every(every, now);
+        }
     }
 
     /// Whether its process exists and is not stopped, slow or leaving.

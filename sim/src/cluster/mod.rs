@@ -350,7 +350,9 @@ impl Cluster {
     pub fn begin_anew(&mut self, rng: &mut StdRng) {
         self.rng = StdRng::seed_from_u64(rng.next_u64());
         self.fabric.begin_anew(rng.next_u64());
-        self.machines.iter().for_each(|machine| machine.disk.begin_anew(rng.next_u64()));
+        for machine in self.machines.iter() {
+            machine.disk.begin_anew(rng.next_u64());
+        }
         if let Some(etcd) = &self.etcd {
             etcd.begin_anew(rng.next_u64());
         }

@@ -97,7 +97,9 @@ impl Cluster {
         machine.started_unix = Some(unix);
         machine.replicas = config.replicas;
         let mut process = Process::start(machine.name.as_str(), self.rng.next_u64(), self.clock.clone(), now);
-        (0..machine.stops).for_each(|_| process.stop());
+        for _ in 0..machine.stops {
+            process.stop();
+        }
         process.set_every(machine.every, now);
         let fabric = self.fabric.clone();
         let clock = self.clock.clone();

@@ -273,14 +273,20 @@ impl Data for Builtin {
     fn fault(&mut self, kind: &FaultKind, begins: bool) -> bool {
         match (kind, changed(kind, self.shelves.len())) {
             (FaultKind::Vanish { keys, .. }, Some(machine)) => {
-                named(keys).iter().for_each(|key| _ = self.shelves[machine].lose(key));
+                for key in named(keys).iter() {
+                    self.shelves[machine].lose(key);
+                }
             }
             (FaultKind::Rot { keys, how, .. }, Some(machine)) => {
-                named(keys).iter().for_each(|key| self.damage(machine, key, *how));
+                for key in named(keys).iter() {
+                    self.damage(machine, key, *how);
+                }
             }
             (FaultKind::Appear { keys, .. }, Some(machine)) => {
                 let lacks = |key: &&Key| !self.finds(machine, key);
-                named(keys).iter().filter(lacks).for_each(|key| self.place(machine, key));
+                for key in named(keys).iter().filter(lacks) {
+                    self.place(machine, key);
+                }
             }
             _ => return self.upstream.fault(kind, begins),
         }

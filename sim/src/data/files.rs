@@ -232,18 +232,24 @@ impl Data for FileCaches {
     fn fault(&mut self, kind: &FaultKind, begins: bool) -> bool {
         match (kind, changed(kind, self.disks.len())) {
             (FaultKind::Vanish { keys, .. }, Some(machine)) => {
-                named(keys).iter().for_each(|key| self.lose(machine, key));
+                for key in named(keys).iter() {
+                    self.lose(machine, key);
+                }
             }
             (FaultKind::Rot { keys, how: Damage::Flipped, .. }, Some(machine)) => {
                 for key in named(keys) {
                     let disk = &self.disks[machine];
-                    blob_of(&*disk.files(), &key).into_iter().chain([record_of(&key)]).for_each(|path| disk.rot(&path));
+                    for path in blob_of(&*disk.files(), &key).into_iter().chain([record_of(&key)]) {
+                        disk.rot(&path);
+                    }
                     self.rotten.insert((machine, key));
                 }
             }
             (FaultKind::Appear { keys, .. }, Some(machine)) => {
                 let lacks = |key: &&Key| !self.finds(machine, key);
-                named(keys).iter().filter(lacks).for_each(|key| self.place(machine, key));
+                for key in named(keys).iter().filter(lacks) {
+                    self.place(machine, key);
+                }
             }
             _ => return self.upstream.fault(kind, begins),
         }

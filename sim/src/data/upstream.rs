@@ -230,7 +230,11 @@ impl Upstream {
             FaultKind::UpstreamLacks { keys } => self.set_lacking(&named(keys), begins),
             FaultKind::UpstreamHangs { keys } => self.set_hanging(&named(keys), begins),
             FaultKind::UpstreamLimits { keys, after } => self.set_limits(&named(keys), *after, begins),
-            FaultKind::Change { keys } => named(keys).iter().for_each(|key| self.change(key)),
+            FaultKind::Change { keys } => {
+                for key in named(keys).iter() {
+                    self.change(key);
+                }
+            }
             _ => return false,
         }
         true

@@ -29,7 +29,9 @@ impl Forgotten {
 
     /// A machine has lost its disk.
     pub fn lost(&mut self, machine: usize) {
-        self.0.values_mut().for_each(|known_by| _ = known_by.remove(&machine));
+        for known_by in self.0.values_mut() {
+            known_by.remove(&machine);
+        }
     }
 
     /// Checks a fetch of `key` from the upstream that begins at a machine.

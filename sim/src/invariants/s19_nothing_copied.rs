@@ -138,10 +138,12 @@ mod tests {
             unasked: false,
         };
         let gone: Vec<_> = gone.iter().map(|(number, since)| (*number, seconds(*since))).collect();
-        let mut config = NodeConfig::default();
-        config.repair_delay = seconds(10);
-        config.mass_failure_pause = seconds(60);
-        config.dead_kept = seconds(90);
+        let config = NodeConfig {
+            repair_delay: seconds(10),
+            mass_failure_pause: seconds(60),
+            dead_kept: seconds(90),
+            ..NodeConfig::default()
+        };
         in_place.check(&begun, Duration::ZERO, Absences { gone: &gone, returned: None, nodes: 5 }, &config).is_ok()
     }
 

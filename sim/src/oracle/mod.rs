@@ -353,7 +353,9 @@ impl Oracle {
     pub fn disk_lost(&self, machine: usize) {
         let truth = &mut *self.truth();
         truth.stays_forgotten.lost(machine);
-        truth.pinned.values_mut().for_each(|known_by| _ = known_by.remove(&machine));
+        for known_by in truth.pinned.values_mut() {
+            known_by.remove(&machine);
+        }
     }
 
     /// A node starts on a machine, and scans its disk itself.

@@ -122,7 +122,7 @@ impl Provider for Watched {
         match &outcome {
             _ if !is_fetch => {}
             Err(UpdateError::Unavailable(_)) => {
-                _ = self.outages().insert(self.origin_of(key), self.oracle.truth().clock.now())
+                self.outages().insert(self.origin_of(key), self.oracle.truth().clock.now());
             }
             _ => self.outages().clear(),
         }

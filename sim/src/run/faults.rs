@@ -194,20 +194,38 @@ impl Faults {
                 if nodes.len() > 1 && nodes.len() == cluster.machines.iter().filter(|machine| machine.is_node).count() {
                     cluster.oracle.truth().probes.hit("all restarted");
                 }
-                nodes.iter().for_each(|name| cluster.crash(cluster.number(name), *disk));
+                for name in nodes.iter() {
+                    cluster.crash(cluster.number(name), *disk);
+                }
             }
             FaultKind::CrashBetween { node, after, .. } => cluster.trap(node).set(Some(*after)),
-            FaultKind::Leave { nodes } => nodes.iter().for_each(|name| cluster.leave(cluster.number(name), false)),
-            FaultKind::Drain { nodes } => nodes.iter().for_each(|name| cluster.leave(cluster.number(name), true)),
+            FaultKind::Leave { nodes } => {
+                for name in nodes.iter() {
+                    cluster.leave(cluster.number(name), false);
+                }
+            }
+            FaultKind::Drain { nodes } => {
+                for name in nodes.iter() {
+                    cluster.leave(cluster.number(name), true);
+                }
+            }
             FaultKind::Roll { nodes, replicas, weight } => {
                 let waiting = nodes.iter().rev().map(|name| cluster.number(name)).collect();
                 self.rolls.push(Roll { waiting, current: None });
-                replicas.iter().for_each(|replicas| cluster.set_replicas(*replicas));
+                if let Some(replicas) = replicas {
+                    cluster.set_replicas(*replicas);
+                }
                 if let Some(weight) = weight {
-                    nodes.iter().for_each(|name| cluster.set_weight(cluster.number(name), *weight));
+                    for name in nodes.iter() {
+                        cluster.set_weight(cluster.number(name), *weight);
+                    }
                 }
             }
-            FaultKind::Join { nodes } => nodes.iter().for_each(|name| cluster.join(cluster.number(name))),
+            FaultKind::Join { nodes } => {
+                for name in nodes.iter() {
+                    cluster.join(cluster.number(name));
+                }
+            }
             FaultKind::Stranger { name, certificate } => {
                 active.stranger = certificate.then(|| cluster.stranger(name));
                 let address = cluster::ip(cluster.machines.len());
@@ -287,7 +305,9 @@ impl Faults {
         self.harmed = cluster.clock.now();
         match &active.fault.kind {
             FaultKind::Crash { nodes, .. } | FaultKind::Leave { nodes } | FaultKind::Drain { nodes } => {
-                nodes.iter().for_each(|name| cluster.restore(cluster.number(name)));
+                for name in nodes.iter() {
+                    cluster.restore(cluster.number(name));
+                }
             }
             FaultKind::CrashBetween { node, .. } if active.crashed => cluster.restore(cluster.number(node)),
             FaultKind::CrashBetween { node, .. } => cluster.trap(node).set(None),
@@ -426,10 +446,16 @@ fn change(number: usize, kind: &FaultKind, cluster: &mut Cluster, begins: bool) 
         FaultKind::EtcdDown { members } => {
             let numbers = members.iter().filter_map(|name| ETCD_MEMBERS.iter().position(|member| member == name));
             if let Some(etcd) = &cluster.etcd {
-                numbers.for_each(|number| etcd.set_power(number, !begins));
+                for number in numbers {
+                    etcd.set_power(number, !begins);
+                }
             }
         }
-        FaultKind::EtcdFull {} => cluster.etcd.iter().for_each(|etcd| etcd.set_full(begins)),
+        FaultKind::EtcdFull {} => {
+            if let Some(etcd) = &cluster.etcd {
+                etcd.set_full(begins);
+            }
+        }
         kind => {
             if cluster.data.fault(kind, begins) {
                 for name in kind.machines() {

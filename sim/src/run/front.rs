@@ -189,8 +189,12 @@ pub(super) async fn ready(front: &Front) -> Answer {
 /// Notes that the head of a response is there.
 pub(super) fn note(received: &Received, fields: &HeaderMap) {
     let _ = received.version.set(fields.get(VERSION).cloned());
-    let _ = fields.get(VALIDATION).map(|mark| received.validation.set(mark.to_str().unwrap_or_default().to_owned()));
-    let _ = retry_after(fields).map(|after| received.retry_after.set(after));
+    if let Some(mark) = fields.get(VALIDATION) {
+        let _ = received.validation.set(mark.to_str().unwrap_or_default().to_owned());
+    }
+    if let Some(after) = retry_after(fields) {
+        let _ = received.retry_after.set(after);
+    }
     received.has_moved.store(true, Ordering::Relaxed);
 }
 

@@ -278,7 +278,9 @@ impl Run {
             fabric::Fabric::new(rng(options.seed, 2).next_u64(), script.network.clone(), clock.clone(), trace.clone());
         let mut seeds = rng(options.seed, 6);
         let disks: Vec<SimDisk> = names.iter().map(|_| SimDisk::new(seeds.next_u64(), clock.clone())).collect();
-        disks.iter().for_each(|disk| disk.change(|condition| condition.delay = script.data.write_pause));
+        for disk in disks.iter() {
+            disk.change(|condition| condition.delay = script.data.write_pause);
+        }
         let oracle = Oracle::new(&script, clock.clone(), trace.clone());
         let data: Box<dyn Data> = match &options.own.data {
             Some(own) => Box::new(Custom::new(own.clone(), disks[..script.cluster.nodes].to_vec())),
@@ -289,7 +291,9 @@ impl Run {
         let has_program = script.requests.iter().any(is_to_program);
         let program =
             if has_program { requests.counters.program(&script, options.seed) } else { options.own.program.clone() };
-        options.anew.iter().for_each(|anew| script.plan_until(anew.at, anew.heals));
+        if let Some(anew) = &options.anew {
+            script.plan_until(anew.at, anew.heals);
+        }
         let keys = data.keys();
         // The address after the machines' is a stranger's.
         let members = (1..=ETCD_MEMBERS.len()).map(|number| cluster::ip(names.len() + number));

@@ -51,7 +51,9 @@ impl Run {
         if keys_may_move(&self.script, self.cluster.machines.len()) || !were_short_absences {
             in_place.disturb();
         }
-        self.requests.take_changed().iter().for_each(|key| in_place.touch(key));
+        for key in self.requests.take_changed().iter() {
+            in_place.touch(key);
+        }
         let nodes = || self.cluster.machines.iter().enumerate().filter(|(_, machine)| machine.is_node);
         let gone: Vec<(usize, Duration)> =
             nodes().filter_map(|(number, machine)| Some((number, machine.gone?))).collect();

@@ -88,7 +88,9 @@ impl<P: Fn(Progress)> Measuring<P> {
     fn whole(&mut self) -> Result<Measured, Violation> {
         let nodes = self.run.script.cluster.nodes;
         let latency = self.run.script.network.latency;
-        (0..nodes).for_each(|number| self.run.cluster.join(number));
+        for number in 0..nodes {
+            self.run.cluster.join(number);
+        }
         let formed = self.spread("the cluster forms", nodes, MEMBERS_INTERVAL, |client| {
             client.view().members().filter(|member| member.state == MemberState::Serving).count() == nodes
         })?;

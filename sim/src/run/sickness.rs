@@ -22,15 +22,21 @@ pub(super) fn apply(script: &Script, faults: &mut Faults, cluster: &mut Cluster)
         // Clear all first, because sicknesses may overlap.
         set(cluster, sickness, false);
     }
-    script.sicknesses.iter().filter(|sickness| is_present(sickness)).for_each(|sickness| set(cluster, sickness, true));
+    for sickness in script.sicknesses.iter().filter(|sickness| is_present(sickness)) {
+        set(cluster, sickness, true);
+    }
 }
 
 fn set(cluster: &mut Cluster, sickness: &Sickness, is_present: bool) {
     let machine = cluster.number(&sickness.node);
     match sickness.kind {
         SicknessKind::ReadOnly {} => cluster.machines[machine].disk.set_read_only(is_present),
-        SicknessKind::NoOrigin {} if is_present => _ = cluster.oracle.truth().without_origin.insert(machine),
-        SicknessKind::NoOrigin {} => _ = cluster.oracle.truth().without_origin.remove(&machine),
+        SicknessKind::NoOrigin {} if is_present => {
+            cluster.oracle.truth().without_origin.insert(machine);
+        }
+        SicknessKind::NoOrigin {} => {
+            cluster.oracle.truth().without_origin.remove(&machine);
+        }
         SicknessKind::SmallDisk { bytes } => cluster.data.resize(machine, is_present.then_some(bytes)),
     }
 }

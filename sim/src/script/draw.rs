@@ -116,7 +116,9 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     script.data.git = shape.git;
     // A pin of a key that the upstream does not have lacks its copies for ever.
     let is_in_vain = |asked: &&mut Request| asked.what == RequestKind::Pin && asked.key.starts_with("missing/");
-    script.requests.iter_mut().filter(is_in_vain).for_each(|asked| asked.what = RequestKind::Get);
+    for asked in script.requests.iter_mut().filter(is_in_vain) {
+        asked.what = RequestKind::Get;
+    }
     if !script.faults.is_empty() || script.requests.iter().any(|request| request.what != RequestKind::Get) {
         // It is expected of plain reads in a healthy cluster.
         script.expect = Expect::default();

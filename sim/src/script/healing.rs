@@ -13,7 +13,9 @@ impl Script {
     pub fn core(&self) -> BTreeSet<Name> {
         let mut core: BTreeSet<Name> = self.machines().into_iter().filter(|name| self.gets_power(name)).collect();
         for fault in self.faults.iter().filter(|fault| self.is_for_good(fault)) {
-            fault.kind.victims().into_iter().for_each(|name| _ = core.remove(name));
+            for name in fault.kind.victims() {
+                core.remove(name);
+            }
         }
         core
     }

@@ -408,7 +408,9 @@ impl Script {
         let less = |bytes: u64| if bytes == 0 { 0 } else { (bytes / scale).max(1) };
         self.data.value_bytes_max = less(self.data.value_bytes_max as u64) as usize;
         self.data.disk_bytes = self.data.disk_bytes.map(less);
-        self.data.measured.iter_mut().for_each(|value| value.bytes = less(value.bytes));
+        for value in self.data.measured.iter_mut() {
+            value.bytes = less(value.bytes);
+        }
         self.node.repair_bytes_per_second = less(self.node.repair_bytes_per_second);
         self.network.bytes_per_second = less(self.network.bytes_per_second);
         for sickness in &mut self.sicknesses {

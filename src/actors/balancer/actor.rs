@@ -276,7 +276,9 @@ impl State {
         // Due keys stay until they are checked. Keys without holders are dropped here, because no sweep visits them.
         let due: Vec<Key> = self.trim_at.due(now).take(slice).cloned().collect();
         let (ripe, gone): (Vec<_>, Vec<_>) = due.into_iter().partition(|key| self.parts.lookup.index.contains(key));
-        gone.iter().for_each(|key| _ = self.trim_at.remove(key));
+        for key in gone.iter() {
+            self.trim_at.remove(key);
+        }
         self.promises.expire(now, slice);
         let relayed = self.relays.take_due(now, slice);
         let leftovers = self.parts.disk.leftovers().take_due(now, slice);
@@ -395,7 +397,9 @@ impl State {
     /// Plans a slice of keys and starts the work.
     fn check(&mut self, keys: Vec<Key>) {
         let mut surplus = Vec::new();
-        keys.into_iter().for_each(|key| self.check_key(key, &mut surplus));
+        for key in keys {
+            self.check_key(key, &mut surplus);
+        }
         self.ask_owners(surplus);
         self.launch();
     }

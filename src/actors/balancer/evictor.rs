@@ -78,7 +78,9 @@ pub(super) async fn run(parts: Parts, actor: ActorRef<Message>, mut demands: mps
             tokio::select! {
                 biased;
                 demand = demands.recv() => match demand {
-                    Some(Demand { key, need, reply }) => _ = reply.send(evictor.make_room(&key, need).await),
+                    Some(Demand { key, need, reply }) => {
+                        let _ = reply.send(evictor.make_room(&key, need).await);
+                    }
                     None => return,
                 },
                 () = measured.notified() => if evictor.step().await {

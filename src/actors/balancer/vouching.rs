@@ -81,7 +81,9 @@ pub(super) fn relied_on_until(parts: &Parts) -> Duration {
 pub(super) async fn vouched(parts: &Parts, questions: &[VouchRequest]) -> BTreeSet<Key> {
     let mut by_owner: BTreeMap<&NodeName, Vec<Key>> = BTreeMap::new();
     for VouchRequest { key, owners, .. } in questions {
-        owners.iter().for_each(|owner| by_owner.entry(owner).or_default().push(key.clone()));
+        for owner in owners.iter() {
+            by_owner.entry(owner).or_default().push(key.clone());
+        }
     }
     let mut vouchers: BTreeMap<Key, usize> = BTreeMap::new();
     let asked = by_owner.iter().map(|(owner, keys)| ask_to_vouch(&parts.peers, &parts.lookup, owner, keys.clone()));

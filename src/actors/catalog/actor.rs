@@ -208,7 +208,9 @@ impl State {
     /// Returns the time of a later intent that is known here for the same keys, if any.
     async fn take_from_peer(&mut self, records: Vec<Record>) -> Result<Option<HlcTimestamp>, String> {
         let physical = self.physical();
-        records.iter().for_each(|record| self.clock.follow(physical, record.stamp.time));
+        for record in records.iter() {
+            self.clock.follow(physical, record.stamp.time);
+        }
         self.take_in(records.clone()).await?;
         let refused = records.iter().find(|record| !self.catalog.knows(record));
         if let Some(record) = refused {
@@ -322,7 +324,9 @@ impl State {
         self.parts.context.spawn(async move {
             for parent in parents {
                 let children = key_sets::children(&parts, &parent).await.unwrap_or_default();
-                children.iter().for_each(|child| parts.lookup.intents.changed(child));
+                for child in children.iter() {
+                    parts.lookup.intents.changed(child);
+                }
                 balancer.keys_changed(children);
             }
         });
@@ -369,7 +373,9 @@ impl State {
 
     async fn take_page(&mut self, after: Option<Key>, page: Page) -> Vec<Record> {
         let physical = self.physical();
-        page.records.iter().for_each(|record| self.clock.follow(physical, record.stamp.time));
+        for record in page.records.iter() {
+            self.clock.follow(physical, record.stamp.time);
+        }
         let merged = self.catalog.merge(after.as_ref(), &page);
         let raised = page.next.is_none() && page.floor > self.catalog.floor();
         if raised {

@@ -99,6 +99,8 @@ pub(crate) fn read_gossip(bytes: &[u8]) {
     // Feed the message twice, because identities are admitted only after a heartbeat.
     for second in 0..2 {
         let sifted = identities.sift(std::time::Duration::from_secs(second), address, bytes);
-        let _ = sifted.map(|sifted| ChitchatMessage::deserialize(&mut sifted.as_slice()));
+        if let Some(sifted) = sifted {
+            let _ = ChitchatMessage::deserialize(&mut sifted.as_slice());
+        }
     }
 }

@@ -147,7 +147,9 @@ impl Members {
             let pairs = pairs(self.version);
             handle
                 .with_chitchat(|chitchat| {
-                    pairs.iter().for_each(|(key, value)| chitchat.self_node_state().set(key, value))
+                    for (key, value) in pairs.iter() {
+                        chitchat.self_node_state().set(key, value);
+                    }
                 })
                 .await;
         }

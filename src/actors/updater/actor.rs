@@ -58,7 +58,9 @@ impl Actor for Updater {
         let aborted = parts.routing.running_updates.all();
         parts.routing.running_updates.clear();
         parts.registry.withdraw_fetching();
-        aborted.into_iter().for_each(|(key, _)| interrupted::recover(parts, key));
+        for (key, _) in aborted {
+            interrupted::recover(parts, key);
+        }
         Ok(())
     }
 
@@ -114,7 +116,8 @@ impl State {
             Request::Reclaim { key, reply } => self.reclaim(&key, reply),
             Request::Queues(reply) => {
                 let backlog = self.flights.backlog(self.parts.context.uptime());
-                _ = reply.send(Queues { backlog, lanes: self.lanes.statuses(), bottlenecks: self.lanes.bottlenecks() });
+                let _ =
+                    reply.send(Queues { backlog, lanes: self.lanes.statuses(), bottlenecks: self.lanes.bottlenecks() });
             }
         }
     }

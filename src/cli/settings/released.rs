@@ -21,7 +21,9 @@ fn record(program: &Command, list: &mut String) {
         commands.map(|command| (command.get_name(), names_of(command))).chain([("config", settings)])
     {
         let listed = list.lines().filter_map(|line| line.strip_prefix(owner)?.strip_prefix(':'));
-        listed.flat_map(str::split_whitespace).chain(["--help"]).for_each(|name| _ = names.remove(name));
+        for name in listed.flat_map(str::split_whitespace).chain(["--help"]) {
+            names.remove(name);
+        }
         list.extend(Vec::from_iter(names).chunks(5).map(|names| format!("{owner}: {}\n", names.join(" "))));
     }
 }

@@ -130,10 +130,8 @@ mod tests {
     const RATE: u32 = 100;
 
     fn heat() -> HotKeys {
-        let mut config = NodeConfig::default();
-        config.hot_rate = RATE;
-        config.hot_replicas = 2;
-        config.hot_hold = Duration::from_secs(60);
+        let config =
+            NodeConfig { hot_rate: RATE, hot_replicas: 2, hot_hold: Duration::from_secs(60), ..NodeConfig::default() };
         HotKeys::new(&config, 16)
     }
 

@@ -88,7 +88,7 @@ impl Reads {
         self.count = self.count.saturating_add(reads);
         self.last_ms = millis(now);
         while self.count > COUNT_MAX {
-            self.count = self.count / 2;
+            self.count /= 2;
             self.since_ms = self.since_ms.midpoint(self.last_ms);
         }
     }
@@ -216,7 +216,9 @@ mod tests {
     #[test]
     fn a_miss_is_one_read_whether_or_not_its_client_reads_the_stored_copy() {
         let mut history = ReadHistory::default();
-        (0..3).for_each(|number| history.count_fetch(at(10), &key(number)));
+        for number in 0..3 {
+            history.count_fetch(at(10), &key(number));
+        }
         history.count_reads(at(11), &key(1), 1);
         history.count_reads(at(60), &key(2), 1);
         assert_eq!([0, 1, 2].map(|number| history.of(&key(number)).count()), [1, 1, 2]);
@@ -246,7 +248,9 @@ mod tests {
     fn past_popularity_fades() {
         let mut history = ReadHistory::default();
         history.count_reads(at(0), &key(0), 1_000_000);
-        (0..100).for_each(|hour| history.count_reads(at(hour * 3_600), &key(1), 1));
+        for hour in 0..100 {
+            history.count_reads(at(hour * 3_600), &key(1), 1);
+        }
         assert!(history.of(&key(0)).rate(at(360_000)) < history.of(&key(1)).rate(at(360_000)));
     }
 
@@ -259,7 +263,9 @@ mod tests {
     #[test]
     fn pruning_keeps_held_keys_and_the_newest_others() {
         let mut history = ReadHistory::default();
-        (0..5_000).for_each(|number| history.count_fetch(at(number), &key(number)));
+        for number in 0..5_000 {
+            history.count_fetch(at(number), &key(number));
+        }
         history.prune(|held| *held == key(0));
         assert_eq!(history.keys.len(), 3 + GHOSTS_MIN);
         assert_eq!([0, 1, 4_999].map(|number| history.of(&key(number)).count()), [1, 0, 1]);

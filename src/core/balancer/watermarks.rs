@@ -277,7 +277,9 @@ mod tests {
         let mut disk = disk(true);
         let looks = [&[70][..], &[85], &[70], &[70], &[85, 70]].map(|measured| {
             let before = disk;
-            measured.iter().for_each(|used| _ = fill(&mut disk, 0, *used));
+            for used in measured.iter() {
+                fill(&mut disk, 0, *used);
+            }
             disk.is_relieved_since(&before)
         });
         assert_eq!(looks, [false, false, true, false, true]);

@@ -148,11 +148,15 @@ impl PolicyIndex {
                 nothing if nothing == KeyPolicy::default() => drop(standings.remove(key)),
                 standing => drop(standings.insert(key.clone(), standing)),
             }
-            self.changes.iter().for_each(|changes| changes.changed(key));
+            if let Some(changes) = &self.changes {
+                changes.changed(key);
+            }
         }
         if patterns {
             self.patterns.store(Self::patterns_of(catalog).into());
-            self.changes.iter().for_each(|changes| changes.all_changed());
+            if let Some(changes) = &self.changes {
+                changes.all_changed();
+            }
         }
     }
 
@@ -160,7 +164,9 @@ impl PolicyIndex {
     pub(crate) fn show_denials(&self, catalog: &Catalog, patterns: &[&Key]) {
         if !patterns.is_empty() {
             let mut rules = DenyList::clone(&self.denied.load());
-            patterns.iter().for_each(|pattern| rules.set(pattern, catalog.denial(pattern)));
+            for pattern in patterns.iter() {
+                rules.set(pattern, catalog.denial(pattern));
+            }
             self.denied.store(rules.into());
         }
     }
@@ -173,7 +179,9 @@ impl PolicyIndex {
         let denied = catalog.keys().filter(|key| catalog.denial(key).is_some());
         self.show_denials(catalog, &Vec::from_iter(shown.iter().map(|rule| &rule.pattern).chain(denied)));
         self.patterns.store(Self::patterns_of(catalog).into());
-        self.changes.iter().for_each(|changes| changes.all_changed());
+        if let Some(changes) = &self.changes {
+            changes.all_changed();
+        }
     }
 
     fn patterns_of(catalog: &Catalog) -> Vec<Pattern> {

@@ -169,7 +169,9 @@ impl Catalog {
             .flat_map(|(key, entry)| entry.records(key).filter(move |record| !counts(record, entry)))
             .filter(|record| record.is_below(self.floor))
             .collect();
-        over.iter().for_each(|record| self.drop_record(record));
+        for record in over.iter() {
+            self.drop_record(record);
+        }
         over.into_iter().map(|record| record.key).collect()
     }
 

@@ -35,7 +35,9 @@ impl EventLog {
     /// Creates a log that continues after these events.
     pub(crate) fn of(events: Vec<Event>) -> Self {
         let mut log = Self::default();
-        events.into_iter().for_each(|event| log.push(event));
+        for event in events {
+            log.push(event);
+        }
         log
     }
 

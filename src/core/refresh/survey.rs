@@ -65,7 +65,9 @@ mod tests {
             ("---??", Some(Vanished)),
         ] {
             let mut survey = Survey::new(others.len());
-            others.chars().filter(|state| *state != '?').for_each(|state| survey.record(state == '+'));
+            for state in others.chars().filter(|state| *state != '?') {
+                survey.record(state == '+');
+            }
             assert_eq!(survey.verdict(), verdict, "{others}");
         }
     }

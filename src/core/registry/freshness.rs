@@ -198,7 +198,9 @@ mod tests {
             for (node, what, ms, digest) in steps {
                 let node = name(node);
                 match what {
-                    0 if !dead.remove(&node) => _ = dead.insert(node),
+                    0 if !dead.remove(&node) => {
+                        dead.insert(node);
+                    }
                     0 => {}
                     1 => {
                         copies.remove(&node);

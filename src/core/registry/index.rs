@@ -233,8 +233,12 @@ impl IndexWriter {
     /// Replaces a dropped writer and empties the index. Read handles stay valid.
     #[must_use]
     pub fn take_over(index: &Index) -> Self {
-        index.0.tables.iter().for_each(|table| table.pin().clear());
-        index.0.marks.iter().for_each(|mark| _ = mark.fetch_add(1, Ordering::AcqRel));
+        for table in index.0.tables.iter() {
+            table.pin().clear();
+        }
+        for mark in index.0.marks.iter() {
+            mark.fetch_add(1, Ordering::AcqRel);
+        }
         *index.0.links.write().expect("no panic under this lock") = Links::default();
         let names = index.0.names.load();
         let slots = names.iter().enumerate().map(|(slot, name)| (name.clone(), slot as u32)).collect();
@@ -473,7 +477,9 @@ mod tests {
             scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
                     index.lookup(&key("k"), |holders| {
-                        holders.for_each(|(name, _)| assert!(name.as_str().starts_with('n')))
+                        for (name, _) in holders {
+                            assert!(name.as_str().starts_with('n'));
+                        }
                     });
                 }
             });

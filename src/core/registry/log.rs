@@ -219,7 +219,9 @@ impl ClaimLog {
         let mut is_live = self.slots.iter().map(|slot| slot.key.is_some());
         self.data.retain(|_| is_live.next() == Some(true));
         self.slots.retain(|slot| slot.key.is_some());
-        self.positions.iter_mut().flat_map(HashTable::iter_mut).for_each(|at| *at = moved[*at as usize]);
+        for at in self.positions.iter_mut().flat_map(HashTable::iter_mut) {
+            *at = moved[*at as usize];
+        }
         self.dead = 0;
     }
 }

@@ -226,7 +226,9 @@ mod tests {
         let mut early = Replica::default();
         let mut late = Replica::default();
         let mut writer = LedgerWriter::new(Incarnation(1), LedgerOptions::default());
-        ["a", "b", "c"].into_iter().for_each(|name| _ = writer.set(&key(name), ClaimState::READY));
+        for name in ["a", "b", "c"] {
+            writer.set(&key(name), ClaimState::READY);
+        }
         read(&mut early, &writer, Sender::Writer, 9);
         writer = LedgerWriter::new(Incarnation(2), LedgerOptions::default());
         writer.set(&key("a"), ClaimState::READY);
@@ -278,11 +280,21 @@ mod tests {
                 let key = Key::new(format!("key/{key}")).unwrap();
                 match kind {
                     0 => writer = LedgerWriter::new(Incarnation(step), options()),
-                    1 => _ = writer.set(&key, ClaimState::READY),
-                    2..6 => _ = writer.set(&key, ClaimState::Ready(DataVersion::of_unknown_age(step.to_le_bytes()))),
-                    6..8 => _ = writer.remove(&key),
-                    8 => _ = read(&mut replica, &writer, Sender::Writer, limit),
-                    _ => _ = read(&mut replica, &writer, Sender::Relay, limit),
+                    1 => {
+                        writer.set(&key, ClaimState::READY);
+                    }
+                    2..6 => {
+                        writer.set(&key, ClaimState::Ready(DataVersion::of_unknown_age(step.to_le_bytes())));
+                    }
+                    6..8 => {
+                        writer.remove(&key);
+                    }
+                    8 => {
+                        let _ = read(&mut replica, &writer, Sender::Writer, limit);
+                    }
+                    _ => {
+                        let _ = read(&mut replica, &writer, Sender::Relay, limit);
+                    }
                 }
             }
             prop_assert!((0..20).any(|_| !read(&mut replica, &writer, Sender::Writer, 1)), "the repetition ends");

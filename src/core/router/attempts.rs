@@ -307,7 +307,9 @@ mod tests {
         let holders = [(name(1), HolderState::Failed), (name(2), HolderState::Ready)];
         let mut attempts = Attempts::new(3, None);
         assert!(!attempts.awaits_only_those_without(&holders), "none is awaited");
-        (1..=2).for_each(|number| attempts.started(name(number)));
+        for number in 1..=2 {
+            attempts.started(name(number));
+        }
         assert!(!attempts.awaits_only_those_without(&holders));
         attempts.failed(name(2), unreachable());
         assert!(attempts.awaits_only_those_without(&holders));

@@ -48,7 +48,9 @@ impl CircuitBreaker {
         } else if circuit.add_probe(now, key) {
             Passage::BlockedStartProbe
         } else {
-            circuit.probes.values_mut().for_each(|needed| *needed = now);
+            for needed in circuit.probes.values_mut() {
+                *needed = now;
+            }
             Passage::Blocked
         }
     }

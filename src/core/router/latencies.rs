@@ -64,7 +64,11 @@ mod tests {
     #[test]
     fn old_responses_are_forgotten() {
         let latencies = Latencies::default();
-        let record = |millis| (0..KEPT).for_each(|_| latencies.record(Duration::from_millis(millis)));
+        let record = |millis| {
+            for _ in 0..KEPT {
+                latencies.record(Duration::from_millis(millis));
+            }
+        };
         record(900);
         record(2);
         assert_eq!(latencies.p95(), Some(Duration::from_millis(2)));
@@ -76,7 +80,9 @@ mod tests {
             micros in proptest::collection::vec(1u32..10_000_000, FEW..KEPT),
         ) {
             let latencies = Latencies::default();
-            micros.iter().for_each(|micros| latencies.record(Duration::from_micros((*micros).into())));
+            for micros in micros.iter() {
+                latencies.record(Duration::from_micros((*micros).into()));
+            }
             let p95 = latencies.p95().unwrap();
             let longer = micros.iter().filter(|micros| Duration::from_micros((**micros).into()) > p95).count();
             prop_assert!(longer * 20 <= micros.len());

@@ -243,7 +243,9 @@ mod tests {
         assert!(is_open(499) && !is_open(500));
         a.failed(Duration::ZERO);
         assert!(is_open(999) && !is_open(1_000));
-        (0..40).for_each(|_| a.failed(Duration::ZERO));
+        for _ in 0..40 {
+            a.failed(Duration::ZERO);
+        }
         assert!(is_open(9_999) && !is_open(10_000));
     }
 
@@ -254,7 +256,9 @@ mod tests {
         let hedge_after = |stats: &PeerStats| stats.summed_up().map(|stats| stats.hedge_after(assumed));
         assert_eq!((hedge_after(&stats), stats.hedge_after(assumed)), (None, assumed), "nothing is known");
         let answer = |name: &NodeName, millis| {
-            (0..100).for_each(|_| stats.health(name).unwrap().succeeded(Duration::from_millis(millis)));
+            for _ in 0..100 {
+                stats.health(name).unwrap().succeeded(Duration::from_millis(millis));
+            }
         };
         answer(&names[0], 40);
         let known = stats.summed_up().unwrap();
@@ -264,7 +268,11 @@ mod tests {
         assert_eq!(hedge_after(&stats), Some(Duration::from_millis(40)), "one of two is slow");
         answer(&names[0], 5_000);
         assert_eq!(hedge_after(&stats), Some(assumed), "and no more than that");
-        (0..2).for_each(|_| names.iter().for_each(|name| answer(name, 1)));
+        for _ in 0..2 {
+            for name in names.iter() {
+                answer(name, 1);
+            }
+        }
         assert_eq!(hedge_after(&stats), Some(assumed / 10), "and no less");
     }
 

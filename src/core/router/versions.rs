@@ -31,7 +31,9 @@ impl SeenVersions {
         let [recent, before] = &mut *self.0.of(key);
         match recent.get_mut(key) {
             Some(seen) => *seen = version,
-            None => _ = recent.insert(key.clone(), version),
+            None => {
+                recent.insert(key.clone(), version);
+            }
         }
         if recent.len() >= SEEN_MAX {
             std::mem::swap(recent, before);

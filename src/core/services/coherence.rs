@@ -93,7 +93,9 @@ mod tests {
         at_a.apply(&both);
         assert!(!at_b.learn(a, at_a.missed_by(b)));
         at_a.apply(&both[..1]);
-        (0..1_000).for_each(|_| at_a.apply(&both));
+        for _ in 0..1_000 {
+            at_a.apply(&both);
+        }
         assert!(at_b.learn(a, at_a.missed_by(b)), "later invalidations do not hide the gap");
         assert!(!at_b.learn(a, at_a.missed_by(b)));
     }

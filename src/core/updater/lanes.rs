@@ -144,7 +144,9 @@ impl Lanes {
     pub(crate) fn note_waits<'k>(&mut self, now: Duration, awaited: impl Iterator<Item = (&'k Key, Duration)>) {
         for lane in &mut self.lanes {
             lane.bottleneck.take_if(|(_, seen)| now > *seen + BOTTLENECK_TTL);
-            lane.bottleneck.iter_mut().for_each(|(last, _)| last.is_current = false);
+            if let Some((last, _)) = &mut lane.bottleneck {
+                last.is_current = false;
+            }
         }
         for (key, since) in awaited.filter(|(_, since)| now >= *since + NOTABLE_WAIT) {
             let Some(&lane) = self.keys.get(key) else { continue };

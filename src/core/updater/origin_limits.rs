@@ -62,7 +62,9 @@ impl OriginLimits {
                 lane.rate.acquire((delay + lane.spacing).saturating_sub(old.spacing), now);
             }
             for key in old.running {
-                self.lane(&key).into_iter().for_each(|lane| _ = lane.running.insert(key.clone()));
+                if let Some(lane) = self.lane(&key) {
+                    lane.running.insert(key.clone());
+                }
             }
             for ((reason, arrival), key) in old.waiting {
                 match self.lane(&key) {
@@ -192,10 +194,7 @@ mod tests {
     }
 
     fn limit(concurrency: Option<usize>, per_second: Option<f64>) -> OriginLimit {
-        let mut limit = OriginLimit::default();
-        limit.concurrency = concurrency;
-        limit.per_second = per_second;
-        limit
+        OriginLimit { concurrency, per_second }
     }
 
     fn limiter<const N: usize>(limits: [(&str, OriginLimit); N]) -> OriginLimits {

@@ -121,7 +121,9 @@ impl Writer {
                         warn!(path = ?self.path, %error, "cannot reopen the access log; writing to the old file")
                     }
                 },
-                Ok(Command::Flush(done)) => _ = done.send(()),
+                Ok(Command::Flush(done)) => {
+                    let _ = done.send(());
+                }
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             }
@@ -160,7 +162,9 @@ mod tests {
         let (mut reader, writer) = io::pipe().unwrap();
         let log = AccessLog::open(format!("/proc/self/fd/{}", writer.as_raw_fd())).unwrap();
         let line = "x".repeat(999) + "\n";
-        (0..50_000).for_each(|_| log.push(line.as_bytes()));
+        for _ in 0..50_000 {
+            log.push(line.as_bytes());
+        }
         let dropped = log.dropped() as usize;
         let mut written = String::new();
         drop((log, writer));

@@ -131,7 +131,9 @@ async fn update(client: &Client, key: &Key, delay: Option<Duration>) -> Option<D
     match client.update(key).await {
         Ok(replicas) => {
             for UpdatedReplica { node, error } in replicas {
-                error.iter().for_each(|error| warn!(%key, %node, %error, "failed to update a replica"));
+                if let Some(error) = &error {
+                    warn!(%key, %node, %error, "failed to update a replica");
+                }
             }
             None
         }

@@ -251,7 +251,9 @@ pub(super) async fn locate(
 
 #[cfg(feature = "metrics")]
 pub(super) async fn metrics(Shared(state): Shared<Arc<State>>, _: Monitor, headers: HeaderMap) -> Response {
-    state.access_log.iter().for_each(|log| state.metrics.set_log_dropped(log.dropped()));
+    if let Some(log) = &state.access_log {
+        state.metrics.set_log_dropped(log.dropped());
+    }
     let text = state.metrics.render(&state.client).await;
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     if accepted.into_iter().any(|value| value.contains("application/openmetrics-text")) {

@@ -69,7 +69,9 @@ mod tests {
         let mut params = CertificateParams::default();
         let key = KeyPair::generate().unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
-        parts.into_iter().for_each(|(kind, value)| params.distinguished_name.push(kind, value));
+        for (kind, value) in parts {
+            params.distinguished_name.push(kind, value);
+        }
         subject_of(params.self_signed(&key).unwrap().der()).map(|name| name.to_string())
     }
 

@@ -165,7 +165,9 @@ impl Policy {
     fn read(files: &RightsFiles, jwt: Option<&JwtConfig>, normalize: impl Fn(&str) -> String) -> io::Result<Self> {
         let rules = files.rules.as_deref().map(|file| {
             let rules = Rules::read_normalized(file, normalize)?;
-            rules.warnings().iter().for_each(|warning| warn!("{}:{warning}", file.display()));
+            for warning in rules.warnings().iter() {
+                warn!("{}:{warning}", file.display());
+            }
             io::Result::Ok(rules)
         });
         let tokens = files.tokens.as_deref().map(|file| parse_file(file, Tokens::parse)).transpose()?;

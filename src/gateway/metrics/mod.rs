@@ -250,7 +250,9 @@ impl Observed<'_> {
             CacheOutcome::Shared => "shared",
         });
         let seconds = CACHE.iter().position(|name| *name == cache).and_then(|index| requests.seconds.get(index));
-        seconds.into_iter().for_each(|seconds| seconds.observe(started.elapsed()));
+        if let Some(seconds) = seconds {
+            seconds.observe(started.elapsed());
+        }
         in_flight
     }
 }

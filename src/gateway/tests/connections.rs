@@ -24,7 +24,9 @@ async fn connections_that_the_program_accepts_itself_are_served_until_the_end() 
     let (accepted, connections) = tokio::sync::mpsc::channel(2);
     let (stop, stopped) = oneshot::channel::<()>();
     let gateway = Gateway::builder(front.node.client()).build();
-    let serving = tokio::spawn(gateway.serve_accepted(connections, async { _ = stopped.await }));
+    let serving = tokio::spawn(gateway.serve_accepted(connections, async {
+        let _ = stopped.await;
+    }));
     let mut streams = Vec::new();
     for _ in 0..2 {
         let (ours, theirs) = tokio::io::duplex(1_024);

@@ -196,7 +196,9 @@ impl Files {
             // A document is rewritten as a whole, and clients need its `ETag`.
             let mut head =
                 announced_head(request, &known, size)?.filter(|_| !known.headers.contains_key(DOCUMENT.as_str()));
-            head.iter_mut().for_each(|(response, _)| upstream.mark(response.headers_mut()));
+            if let Some((response, _)) = &mut head {
+                upstream.mark(response.headers_mut());
+            }
             Ok(head)
         });
         let written = Box::pin(draft.write(bytes, Expected { size, sha256: None }, Some(&incoming)));

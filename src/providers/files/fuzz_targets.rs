@@ -34,7 +34,9 @@ fn key() -> Key {
 pub(crate) fn read_manifest(bytes: &[u8]) {
     if let Ok(manifest) = Manifest::parse(bytes, &key()) {
         assert_eq!(Manifest::parse(&manifest.to_bytes(), &key()).as_ref(), Ok(&manifest));
-        manifest.objects.values().for_each(|object| drop(object.validators()));
+        for object in manifest.objects.values() {
+            let _ = object.validators();
+        }
     }
 }
 

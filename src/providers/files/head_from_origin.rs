@@ -69,7 +69,9 @@ fn head_of(key: &Key, metadata: Metadata, representation: Representation, reques
     }
     if status == StatusCode::OK {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(&known.content_type).ok()?);
-        size.into_iter().for_each(|size| headers.typed_insert(ContentLength(size)));
+        if let Some(size) = size {
+            headers.typed_insert(ContentLength(size));
+        }
     }
     Some(response)
 }

@@ -132,7 +132,9 @@ impl Memory {
                 self.manifests
                     .insert(key.clone(), CachedManifest { manifest: Arc::new(manifest), seen: Instant::now() });
             }
-            None => _ = self.manifests.remove(key),
+            None => {
+                self.manifests.remove(key);
+            }
         }
     }
 

@@ -46,7 +46,9 @@ impl Files {
             head.0.headers_mut().remove(header::ETAG);
             head
         } else {
-            CONDITIONS.iter().for_each(|name| _ = request.headers.remove(name));
+            for name in CONDITIONS.iter() {
+                request.headers.remove(name);
+            }
             announced_head(&request, &object, size)?.expect("the request has no conditions")
         };
         let mut size = if is_buffered { Some(object.size) } else { size };

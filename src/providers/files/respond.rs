@@ -103,7 +103,9 @@ impl Files {
         } else {
             response = Response::new(self.read_from_memory(*hash, &(0..object.size))?);
             *response.headers_mut() = HeaderMap::with_capacity(headers.len() + ADDED_HEADERS);
-            headers.iter().for_each(|(name, value)| _ = response.headers_mut().insert(name, value.clone()));
+            for (name, value) in headers.iter() {
+                response.headers_mut().insert(name, value.clone());
+            }
         }
         Some(CachedResponse { response, meta: *meta, version })
     }

@@ -56,7 +56,9 @@ impl Cache {
                 continue;
             }
             match self.sums_of(key, object, throttle).await {
-                Ok(Some(sums)) => _ = intact.insert(object.sha256.clone(), sums),
+                Ok(Some(sums)) => {
+                    intact.insert(object.sha256.clone(), sums);
+                }
                 Ok(None) => {}
                 // A resource shortage does not mean that the blob is damaged.
                 Err(error) if is_shortage(&error) => return Err(error),

@@ -27,7 +27,9 @@ pub(crate) fn read_answer(bytes: &[u8]) {
     let mut listing = ListingBuilder::new(&all, Some(&filter));
     listing.push(bytes);
     let advertisement = [b"001e# service=git-upload-pack\n0000", bytes].concat();
-    let _ = AdvertisementParser::default().push(&advertisement, |line| _ = listing.push(line));
+    let _ = AdvertisementParser::default().push(&advertisement, |line| {
+        listing.push(line);
+    });
     let stored = References::new(None, bytes.to_vec().into());
     stored.edited(&Plan::copy(&stored, &listing.finish()).edits).digest();
 }

@@ -104,7 +104,9 @@ impl State {
     fn apply(&mut self, key: Key, answer: Option<Answer>) {
         match answer {
             Some(answer) => self.entries.insert(key, answer),
-            None => _ = self.entries.remove(&key),
+            None => {
+                self.entries.remove(&key);
+            }
         }
     }
 }

@@ -260,7 +260,9 @@ impl Engine {
         let fetched = self.preset.fetch(fetch).await;
         let url = fetched.as_ref().ok().filter(|it| is_range(it) && it.url.query().is_some()).map(|it| it.url.clone());
         match first {
-            Some(guard) => _ = guard.insert(url),
+            Some(guard) => {
+                let _ = guard.insert(url);
+            }
             None => urls.insert(key.clone(), url),
         }
         fetched
@@ -290,7 +292,9 @@ impl Engine {
             fetched.response.headers_mut().remove(header::AGE);
             fetched.store(REVISED.as_str(), "1".to_owned());
         }
-        self.rules(key).flat_map(|rule| &rule.kept_headers).for_each(|name| fetched.keep(name.as_str()));
+        for name in self.rules(key).flat_map(|rule| &rule.kept_headers) {
+            fetched.keep(name.as_str());
+        }
         if let Some(Target(target)) = fetched.response.extensions_mut().remove() {
             Box::pin(record_targets(self.preset, site, path, held, target, &mut fetched)).await;
         }

@@ -117,7 +117,11 @@ impl Fetch<'_> {
                 fetched.wrap_filter(move |Filter(rewrite), download| {
                     let layout = layout.clone();
                     rewrite(download)
-                        .inspect_ok(move |chunk| _ = (!chunk.is_empty()).then(|| layout.set(is_other)))
+                        .inspect_ok(move |chunk| {
+                            if !chunk.is_empty() {
+                                let _ = layout.set(is_other);
+                            }
+                        })
                         .boxed()
                 });
             }
@@ -230,7 +234,11 @@ impl Fetched {
         if let Some(digest) = self.response.extensions().get::<Digest>().cloned() {
             let cluster = site.cluster();
             let key = key.clone();
-            let report = move || _ = cluster.inspect(|cluster| cluster.report_corrupt(&key));
+            let report = move || {
+                if let Some(cluster) = cluster {
+                    cluster.report_corrupt(&key);
+                }
+            };
             self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes, report.clone()))));
         }
         self

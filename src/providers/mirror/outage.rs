@@ -57,7 +57,12 @@ impl Exchange<'_> {
                 let other = Box::pin(self.stand_in(key, method, conditions)).await;
                 other.filter(is_stale).unwrap_or(reply)
             }
-            _ => reply.inspect(|_| _ = hangs.then(|| self.site.timed_out.store(None))),
+            _ => {
+                if hangs && reply.is_ok() {
+                    self.site.timed_out.store(None);
+                }
+                reply
+            }
         }
     }
 
@@ -96,7 +101,10 @@ impl Exchange<'_> {
             Some(reply) if is_stale(&reply) || reply.is_err() => return Some(reply),
             // The origin works, and the requested variant is only slow.
             Some(_) if cause == TIMEOUT => return None,
-            Some(reply) => return Some(reply.inspect(|_| _ = self.stale.set(cause))),
+            Some(reply) => {
+                let _ = self.stale.set(cause);
+                return Some(reply);
+            }
             None => {}
         }
         let mut known = self.site.recall(key).await.map(|answer| (key.clone(), answer));

@@ -97,7 +97,9 @@ impl Exchange<'_> {
         };
         let current = pointer.body();
         let stale = staleness(pointer);
-        stale.iter().for_each(|cause| _ = self.stale.set(cause.clone()));
+        if let Some(cause) = &stale {
+            let _ = self.stale.set(cause.clone());
+        }
         let Some(earlier) = pointer.headers().get(EARLIER).and_then(|list| list.to_str().ok()) else {
             return serve(current.clone()).await;
         };
@@ -116,7 +118,9 @@ impl Exchange<'_> {
             let mut reply =
                 Some(serve(other(true).await?).await).filter(|reply| !is_failure(reply) && !is_denied(reply))?;
             let _ = self.stale.set(cause);
-            reply.iter_mut().for_each(|response| expiry::set_max_age(response.headers_mut(), Duration::ZERO));
+            if let Ok(response) = &mut reply {
+                expiry::set_max_age(response.headers_mut(), Duration::ZERO);
+            }
             Some(reply)
         };
         if stale.is_some() {

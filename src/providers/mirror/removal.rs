@@ -93,7 +93,9 @@ impl Exchange<'_> {
         }
         let state = response.into_parts().0.headers.remove(VALIDATION);
         match state.filter(|state| state != DELETED && state != FRESH) {
-            Some(cause) => _ = self.stale.set(cause),
+            Some(cause) => {
+                let _ = self.stale.set(cause);
+            }
             None => Box::pin(self.validate_relatives(key)).await,
         }
         Err(RouteError::NotFound { key: key.clone() }.into())

@@ -124,7 +124,9 @@ impl Engine {
             let name = self.site.key(&path).ok().filter(|name| self.site.shares(name));
             if let Some(link) = name.and_then(|name| content::link(&name, &id)).filter(|link| !cluster.is_held(link)) {
                 let sender = cluster.clone();
-                cluster.spawn(Box::pin(async move { _ = sender.request(&link, request_for(&link)).await }));
+                cluster.spawn(Box::pin(async move {
+                    let _ = sender.request(&link, request_for(&link)).await;
+                }));
             }
         }
     }

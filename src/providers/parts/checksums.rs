@@ -69,7 +69,9 @@ mod tests {
         let bytes: Vec<u8> = (0..300_000u32).map(|number| (number * 7) as u8).collect();
         let sums = |portion: usize| {
             let mut sums = Sums::default();
-            bytes.chunks(portion).for_each(|portion| sums.update(portion));
+            for portion in bytes.chunks(portion) {
+                sums.update(portion);
+            }
             sums.finish()
         };
         let all = sums(1_000);

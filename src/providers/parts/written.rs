@@ -150,7 +150,9 @@ where
     }
     let written =
         Written { sha256: hex::encode(hash.finalize()), size: written, sums: sums.finish() }.verify(expected)?;
-    incoming.inspect(|incoming| incoming.verified());
+    if let Some(incoming) = incoming {
+        incoming.verified();
+    }
     file.finish(&name(&written.sha256)).await?;
     Ok(written)
 }

@@ -179,7 +179,9 @@ impl<'a> Bridge<'a> {
 
 fn strip(headers: &mut HeaderMap) {
     hop::strip(headers);
-    DROPPED_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+    for name in DROPPED_HEADERS.iter() {
+        headers.remove(name);
+    }
 }
 
 fn plain(status: StatusCode, text: &'static str) -> Response<Body> {

@@ -71,7 +71,9 @@ impl Checksums {
         let key = key_of(shared, map)?;
         let shared = shared.clone();
         cache(&shared, key.clone(), stored.clone());
-        Some(async move { _ = derived::store(&shared, &key, stored).await })
+        Some(async move {
+            let _ = derived::store(&shared, &key, stored).await;
+        })
     }
 
     pub(super) fn matches(&self, block: &Block, sha256: &[u8]) -> bool {
@@ -93,7 +95,7 @@ impl FileHasher {
             let left = self.block_bytes - self.offset % self.block_bytes;
             let (part, rest) = bytes.split_at(left.min(bytes.len() as u64) as usize);
             self.block.update(part);
-            self.offset = self.offset + part.len() as u64;
+            self.offset += part.len() as u64;
             bytes = rest;
             if part.len() as u64 == left || self.offset == self.size {
                 self.stored.extend(std::mem::replace(&mut self.block, Context::new(&SHA256)).finish().as_ref());
@@ -110,7 +112,9 @@ impl FileHasher {
 /// Reports that clients may have received corrupt bytes of `file`.
 pub(crate) fn report_corrupt(shared: &Shared, file: &Key) {
     report_mismatch(shared, file);
-    shared.context.mount_of(file).inspect(|mount| mount.0.note_corrupt(file));
+    if let Some(mount) = shared.context.mount_of(file) {
+        mount.0.note_corrupt(file);
+    }
 }
 
 pub(super) fn report_mismatch(shared: &Shared, file: &Key) {

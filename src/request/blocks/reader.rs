@@ -153,7 +153,9 @@ impl Reader {
         let segment = self.segment_at(self.rest.start).ok_or_else(outside)?;
         if self.preference() == Preference::Cluster {
             let window = self.map.segments(self.rest.clone()).take(PREFETCH_BLOCKS);
-            window.for_each(|ahead| segment::prefetch(&self.shared, ahead.block));
+            for ahead in window {
+                segment::prefetch(&self.shared, ahead.block);
+            }
         }
         let end = self.rest.start + segment.bytes();
         let opened = if let Some(next) = self.next.take()

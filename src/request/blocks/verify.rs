@@ -107,7 +107,9 @@ impl File {
         if is_foreign || has_all && (is_resumption || has_space(shared) && fits_in_cache(shared, &self.map)) {
             // It outlives a client that times out, so that its next attempt succeeds.
             let file = self.clone();
-            shared.context.spawn(async move { _ = sender.send(Box::pin(file.verify()).await) });
+            shared.context.spawn(async move {
+                let _ = sender.send(Box::pin(file.verify()).await);
+            });
             if is_resumption {
                 verified.await.map_err(|_| "the node is stopping")??;
             }

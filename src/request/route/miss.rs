@@ -153,9 +153,13 @@ impl Router {
             Err(self.exhausted())
         };
         match &fetched {
-            Ok(_) => _ = self.reset_attempts(),
+            Ok(_) => {
+                self.reset_attempts();
+            }
             // The client demanded it, so it gets the error instead of the fallback.
-            Err(_) if self.parts.headers.contains_key(AT_LEAST) => _ = self.selection.take_fallback(),
+            Err(_) if self.parts.headers.contains_key(AT_LEAST) => {
+                self.selection.take_fallback();
+            }
             Err(error) => {
                 debug!(key = %self.key, %missing, %error, "cannot fetch the missing part");
                 return Ok(Renewed::Lacking);

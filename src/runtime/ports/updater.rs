@@ -64,7 +64,9 @@ impl Interest {
     }
 
     pub(crate) fn notify_readable(&self, node: &NodeName) {
-        self.readable.iter().for_each(|readable| _ = readable.send_replace(Some(node.clone())));
+        if let Some(readable) = &self.readable {
+            readable.send_replace(Some(node.clone()));
+        }
     }
 }
 

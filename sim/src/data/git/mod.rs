@@ -108,9 +108,9 @@ impl Mirrors {
         let files = self.disks[machine].files();
         let folder = self.layout.path_of(key).join(PACKS);
         let packs = files.list(&folder).unwrap_or_default().into_iter().map(|entry| folder.join(entry.name));
-        packs.filter(|path| path.extension().is_some_and(|end| end == "pack")).for_each(|path| {
+        for path in packs.filter(|path| path.extension().is_some_and(|end| end == "pack")) {
             self.disks[machine].rot(&path);
-        });
+        }
     }
 
     fn mirror(&self, machine: usize, key: &Key) -> (PathBuf, Repository) {
@@ -204,7 +204,9 @@ impl Data for Mirrors {
     fn fault(&mut self, kind: &FaultKind, begins: bool) -> bool {
         match (kind, changed(kind, self.disks.len())) {
             (FaultKind::Vanish { keys, .. }, Some(machine)) => {
-                named(keys).iter().for_each(|key| self.lose(machine, key));
+                for key in named(keys).iter() {
+                    self.lose(machine, key);
+                }
             }
             (FaultKind::Rot { keys, how: Damage::Flipped, .. }, Some(machine)) => {
                 for key in named(keys) {
@@ -214,7 +216,9 @@ impl Data for Mirrors {
             }
             (FaultKind::Appear { keys, .. }, Some(machine)) => {
                 let lacks = |key: &&Key| !self.finds(machine, key);
-                named(keys).iter().filter(lacks).for_each(|key| self.place(machine, key));
+                for key in named(keys).iter().filter(lacks) {
+                    self.place(machine, key);
+                }
             }
             _ => return self.upstream.fault(kind, begins),
         }

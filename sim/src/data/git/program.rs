@@ -117,7 +117,11 @@ impl StandIn {
     ) -> Result<T, String> {
         let repository = Repository::at(&self.files, path);
         let (done, outcome) = oneshot::channel();
-        self.files.run(Box::new(move || _ = done.send(work(&repository)))).await;
+        self.files
+            .run(Box::new(move || {
+                let _ = done.send(work(&repository));
+            }))
+            .await;
         let outcome = outcome.await.map_err(|error| error.to_string())?;
         outcome.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => "fatal: not a git repository\n".to_owned(),

@@ -124,7 +124,9 @@ impl Connection {
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| format!("fatal: {error}\n"))?;
         let mut task = JoinSet::new();
-        task.spawn(async move { _ = connection.await });
+        task.spawn(async move {
+            let _ = connection.await;
+        });
         Ok(Self { sender, authorization, _task: task })
     }
 

@@ -215,7 +215,9 @@ impl SimDisk {
             }
         }
         state.now = state.medium.clone();
-        state.changes.iter().for_each(|(change, at)| state.now.apply(change, *at));
+        for (change, at) in state.changes.iter() {
+            state.now.apply(change, *at);
+        }
         state.now.free(|_| false);
     }
 

@@ -144,7 +144,9 @@ impl Tree {
             }
             Change::Sync { .. } => return,
         }
-        change.changed().for_each(|inode| self.touch(inode, now));
+        for inode in change.changed() {
+            self.touch(inode, now);
+        }
     }
 
     fn create(&mut self, inode: Inode, is_folder: bool, now: Duration) {
@@ -155,8 +157,12 @@ impl Tree {
     fn name(&mut self, (folder, name): &Place, inode: Option<Inode>) {
         let Some(Node { content: Content::Folder(names), .. }) = self.0.get_mut(folder) else { return };
         match inode {
-            Some(inode) => _ = names.insert(name.clone(), inode),
-            None => _ = names.remove(name),
+            Some(inode) => {
+                names.insert(name.clone(), inode);
+            }
+            None => {
+                names.remove(name);
+            }
         }
     }
 

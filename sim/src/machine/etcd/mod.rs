@@ -144,7 +144,9 @@ impl Etcd {
         let mut state = self.state();
         state.store = Store::new(state.rng.next_u64());
         state.store.is_full = state.full > 0;
-        state.members.iter_mut().for_each(|member| member.losses += 1);
+        for member in state.members.iter_mut() {
+            member.losses += 1;
+        }
     }
 
     /// A machine lost its power, and with it what it was still to send again.

@@ -117,8 +117,12 @@ impl Store {
             }
             self.revision = next;
             match lease {
-                Some(lease) => _ = self.leased.insert(name.clone(), lease),
-                None => _ = self.leased.remove(&name),
+                Some(lease) => {
+                    self.leased.insert(name.clone(), lease);
+                }
+                None => {
+                    self.leased.remove(&name);
+                }
             }
             self.versions.entry(name.clone()).or_default().push(Version { revision: next, value: value.clone() });
             self.history.push_back((next, Entry { name, value }));
@@ -164,7 +168,9 @@ impl Store {
 
     /// Renews all leases, as a new leader does.
     pub(super) fn renew_all(&mut self, now: Duration) {
-        self.leases.values_mut().for_each(|lease| lease.until = now + lease.ttl);
+        for lease in self.leases.values_mut() {
+            lease.until = now + lease.ttl;
+        }
     }
 
     /// Ends a lease, and removes its entries.

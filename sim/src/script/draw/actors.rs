@@ -28,7 +28,9 @@ pub fn draw_actors(seed: u64) -> Script {
     script.network.latency = ms(rng, 1..40);
     script.network.jitter = ms(rng, 0..10);
     expand(rng, &mut script);
-    script.requests.iter_mut().for_each(|request| request.what = RequestKind::Actor);
+    for request in script.requests.iter_mut() {
+        request.what = RequestKind::Actor;
+    }
 
     let mut nodes = script.machines();
     nodes.truncate(script.cluster.nodes);

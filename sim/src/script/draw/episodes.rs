@@ -133,7 +133,9 @@ fn no_answer(plan: &mut Plan<'_>) {
     let message = if plan.script.cluster.upgrade { K::Once } else { K::Message };
     plan.fault(0..8_000, FaultKind::cut_off(&plan.nodes[0], plan.script.machines(), true));
     for node in plan.nodes.clone() {
-        [K::Once, message].into_iter().for_each(|what| plan.ask_at(&node, &keys, 0..300, what));
+        for what in [K::Once, message] {
+            plan.ask_at(&node, &keys, 0..300, what);
+        }
     }
 }
 
@@ -154,7 +156,9 @@ fn no_taker(plan: &mut Plan<'_>) {
     plan.held_keys(12, 1);
     let mut others = plan.nodes.clone();
     let node = others.swap_remove(0);
-    others.into_iter().for_each(|node| plan.fault(0..7_000, FaultKind::DiskFull { node }));
+    for node in others {
+        plan.fault(0..7_000, FaultKind::DiskFull { node });
+    }
     plan.fault(2_000..14_000, FaultKind::Drain { nodes: vec![node.clone()] });
     plan.ask_at(&node, &names(0..1), 3_000..4_000, K::HttpReady);
 }
@@ -168,7 +172,9 @@ fn no_room(plan: &mut Plan<'_>) {
     let lost = plan.held_keys(4, 1);
     plan.held_keys(4, 2);
     plan.ask(&pinned.iter().map(|key| format!("{key}*")).collect::<Vec<_>>(), -3_000..-2_000, K::Pin);
-    (-8..32).for_each(|step| plan.ask(&used, 500 * step..500 * step + 100, K::Get));
+    for step in -8..32 {
+        plan.ask(&used, 500 * step..500 * step + 100, K::Get);
+    }
     plan.fault(0..8_000, FaultKind::UpstreamDown {});
     plan.fault(0..16_000, FaultKind::UpstreamLacks { keys: lost });
     for node in plan.nodes.clone() {
@@ -185,7 +191,9 @@ fn hang(plan: &mut Plan<'_>) {
     // Hosts have the keys of even and of odd numbers.
     let keys = plan.new_keys(48, 2);
     let [hanging, others] = [0, 1].map(|host| keys.iter().skip(host).step_by(2).cloned().collect::<Vec<_>>());
-    (-8_000..10_000).step_by(5_000).for_each(|time| plan.ask(&hanging, time..time + 2_000, K::Get));
+    for time in (-8_000..10_000).step_by(5_000) {
+        plan.ask(&hanging, time..time + 2_000, K::Get);
+    }
     plan.ask(&others[..12], 5_000..8_000, K::Get);
     // Longer than these clients wait.
     let ends = 10_000 + plan.script.node.request_patience.as_millis() as i64;

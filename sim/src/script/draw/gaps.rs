@@ -67,7 +67,9 @@ fn news(rng: &mut StdRng, script: &mut Script, at: Duration, back: Duration, [aw
             |at, node: &Name, what| script.requests.push(Request { at, node: node.clone(), key: key.clone(), what });
         ask(at.saturating_sub(ms(rng, 1_500..3_500)), away, RequestKind::Update);
         ask(at + ms(rng, 500..1_500), by, RequestKind::Update);
-        (0..3).for_each(|_| ask(at + back + ms(rng, 0..6_000), away, RequestKind::Get));
+        for _ in 0..3 {
+            ask(at + back + ms(rng, 0..6_000), away, RequestKind::Get);
+        }
     }
     for key in keys.into_iter().take(3) {
         let what = [RequestKind::Pin, RequestKind::Unpin, RequestKind::Forget][rng.random_range(0..3)];
@@ -119,12 +121,20 @@ pub(super) fn repeats(rng: &mut StdRng, script: &mut Script) {
         let key = format!("key/{key}");
         script.requests.extend((at < script.lasts).then_some(Request { at, node, key, what }));
     };
-    (0..8).for_each(|number| ask(10_000, &number.to_string(), Forget));
-    (0..50_u64).for_each(|time| ask(10_000 + 20 * time, "15", if time.is_multiple_of(2) { Pin } else { Unpin }));
+    for number in 0..8 {
+        ask(10_000, &number.to_string(), Forget);
+    }
+    for time in 0..50_u64 {
+        ask(10_000 + 20 * time, "15", if time.is_multiple_of(2) { Pin } else { Unpin });
+    }
     let steps = [(26, "1*", Pin), (34, "1*", Unpin), (26, "14", Unpin), (45, "14", Pin), (46, "14", Unpin)];
-    steps.into_iter().for_each(|(second, key, what)| ask(1_000 * second, key, what));
+    for (second, key, what) in steps {
+        ask(1_000 * second, key, what);
+    }
     for key in ["8", "9"] {
-        [(26_000, Forget), (33_000, Get), (45_000, Forget)].into_iter().for_each(|(at, what)| ask(at, key, what));
+        for (at, what) in [(26_000, Forget), (33_000, Get), (45_000, Forget)] {
+            ask(at, key, what);
+        }
     }
     script.requests.sort_by_key(|request| request.at);
     let kind = FaultKind::Crash { nodes: nodes.clone(), disk: Left::Synced };

@@ -66,7 +66,9 @@ impl Plan<'_> {
     /// What clients do all the time.
     fn load(&mut self) {
         self.repeat(WARM, 500..1_500, &[K::Get, K::Http1, K::GetWrongPath]);
-        (7..12).for_each(|second| self.ask(Duration::from_secs(second), "missing/0".into(), K::Http1));
+        for second in 7..12 {
+            self.ask(Duration::from_secs(second), "missing/0".into(), K::Http1);
+        }
         self.repeat(COLD, 1_000..3_000, &[K::Get, K::Http1]);
         if self.rng.random_bool(0.4) {
             // A hot key.
@@ -141,7 +143,9 @@ impl Plan<'_> {
             9 => vec![FaultKind::UpstreamDown {}],
             _ => Vec::new(),
         };
-        kinds.into_iter().for_each(|kind| self.fault(BEGINS, Some(self.script.lasts), kind));
+        for kind in kinds {
+            self.fault(BEGINS, Some(self.script.lasts), kind);
+        }
         true
     }
 
@@ -259,7 +263,9 @@ impl Plan<'_> {
     }
 
     fn ask_each(&mut self, keys: Range<usize>, at: Duration, what: K) {
-        names(keys).into_iter().for_each(|key| self.ask(at, key, what));
+        for key in names(keys) {
+            self.ask(at, key, what);
+        }
     }
 
     fn ask(&mut self, at: Duration, key: String, what: K) {

@@ -78,7 +78,9 @@ fn hot_key(rng: &mut StdRng, script: &mut Script) {
     script.node.hot_replicas = 1;
     script.node.hot_hold = ms(rng, 2_000..6_000);
     let begin = script.lasts.mul_f64(rng.random_range(0.2..0.7));
-    (0..400).for_each(|step| ask(rng, script, begin + Duration::from_millis(50) * step, "key/0", &[K::Get]));
+    for step in 0..400 {
+        ask(rng, script, begin + Duration::from_millis(50) * step, "key/0", &[K::Get]);
+    }
 }
 
 /// Pages, queues and logs are full after a few entries.

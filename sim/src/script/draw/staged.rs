@@ -249,7 +249,9 @@ fn restarts(rng: &mut StdRng, script: &mut Script) {
     ask(rng, script, at, pinned, RequestKind::Pin);
     fault(script, at + ms(rng, 1_000..4_000), Some(ms(rng, 1_500..3_000)), crash(nodes.clone()));
     // One update follows another that fails.
-    (0..2).for_each(|_| ask(rng, script, at + Duration::from_secs(11), 4..8, RequestKind::Update));
+    for _ in 0..2 {
+        ask(rng, script, at + Duration::from_secs(11), 4..8, RequestKind::Update);
+    }
     nodes.shuffle(rng);
     nodes.truncate(nodes.len() / 2 + 1);
     at += Duration::from_secs(20);

@@ -137,7 +137,9 @@ fn wanted_for_a_moment(rng: &mut StdRng, script: &mut Script) {
     for key in keys.iter().take(6) {
         ask(at.saturating_sub(Duration::from_secs(5)), key, RequestKind::Forget);
         ask(at + Duration::from_secs(1), key, RequestKind::Pin);
-        (2..6).for_each(|later| ask(at + Duration::from_secs(later), key, RequestKind::HttpGivenUp));
+        for later in 2..6 {
+            ask(at + Duration::from_secs(later), key, RequestKind::HttpGivenUp);
+        }
     }
     let lasts = Some(Duration::from_millis(rng.random_range(8_000..15_000)));
     script.faults.push(Fault { at, lasts, kind: FaultKind::UpstreamHangs { keys: hanging } });

@@ -83,7 +83,9 @@ impl State {
             dependents,
             needs_copy: task.needs_copy.clone(),
         };
-        waiters.iter().for_each(|waiter| running.add_waiter(waiter, &parts.context.name));
+        for waiter in waiters.iter() {
+            running.add_waiter(waiter, &parts.context.name);
+        }
         parts.routing.running_updates.begin(&key, progress, parts.context.uptime(), self.spawn(task));
         self.running.insert(key, running);
     }
@@ -115,7 +117,9 @@ impl State {
     /// Notifies the waiters that can read from a running update. Its size is usually known by now.
     pub(super) fn readable(&mut self, key: &Key) {
         self.lanes.sized(self.parts.context.uptime(), key, self.running.get(key).map_or(0, Running::bytes));
-        self.flights.waiters(key).iter().for_each(|waiter| waiter.interest.notify_readable(&self.parts.context.name));
+        for waiter in self.flights.waiters(key).iter() {
+            waiter.interest.notify_readable(&self.parts.context.name);
+        }
     }
 
     /// Frees the slot of a job that waits for another key.
@@ -188,7 +192,9 @@ impl State {
             }
         }
         if !self.running.values().any(|job| matches!(job.slot, Slot::Preempted)) {
-            self.lanes.to_preempt(now).iter().for_each(|key| self.preempt(key));
+            for key in self.lanes.to_preempt(now).iter() {
+                self.preempt(key);
+            }
         }
         let awaited = self.flights.awaited(|waiter| waiter.interest.demand.consumer != Consumer::Background);
         self.lanes.note_waits(now, awaited);

@@ -167,7 +167,9 @@ fn an_observer_forgets_a_dead_member_only_if_all_members_have() {
     let is_kept = |digests: [u64; 2], second, is_told: bool| {
         let mut roster = Roster::new(name("o"), DELAY, BRAKE);
         let mut all = ["a", "b", "c"].map(|who| seen(who, 1, true, AdvertisedState::Serving));
-        all.iter_mut().zip(digests).for_each(|(member, digest)| member.facts.gone = Some(digest));
+        for (member, digest) in all.iter_mut().zip(digests) {
+            member.facts.gone = Some(digest);
+        }
         roster.observe(at(0), all.to_vec());
         roster.observe(at(1), all[..2].to_vec());
         let told = if is_told { roster.departed(at(1)).gone } else { Vec::new() };
@@ -281,7 +283,7 @@ proptest! {
             match what {
                 0 if *alive => *alive = false,
                 0 => {
-                    *start = *start + 1;
+                    *start += 1;
                     *alive = true;
                 }
                 1 => {
@@ -300,7 +302,9 @@ proptest! {
             now += DELAY;
             for one in 0..3 {
                 rosters[one].observe(now, shown(&others));
-                (0..3).for_each(|other| tell(&mut rosters, one, other, now));
+                for other in 0..3 {
+                    tell(&mut rosters, one, other, now);
+                }
             }
         }
         let digests: Vec<u64> = rosters.iter().map(|roster| roster.gone_digest(now)).collect();

@@ -64,9 +64,9 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
                     let expected = state(0, count).memory.filter(|_| count > 0);
                     assert_eq!(grant.predecessor.and_then(|handoff| handoff.memory), expected, "seed {seed}");
                     assert!(grant.fence > last_fence && grant.superseded.is_none(), "seed {seed}");
-                    count = count + 1;
+                    count += 1;
                     last_fence = grant.fence;
-                    starts = starts + 1;
+                    starts += 1;
                     Activity::Running(grant.fence)
                 }
                 Activity::Running(fence) => {

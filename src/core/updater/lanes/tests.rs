@@ -65,9 +65,13 @@ fn first_clones_leave_the_slots_of_updates_and_copies_free() {
 fn large_downloads_leave_the_small_lane_as_far_as_the_large_one_has_room() {
     let lanes = &mut lanes();
     let started = offer(lanes, Lane::Small, "a", ALICE, 500);
-    started.iter().for_each(|key| lanes.sized(NOW, key, SMALL_BYTES_MAX));
+    for key in started.iter() {
+        lanes.sized(NOW, key, SMALL_BYTES_MAX);
+    }
     assert_eq!(fill(lanes, NOW), []);
-    started.iter().for_each(|key| lanes.sized(NOW, key, SMALL_BYTES_MAX + 1));
+    for key in started.iter() {
+        lanes.sized(NOW, key, SMALL_BYTES_MAX + 1);
+    }
     assert_eq!(fill(lanes, NOW).len(), 36);
 }
 
@@ -76,7 +80,9 @@ fn clients_go_first_and_background_work_keeps_one_slot() {
     let lanes = &mut lanes();
     let background = offer(lanes, Lane::Large, "a", Consumer::Background, 500);
     assert_eq!((background.len(), offer(lanes, Lane::Large, "a", Consumer::Node, 500).len()), (24, 24));
-    background.iter().for_each(|key| lanes.leave(NOW, key));
+    for key in background.iter() {
+        lanes.leave(NOW, key);
+    }
     let next = fill(lanes, NOW);
     assert_eq!((next.len(), next.iter().filter(|key| key.as_str().contains("Background")).count()), (24, 1));
 }
@@ -106,7 +112,9 @@ proptest! {
             let consumer = [ALICE, BOB, Consumer::Node, Consumer::Background][consumer];
             running.extend(offer(lanes, Lane::ALL[lane], &origin.to_string(), consumer, count));
         }
-        running.iter().for_each(|key| lanes.sized(NOW, key, u64::MAX));
+        for key in running.iter() {
+            lanes.sized(NOW, key, u64::MAX);
+        }
         while let Some(key) = running.pop() {
             prop_assert!(lanes.statuses().iter().all(|lane| lane.running <= lane.slots));
             lanes.leave(NOW, &key);

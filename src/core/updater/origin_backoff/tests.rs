@@ -106,6 +106,8 @@ fn a_missing_part_does_not_affect_other_parts_or_keys() {
 #[test]
 fn the_number_of_failures_is_bounded() {
     let mut backoff = OriginBackoff::default();
-    (0..KEYS_MAX + 9).for_each(|number| backoff.record_refusal(NOW, &key(number), Ensured::NotFound, SECOND));
+    for number in 0..KEYS_MAX + 9 {
+        backoff.record_refusal(NOW, &key(number), Ensured::NotFound, SECOND);
+    }
     assert_eq!(backoff.failed_keys().count(), KEYS_MAX);
 }

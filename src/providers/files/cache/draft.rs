@@ -77,7 +77,9 @@ impl Draft {
             let Some(chunk) = bytes.try_next().await? else {
                 let written = Written::of(&buffer).verify(expected)?;
                 self.buffered.get_or_init(|| (written.sha256.clone(), buffer.into()));
-                incoming.inspect(|incoming| incoming.verified());
+                if let Some(incoming) = incoming {
+                    incoming.verified();
+                }
                 return Ok(written);
             };
             buffer.reserve((size.unwrap_or(0) as usize).saturating_sub(buffer.len()));

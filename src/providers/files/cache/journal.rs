@@ -150,7 +150,9 @@ impl Journal {
             }
             drop(committing);
             if let Err(error) = self.checkpoint(Segment::is_closed).await {
-                self.state().queue.drain(..).for_each(|(_, reply)| _ = reply.send(Err(segment::duplicate(&error))));
+                for (_, reply) in self.state().queue.drain(..) {
+                    let _ = reply.send(Err(segment::duplicate(&error)));
+                }
             }
         }
     }

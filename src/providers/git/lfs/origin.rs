@@ -89,7 +89,9 @@ impl<'a> Server<'a> {
         let invalid = || UpdateError::Unavailable("git-lfs-authenticate returned an invalid response".to_owned());
         let access: Download = serde_json::from_str(&reply.stdout).map_err(|_| invalid())?;
         let mut headers = headers_of(&access).ok_or_else(invalid)?;
-        headers.values_mut().for_each(|value| value.set_sensitive(true));
+        for value in headers.values_mut() {
+            value.set_sensitive(true);
+        }
         let batch_url = format!("{}/objects/batch", access.href.trim_end_matches('/'));
         remote.url = access.href;
         remote.authorization = headers.remove(header::AUTHORIZATION);
@@ -142,7 +144,9 @@ impl<'a> Server<'a> {
         if let Some(user) = take_user(&mut link).map_err(|_| invalid())? {
             headers.insert(header::AUTHORIZATION, user);
         }
-        headers.values_mut().for_each(|value| value.set_sensitive(true));
+        for value in headers.values_mut() {
+            value.set_sensitive(true);
+        }
         if offset > 0 {
             headers.insert(header::RANGE, format!("bytes={offset}-").try_into().expect("digits are valid"));
         }

@@ -108,7 +108,9 @@ impl Mirrors {
         );
         let version = Dating::Minimal.after(locked.version, context);
         self.commit(key, locked, Plan { edits, ..Plan::default() }, version).await?;
-        fetched.iter().rev().for_each(|id| self.queries.record(key, &id.to_string(), Presence::Present));
+        for id in fetched.iter().rev() {
+            self.queries.record(key, &id.to_string(), Presence::Present);
+        }
         Ok(true)
     }
 }

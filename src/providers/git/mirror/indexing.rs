@@ -92,7 +92,9 @@ impl Indexing {
             }
             let _permit = permit.acquire().await;
             match index(&program, &store, &folder).await {
-                Ok(()) => _ = lock(&failed).remove(&folder),
+                Ok(()) => {
+                    lock(&failed).remove(&folder);
+                }
                 Err(error) => {
                     tracing::debug!(folder = %folder.display(), %error, "cannot index the mirror");
                     lock(&failed).insert(folder, (), Instant::now(), FAILURE_BACKOFF);

@@ -68,7 +68,9 @@ impl Transfer<'_> {
             let outcome = self.fetch(ids, &bases).await?;
             match broken_object(&outcome.stderr) {
                 _ if outcome.success => bases.extend(ids.iter().take(OTHERS_MAX)),
-                Some(reason) if ids.len() == 1 => _ = broken.insert(ids[0], reason),
+                Some(reason) if ids.len() == 1 => {
+                    broken.insert(ids[0], reason);
+                }
                 Some(_) if failures < FAILURES_MAX => {
                     failures += 1;
                     batches.extend(ids.chunks(ids.len().div_ceil(2)));

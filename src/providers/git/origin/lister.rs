@@ -92,7 +92,9 @@ impl Lister<'_> {
                 }
                 // The request may have crashed an older server.
                 Err(UpdateError::Unavailable(_)) if has_ls_refs.is_none() => {}
-                result => _ = result?,
+                result => {
+                    result?;
+                }
             }
         }
         self.advertised(origin.handshake(remote).await?).await
@@ -145,7 +147,7 @@ impl Lister<'_> {
                 _ => body.try_next().await.unwrap_or_default(),
             };
             let Some(chunk) = chunk else { return Ok((stage == Stage::Complete).then(|| builder.finish())) };
-            let Ok(reached) = parser.push(&chunk, |line| _ = builder.push(line).map(self.on_name)) else {
+            let Ok(reached) = parser.push(&chunk, |line| add_line(&mut builder, line, self.on_name)) else {
                 return Ok(None);
             };
             stage = reached;
@@ -163,7 +165,7 @@ impl Lister<'_> {
         let mut stage = Ok(Stage::Start);
         let on_output = |chunk: &[u8]| {
             if stage.is_ok() {
-                stage = parser.push(chunk, |line| _ = builder.push(line).map(self.on_name));
+                stage = parser.push(chunk, |line| add_line(&mut builder, line, self.on_name));
             }
         };
         program.pipe(run, ls_refs::request(self.scope, self.format), on_output).await?;
@@ -190,8 +192,15 @@ pub(crate) async fn ls_remote(
     mut builder: ListingBuilder<'_>,
     on_name: &(dyn Fn(&[u8]) + Sync),
 ) -> Result<References, UpdateError> {
-    program.run_streaming(run, |line| _ = builder.push(line).map(on_name)).await?.checked()?;
+    program.run_streaming(run, |line| add_line(&mut builder, line, on_name)).await?.checked()?;
     check_size(&builder).map(|()| builder.finish())
+}
+
+/// Adds a line to the listing, and reports the reference that it names.
+fn add_line(builder: &mut ListingBuilder<'_>, line: &[u8], on_name: &dyn Fn(&[u8])) {
+    if let Some(name) = builder.push(line) {
+        on_name(name);
+    }
 }
 
 fn check_size(builder: &ListingBuilder<'_>) -> Result<(), UpdateError> {

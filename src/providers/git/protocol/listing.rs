@@ -71,7 +71,9 @@ mod tests {
     fn parse(lines: &str) -> References {
         let all = Scope::all();
         let mut builder = ListingBuilder::new(&all, None);
-        text(lines).lines().for_each(|line| _ = builder.push(line.as_bytes()));
+        for line in text(lines).lines() {
+            builder.push(line.as_bytes());
+        }
         builder.finish()
     }
 

@@ -72,8 +72,13 @@ mod tests {
         let command = Command { name: "ls-refs".into(), arguments: vec!["peel".into(), "symrefs".into()] };
         let mut parser = AdvertisementParser::without_preface();
         let mut builder = ListingBuilder::new(&all, None);
-        let stages = response(references.clone(), &command)
-            .map(|chunk| parser.push(&chunk, |line| _ = builder.push(line)).unwrap());
+        let stages = response(references.clone(), &command).map(|chunk| {
+            parser
+                .push(&chunk, |line| {
+                    builder.push(line);
+                })
+                .unwrap()
+        });
         assert_eq!(Vec::from_iter(stages)[3..], [Stage::References, Stage::Complete]);
         assert_eq!(builder.finish(), references);
     }

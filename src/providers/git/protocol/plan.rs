@@ -70,13 +70,19 @@ impl Plan {
             match tip.map(|tip| {
                 plan.admit(ours, &name, tip.id, broken, |other| theirs.get(other).is_some() || is_overtaken(other))
             }) {
-                Some(Err(skipped)) => _ = plan.skipped.insert(name, skipped),
-                _ => _ = plan.edits.insert(name, tip),
+                Some(Err(skipped)) => {
+                    plan.skipped.insert(name, skipped);
+                }
+                _ => {
+                    plan.edits.insert(name, tip);
+                }
             }
         }
         if follows_head && theirs.head != ours.head {
             match theirs.head_id().and_then(|id| is_whole(id, broken).err()) {
-                Some(skipped) => _ = plan.skipped.insert(HEAD.into(), skipped),
+                Some(skipped) => {
+                    plan.skipped.insert(HEAD.into(), skipped);
+                }
                 None => plan.head.clone_from(&theirs.head),
             }
         }
@@ -130,7 +136,9 @@ impl Plan {
         let ids = self.edits.values().flatten().map(|tip| tip.id).chain(detached);
         let mut wants = BTreeMap::from_iter(ids.map(|id| (id.to_string().into_bytes(), id)));
         if !wants.is_empty() {
-            ours.iter().for_each(|one| _ = wants.remove(one.id));
+            for one in ours.iter() {
+                wants.remove(one.id);
+            }
         }
         wants.into_values().collect()
     }

@@ -99,7 +99,9 @@ impl<'a> Reference<'a> {
     }
 
     pub(crate) fn write(self, records: &mut Vec<u8>) {
-        [self.id, b" ", self.name, b"\n"].iter().for_each(|part| records.extend_from_slice(part));
+        for part in [self.id, b" ", self.name, b"\n"].iter() {
+            records.extend_from_slice(part);
+        }
         if let Some(peeled) = self.peeled {
             records.extend_from_slice(&[b"^", peeled, b"\n"].concat());
         }
@@ -125,7 +127,9 @@ impl References {
             return given;
         }
         let mut sorted = Vec::new();
-        BTreeMap::from_iter(given.iter().map(|one| (one.name, one))).values().for_each(|one| one.write(&mut sorted));
+        for one in BTreeMap::from_iter(given.iter().map(|one| (one.name, one))).values() {
+            one.write(&mut sorted);
+        }
         Self { records: sorted.into(), ..given }
     }
 
@@ -176,14 +180,22 @@ impl References {
     /// Hashes what `git ls-remote --symref` would print. Stored versions are derived from this, so it must not change.
     pub(crate) fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
-        let mut add = |parts: &[&[u8]]| parts.iter().for_each(|part| hash.update(part));
+        let mut add = |parts: &[&[u8]]| {
+            for part in parts.iter() {
+                hash.update(part);
+            }
+        };
         if let Some(id) = self.head_id() {
-            self.default_branch().inspect(|branch| add(&[b"ref: ", branch, b"\tHEAD\n"]));
+            if let Some(branch) = self.default_branch() {
+                add(&[b"ref: ", branch, b"\tHEAD\n"]);
+            }
             add(&[id.to_string().as_bytes(), b"\tHEAD\n"]);
         }
         for Reference { name, id, peeled } in self.iter() {
             add(&[id, b"\t", name, b"\n"]);
-            peeled.inspect(|peeled| add(&[peeled, b"\t", name, b"^{}\n"]));
+            if let Some(peeled) = peeled {
+                add(&[peeled, b"\t", name, b"^{}\n"]);
+            }
         }
         hash.finalize().into()
     }
@@ -215,7 +227,9 @@ impl References {
             Format::Sha256 => "# v3 git bundle\n@object-format=sha256",
         };
         let mut header = format!("{version}\n{head} HEAD\n").into_bytes();
-        self.iter().filter(|one| !one.is_hidden()).for_each(|one| Reference { peeled: None, ..one }.write(&mut header));
+        for one in self.iter().filter(|one| !one.is_hidden()) {
+            Reference { peeled: None, ..one }.write(&mut header);
+        }
         header.push(b'\n');
         Some(header)
     }

@@ -50,7 +50,9 @@ impl Gate {
     pub(in crate::providers::mirror) fn new(engine: Arc<Engine>, config: &MirrorConfig) -> Result<Self, MirrorError> {
         let min_age = Some(config.min_age).filter(|age| !age.is_zero());
         let mut exempt = DenyList::default();
-        config.exemptions()?.iter().for_each(|pattern| exempt.set(pattern, Some(&Arc::default())));
+        for pattern in config.exemptions()?.iter() {
+            exempt.set(pattern, Some(&Arc::default()));
+        }
         Ok(Self { engine, min_age, exempt, mature: Cache::new(MATURE_ENTRIES), listings: Listings::new() })
     }
 

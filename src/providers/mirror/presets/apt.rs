@@ -123,7 +123,9 @@ async fn prefetch_whole(exchange: &Exchange<'_>, index: &str) -> Option<()> {
     };
     let cluster = exchange.cluster.clone();
     let key = exchange.site.key(&path).ok().filter(|key| !cluster.is_held_or_fetching(key))?;
-    exchange.cluster.spawn(Box::pin(async move { _ = cluster.request(&key, request_for(&key)).await }));
+    exchange.cluster.spawn(Box::pin(async move {
+        let _ = cluster.request(&key, request_for(&key)).await;
+    }));
     Some(())
 }
 

@@ -54,9 +54,9 @@ impl Preset for Conda {
         {
             let mut response = exchange.serve(exchange.key).await?;
             // These would describe the stored form.
-            [DOCUMENT, header::CONTENT_LENGTH, header::ACCEPT_RANGES]
-                .iter()
-                .for_each(|name| _ = response.headers_mut().remove(name));
+            for name in [DOCUMENT, header::CONTENT_LENGTH, header::ACCEPT_RANGES].iter() {
+                response.headers_mut().remove(name);
+            }
             return Ok(response);
         }
         if parser(exchange.path).is_some() {

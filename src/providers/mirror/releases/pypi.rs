@@ -85,7 +85,9 @@ impl IndexFormat for Pypi {
 
     fn filter(&self, editor: &mut Editor<'_>, package: &str, refused: &Refused) -> Result<(), String> {
         if is_html(editor.text) {
-            return Ok(visit_tags(editor.text, |tag| _ = filter_anchor(editor, &tag, package, refused))?);
+            return Ok(visit_tags(editor.text, |tag| {
+                let _ = filter_anchor(editor, &tag, package, refused);
+            })?);
         }
         let mut root = json(editor.text)?;
         let mut remaining = BTreeSet::new();

@@ -158,7 +158,9 @@ pub(super) async fn respond(
     let directory = top_directory(&repo.key, at, &style)?;
     let tags = export_subst.then(|| {
         let mut packed = PACKED_HEADER.to_vec();
-        references.below(TAGS).for_each(|tag| tag.write(&mut packed));
+        for tag in references.below(TAGS) {
+            tag.write(&mut packed);
+        }
         packed.into()
     });
     let disposition = format!("attachment; filename=\"{}{}\"", encode(directory.as_bytes()), format.extension());

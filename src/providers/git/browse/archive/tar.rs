@@ -44,7 +44,9 @@ pub(super) fn for_each(
         match block[156] {
             // The global header only names the commit.
             b'g' => {}
-            b'x' => _ = content.take(EXTENDED_BYTES_MAX).read_to_end(&mut extended)?,
+            b'x' => {
+                content.take(EXTENDED_BYTES_MAX).read_to_end(&mut extended)?;
+            }
             _ => visit(&header, &mut content)?,
         }
         io::copy(&mut padded, &mut io::sink())?;

@@ -79,7 +79,9 @@ impl Entry<'_> {
         if self.is_zip64() {
             out.put_u16_le(EXTRA_ZIP64);
             out.put_u16_le(size_of_val(values) as u16);
-            values.iter().for_each(|value| out.put_u64_le(*value));
+            for value in values.iter() {
+                out.put_u64_le(*value);
+            }
         }
         out
     }

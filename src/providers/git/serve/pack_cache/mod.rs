@@ -92,7 +92,9 @@ impl CacheKey {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        body.into_iter().for_each(|chunk| hash.update(chunk));
+        for chunk in body {
+            hash.update(chunk);
+        }
         Self { key_dir: key_dir.to_owned(), caller, hash: hash.finalize().into() }
     }
 }
@@ -235,7 +237,9 @@ impl PackCache {
         // Locked first, or a response that completes right now would be found in neither place.
         let mut in_progress = self.0.in_progress();
         match self.0.in_memory.get(&cache_key).or_else(|| self.0.on_disk.get(&cache_key)) {
-            Some(known) if known.is_damaged() => _ = self.0.on_disk.remove(&cache_key),
+            Some(known) if known.is_damaged() => {
+                self.0.on_disk.remove(&cache_key);
+            }
             Some(known) => {
                 self.0.reused.fetch_add(1, Ordering::Relaxed);
                 return known;

@@ -211,7 +211,9 @@ impl Writer {
         self.state.send_if_modified(|state| {
             let written = state.chunks.iter_mut().rev().skip_while(|chunk| chunk.end > readable);
             let new = written.take_while(|chunk| matches!(chunk.location, Location::Memory(_)));
-            new.for_each(|chunk| chunk.location = Location::Disk);
+            for chunk in new {
+                chunk.location = Location::Disk;
+            }
             false
         });
         Ok(())
