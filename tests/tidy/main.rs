@@ -1,9 +1,11 @@
 //! The shape of the code, checked by tests: which files may import which, which crates each feature
 //! needs, and that the defaults in the help are those of the code.
 
+mod bugs;
 mod defaults;
 mod features;
 mod imports;
+mod plain;
 mod sizes;
 mod values;
 
