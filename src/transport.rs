@@ -85,9 +85,15 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let Self { shared, key, prefix } = self.clone();
+        self.clone().respond(request.map(provider::body))
+    }
+}
+
+impl KeyTransport {
+    /// Routes a request. It is not generic, so the caller's crate does not compile the router again.
+    fn respond(self, mut request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, RouteError>> {
+        let Self { shared, key, prefix } = self;
         Box::pin(async move {
-            let mut request = request.map(provider::body);
             if !prefix.is_empty() {
                 let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
                 *request.uri_mut() = format!("{prefix}{target}")
@@ -254,12 +260,18 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let this = self.clone();
+        self.clone().respond(request.map(provider::body))
+    }
+}
+
+impl PathTransport {
+    /// Routes a request. It is not generic, so the caller's crate does not compile the router again.
+    fn respond(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, PathError>> {
         Box::pin(async move {
-            let plan = this.plan(request.uri())?;
+            let plan = self.plan(request.uri())?;
             let began = tokio::time::Instant::now();
-            let sent = pin!(this.send(&plan, unrouted(request.map(provider::body)).await));
-            let result = this.shared.context.while_running(&plan.key, sent).await.map_err(|error| match error {
+            let sent = pin!(self.send(&plan, unrouted(request).await));
+            let result = self.shared.context.while_running(&plan.key, sent).await.map_err(|error| match error {
                 MountError::Key(error) => PathError::Key(error),
                 MountError::Route(error) => error.into(),
                 MountError::Quota(_) => unreachable!("only the gateway sets quotas"),
@@ -268,7 +280,7 @@ where
                 Ok(response) => Outcome::of(response.status(), response.extensions().get()),
                 Err(error) => Outcome::of(error.status(), None),
             };
-            this.shared.traffic.usage.meter(&plan.key).count_request(outcome, began.elapsed());
+            self.shared.traffic.usage.meter(&plan.key).count_request(outcome, began.elapsed());
             result
         })
     }

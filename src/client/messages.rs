@@ -182,8 +182,7 @@ impl Client {
         key: &Key,
         text: Bytes,
     ) -> Result<(NodeName, BoxStream<'static, Replied<M>>), MessageError> {
-        let response =
-            self.shared.context.while_running(key, Box::pin(deliver(&self.shared, key, request::<M>(text)))).await?;
+        let response = self.shared.context.while_running(key, deliver(&self.shared, key, request::<M>(text))).await?;
         let answered = response.extensions().get::<ServedBy>();
         let node = answered.map_or_else(|| self.shared.context.name.clone(), |answered| answered.node.clone());
         Ok((node.clone(), read::<M>(node, response).await?))

@@ -17,7 +17,7 @@ mod watching;
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::{StreamExt, stream::BoxStream};
+use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 
 pub use self::listed::{Condition, KeyEntry};
 #[cfg(feature = "metrics")]
@@ -218,14 +218,16 @@ impl Client {
         merged(updates.buffered(CONCURRENT_VARIANTS).collect().await)
     }
 
-    async fn update_one(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
-        let updated = self.shared.context.while_running(key, Box::pin(update(&self.shared, key))).await;
-        // Invalidate cached responses.
-        self.shared.lookup.index.count_change(key);
-        if let Ok([first, ..]) = updated.as_deref() {
-            Box::pin(blocks::complete(&self.shared, key, &first.node)).await?;
-        }
-        updated
+    fn update_one<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<UpdatedReplica>, RouteError>> {
+        Box::pin(async move {
+            let updated = self.shared.context.while_running(key, Box::pin(update(&self.shared, key))).await;
+            // Invalidate cached responses.
+            self.shared.lookup.index.count_change(key);
+            if let Ok([first, ..]) = updated.as_deref() {
+                Box::pin(blocks::complete(&self.shared, key, &first.node)).await?;
+            }
+            updated
+        })
     }
 
     /// Updates every replica of `key` to at least `wanted`, such as a commit that was just pushed. The origin is
@@ -234,8 +236,7 @@ impl Client {
     /// # Errors
     /// The origin does not have it, or is unavailable.
     pub async fn update_at_least(&self, key: &Key, wanted: &AtLeast) -> Result<Vec<UpdatedReplica>, RouteError> {
-        let updated =
-            self.shared.context.while_running(key, Box::pin(update_at_least(&self.shared, key, wanted))).await;
+        let updated = self.shared.context.while_running(key, update_at_least(&self.shared, key, wanted)).await;
         self.shared.lookup.index.count_change(key);
         updated
     }

@@ -242,7 +242,7 @@ impl NodeBuilder {
         });
         let plan =
             Plan { name, config, coordination, credentials, provider, handlers, services, is_offline, world, http };
-        let node = Node::new(Box::pin(plan.launch()).await?);
+        let node = Node::new(plan.launch().await?);
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();
         let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };

@@ -16,7 +16,10 @@ mod waiting;
 use std::{net::SocketAddr, time::Duration};
 
 use async_trait::async_trait;
-use futures::stream::{self, StreamExt};
+use futures::{
+    future::BoxFuture,
+    stream::{self, StreamExt},
+};
 use tracing::debug;
 
 pub use self::{builder::NodeBuilder, env::EnvError, lazy_client::LazyClient};
@@ -111,27 +114,33 @@ impl Node {
     }
 
     /// Like [`Node::shutdown`], but waits up to `timeout` for running requests.
-    pub async fn shutdown_within(mut self, timeout: Duration) {
-        self.running.shared.events.note(&What::Stopping);
-        if !self.running.shared.context.services.announced.ids.is_empty() {
-            // Other nodes take over the actors once they see this one leaving.
-            drain::retire(&self.running.shared, Duration::ZERO).await;
-        }
-        self.running.shared.context.services.hand_off().await;
-        drain::say_goodbye(&self.running.shared).await;
-        self.finish_requests(timeout).await;
-        let _ = tokio::time::timeout(timeout, recency::save(&self.running.shared)).await;
-        self.running.shared.context.end();
-        self.running.supervisor.stop(None);
-        if let Some(supervising) = self.running.supervising.take() {
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, supervising).await;
-        }
-        self.running.shared.context.tasks.close();
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.context.tasks.wait()).await;
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.events.flush()).await;
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, usage::save(&self.running.shared)).await;
-        self.running.shared.peers.net.close(CLOSE_TIMEOUT).await;
-        debug!(node = %self.running.shared.context.name, "stopped");
+    pub async fn shutdown_within(self, timeout: Duration) {
+        self.stop(timeout).await;
+    }
+
+    fn stop(mut self, timeout: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.running.shared.events.note(&What::Stopping);
+            if !self.running.shared.context.services.announced.ids.is_empty() {
+                // Other nodes take over the actors once they see this one leaving.
+                drain::retire(&self.running.shared, Duration::ZERO).await;
+            }
+            self.running.shared.context.services.hand_off().await;
+            drain::say_goodbye(&self.running.shared).await;
+            self.finish_requests(timeout).await;
+            let _ = tokio::time::timeout(timeout, recency::save(&self.running.shared)).await;
+            self.running.shared.context.end();
+            self.running.supervisor.stop(None);
+            if let Some(supervising) = self.running.supervising.take() {
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, supervising).await;
+            }
+            self.running.shared.context.tasks.close();
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.context.tasks.wait()).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.running.shared.events.flush()).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, usage::save(&self.running.shared)).await;
+            self.running.shared.peers.net.close(CLOSE_TIMEOUT).await;
+            debug!(node = %self.running.shared.context.name, "stopped");
+        })
     }
 
     async fn finish_requests(&self, timeout: Duration) {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use crate::{
     core::{
         catalog::{HlcTimestamp, Intent, IntentAck, IntentError, PendingMember, Record},
@@ -24,8 +26,8 @@ parts! {
 }
 
 /// Broadcasts `intent`, and returns when it is durable on all reachable members. Cancelling does not undo it.
-pub(crate) async fn write(parts: &Parts, key: Key, intent: Intent) -> Result<IntentAck, IntentError> {
-    write_all(parts, &[key], intent).await
+pub(crate) fn write(parts: &Parts, key: Key, intent: Intent) -> BoxFuture<'_, Result<IntentAck, IntentError>> {
+    Box::pin(async move { write_all(parts, &[key], intent).await })
 }
 
 /// Like [`write()`], for a non-empty batch of keys that fits into one message. The result names the first key.

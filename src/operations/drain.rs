@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt;
+use futures::{StreamExt, future::BoxFuture};
 use serde::Serialize;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -150,43 +150,45 @@ impl AtRisk {
 
 /// Drains this node until `timeout`, then leaves if every key has another replica or `force` is set. If the call is
 /// cancelled, the node keeps draining.
-pub(crate) async fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeout) -> Drained {
-    let mut deadline = Deadline::new(timeout);
-    if !shared.lifecycle.draining.swap(true, Ordering::AcqRel) {
-        info!(node = %shared.context.name, "draining");
-    }
-    // A node that is being restored announces its state by itself.
-    let _ = shared.ports.membership.announce(AdvertisedState::Draining);
-    let (sole, _) = keys_only_here(shared).await;
-    settled(shared, deadline.at).await;
-    deadline.extend();
-    let handoff = Handoff::new(shared);
-    let at_risk = tokio::select! {
-        biased;
-        never = handoff.run() => match never {},
-        at_risk = wait_for_replicas(shared, &handoff, deadline) => at_risk,
-    };
-    let handed_off = sole.iter().filter(|key| is_here(shared, key) && !is_only_here(shared, key)).count() as u64;
-    let evicted = handoff.released_keys().iter().filter(|key| is_only_here(shared, key)).count() as u64;
-    let left = at_risk.is_clear() || force;
-    if left {
-        leave(shared).await;
-    }
-    let AtRisk { only_here: mut keys, unchecked, .. } = at_risk;
-    if let Some(first) = keys.first() {
-        warn!(keys = keys.len(), %first, left, "these keys have no replica on another live node");
-    }
-    let remaining = keys.len() as u64;
-    keys.truncate(NAMED_MAX);
-    Drained {
-        node: shared.context.name.clone(),
-        left,
-        remaining,
-        keys,
-        unchecked: unchecked as u64,
-        handed_off,
-        evicted,
-    }
+pub(crate) fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeout) -> BoxFuture<'_, Drained> {
+    Box::pin(async move {
+        let mut deadline = Deadline::new(timeout);
+        if !shared.lifecycle.draining.swap(true, Ordering::AcqRel) {
+            info!(node = %shared.context.name, "draining");
+        }
+        // A node that is being restored announces its state by itself.
+        let _ = shared.ports.membership.announce(AdvertisedState::Draining);
+        let (sole, _) = keys_only_here(shared).await;
+        settled(shared, deadline.at).await;
+        deadline.extend();
+        let handoff = Handoff::new(shared);
+        let at_risk = tokio::select! {
+            biased;
+            never = handoff.run() => match never {},
+            at_risk = wait_for_replicas(shared, &handoff, deadline) => at_risk,
+        };
+        let handed_off = sole.iter().filter(|key| is_here(shared, key) && !is_only_here(shared, key)).count() as u64;
+        let evicted = handoff.released_keys().iter().filter(|key| is_only_here(shared, key)).count() as u64;
+        let left = at_risk.is_clear() || force;
+        if left {
+            leave(shared).await;
+        }
+        let AtRisk { only_here: mut keys, unchecked, .. } = at_risk;
+        if let Some(first) = keys.first() {
+            warn!(keys = keys.len(), %first, left, "these keys have no replica on another live node");
+        }
+        let remaining = keys.len() as u64;
+        keys.truncate(NAMED_MAX);
+        Drained {
+            node: shared.context.name.clone(),
+            left,
+            remaining,
+            keys,
+            unchecked: unchecked as u64,
+            handed_off,
+            evicted,
+        }
+    })
 }
 
 /// Waits until other owners vouch for all keys, and publishes the progress. Returns what is left.
@@ -288,19 +290,21 @@ async fn say(shared: &Arc<Shared>, goodbye: AdvertisedState) {
 }
 
 /// Announces a temporary shutdown, and spends up to `time_limit` handing over the keys that only this node holds.
-pub(crate) async fn retire(shared: &Arc<Shared>, time_limit: Duration) {
-    let deadline = Instant::now() + time_limit;
-    if shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire) {
-        return;
-    }
-    shared.lifecycle.leaving.store(true, Ordering::Release);
-    let _ = shared.ports.membership.announce(AdvertisedState::Leaving);
-    if time_limit.is_zero() {
-        return;
-    }
-    if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
-        warn!(node = %shared.context.name, "timed out handing over keys that only this node holds");
-    }
+pub(crate) fn retire(shared: &Arc<Shared>, time_limit: Duration) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let deadline = Instant::now() + time_limit;
+        if shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire) {
+            return;
+        }
+        shared.lifecycle.leaving.store(true, Ordering::Release);
+        let _ = shared.ports.membership.announce(AdvertisedState::Leaving);
+        if time_limit.is_zero() {
+            return;
+        }
+        if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
+            warn!(node = %shared.context.name, "timed out handing over keys that only this node holds");
+        }
+    })
 }
 
 /// Hands over each key that only this node has, once. During a scan, keys follow as the node finds them.

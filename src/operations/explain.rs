@@ -2,7 +2,7 @@
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -112,39 +112,44 @@ pub struct Unanswered {
 }
 
 /// Asks all nodes that are involved with `key`. Cancel safe.
-pub(crate) async fn explain(shared: &Arc<Shared>, key: &Key) -> Explanation {
-    let places = places(shared, key);
-    let view = shared.lookup.view.snapshot();
-    let replicas = shared.lookup.replicas(&view, key);
-    let usual = shared.lookup.policy.replicas(key);
-    let mut concerned: Vec<NodeName> = places.iter().map(|place| place.node.clone()).collect();
-    concerned.extend(shared.lookup.live_holders(key).into_iter().map(|(name, _)| name));
-    concerned.push(shared.context.name.clone());
-    concerned.retain(|name| view.is_alive(name) || *name == shared.context.name);
-    concerned.sort();
-    concerned.dedup();
-    let asked = concerned.into_iter().map(|node| async {
-        let reply =
-            if node == shared.context.name { local_report(shared, key).await } else { ask(shared, &node, key).await };
-        reply.map_err(|reason| Unanswered { node, reason })
-    });
-    let mut nodes = Vec::new();
-    let mut silent = Vec::new();
-    for reply in futures::future::join_all(asked).await {
-        match reply {
-            Ok(report) => nodes.push(report),
-            Err(unknown) => silent.push(unknown),
+pub(crate) fn explain<'a>(shared: &'a Arc<Shared>, key: &'a Key) -> BoxFuture<'a, Explanation> {
+    Box::pin(async move {
+        let places = places(shared, key);
+        let view = shared.lookup.view.snapshot();
+        let replicas = shared.lookup.replicas(&view, key);
+        let usual = shared.lookup.policy.replicas(key);
+        let mut concerned: Vec<NodeName> = places.iter().map(|place| place.node.clone()).collect();
+        concerned.extend(shared.lookup.live_holders(key).into_iter().map(|(name, _)| name));
+        concerned.push(shared.context.name.clone());
+        concerned.retain(|name| view.is_alive(name) || *name == shared.context.name);
+        concerned.sort();
+        concerned.dedup();
+        let asked = concerned.into_iter().map(|node| async {
+            let reply = if node == shared.context.name {
+                local_report(shared, key).await
+            } else {
+                ask(shared, &node, key).await
+            };
+            reply.map_err(|reason| Unanswered { node, reason })
+        });
+        let mut nodes = Vec::new();
+        let mut silent = Vec::new();
+        for reply in futures::future::join_all(asked).await {
+            match reply {
+                Ok(report) => nodes.push(report),
+                Err(unknown) => silent.push(unknown),
+            }
         }
-    }
-    let replicas_from = if shared.lookup.policy.pinned(key).is_some() {
-        "pinned"
-    } else if shared.lookup.policy.has_prefix(key) {
-        "prefix"
-    } else {
-        "default"
-    };
-    let extra = replicas.saturating_sub(usual);
-    Explanation { key: key.clone(), replicas, replicas_from, extra, places, nodes, silent }
+        let replicas_from = if shared.lookup.policy.pinned(key).is_some() {
+            "pinned"
+        } else if shared.lookup.policy.has_prefix(key) {
+            "prefix"
+        } else {
+            "default"
+        };
+        let extra = replicas.saturating_sub(usual);
+        Explanation { key: key.clone(), replicas, replicas_from, extra, places, nodes, silent }
+    })
 }
 
 fn places(shared: &Shared, key: &Key) -> Vec<RingStep> {

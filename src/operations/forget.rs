@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{broadcast_intent, key_sets};
@@ -34,14 +35,16 @@ impl From<&Shared> for Parts {
 }
 
 /// Forgets `key` and the keys that belong to it.
-pub(crate) async fn key(parts: &Parts, key: &Key) -> Result<IntentAck, IntentError> {
-    let children = key_sets::children(&parts.keys, key).await.map_err(|_| IntentError::Stopping)?;
-    let ack = broadcast_intent::write(&parts.intents, key.clone(), Intent::Forget).await?;
-    parts.keys.lookup.index.count_change(key);
-    match content::id(key) {
-        Some(_) => forget_all(parts, ack, &children).await,
-        None => forget_unless_shared(parts, ack, children).await,
-    }
+pub(crate) fn key<'a>(parts: &'a Parts, key: &'a Key) -> BoxFuture<'a, Result<IntentAck, IntentError>> {
+    Box::pin(async move {
+        let children = key_sets::children(&parts.keys, key).await.map_err(|_| IntentError::Stopping)?;
+        let ack = broadcast_intent::write(&parts.intents, key.clone(), Intent::Forget).await?;
+        parts.keys.lookup.index.count_change(key);
+        match content::id(key) {
+            Some(_) => forget_all(parts, ack, &children).await,
+            None => forget_unless_shared(parts, ack, children).await,
+        }
+    })
 }
 
 /// Forgets some children of `parent`, but not the parent itself.
@@ -50,15 +53,17 @@ pub(crate) async fn children(parts: &Parts, parent: &Key, children: &[Key]) -> R
 }
 
 /// Forgets the known or pinned keys that match `pattern`, and the keys that belong to them.
-pub(crate) async fn matching(parts: &Parts, pattern: &Key) -> Result<IntentAck, IntentError> {
-    let matcher = KeyPattern::new(pattern);
-    let known = key_sets::matching(&parts.keys, &matcher).await.map_err(|_| IntentError::Stopping)?;
-    let known = key_sets::with_content(&parts.keys, known).await.map_err(|_| IntentError::Stopping)?;
-    let pinned = parts.keys.lookup.policy.pinned_keys().into_iter().filter(|key| matcher.matches(key));
-    let keys: BTreeSet<Key> = known.into_iter().chain(pinned).collect();
-    let ack = forget_unless_shared(parts, IntentAck::empty(pattern.clone()), Vec::from_iter(keys)).await?;
-    broadcast_intent::end_backoffs(&parts.intents, pattern).await;
-    Ok(ack)
+pub(crate) fn matching<'a>(parts: &'a Parts, pattern: &'a Key) -> BoxFuture<'a, Result<IntentAck, IntentError>> {
+    Box::pin(async move {
+        let matcher = KeyPattern::new(pattern);
+        let known = key_sets::matching(&parts.keys, &matcher).await.map_err(|_| IntentError::Stopping)?;
+        let known = key_sets::with_content(&parts.keys, known).await.map_err(|_| IntentError::Stopping)?;
+        let pinned = parts.keys.lookup.policy.pinned_keys().into_iter().filter(|key| matcher.matches(key));
+        let keys: BTreeSet<Key> = known.into_iter().chain(pinned).collect();
+        let ack = forget_unless_shared(parts, IntentAck::empty(pattern.clone()), Vec::from_iter(keys)).await?;
+        broadcast_intent::end_backoffs(&parts.intents, pattern).await;
+        Ok(ack)
+    })
 }
 
 /// Forgets `keys`, except for shared content that other keys still link to.

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use tracing::debug;
 
 use crate::{
@@ -110,14 +110,16 @@ pub(crate) async fn pull_from_all(peers: &Peers, ledgers: &Mailbox<Request>, vie
 }
 
 /// Applies what every live member has published up to now.
-pub(crate) async fn sync(shared: &Arc<Shared>) {
-    let view = shared.lookup.view.snapshot();
-    let others = view.alive().filter(|member| member.name != shared.context.name && !member.observer);
-    let syncs = others.map(|member| async {
-        let pull = pull_through(&shared.peers, &shared.ports.ledgers, &member.name, &member.name);
-        let _ = tokio::time::timeout(SYNC_TIMEOUT, pull).await;
-    });
-    futures::future::join_all(syncs).await;
+pub(crate) fn sync(shared: &Arc<Shared>) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let view = shared.lookup.view.snapshot();
+        let others = view.alive().filter(|member| member.name != shared.context.name && !member.observer);
+        let syncs = others.map(|member| async {
+            let pull = pull_through(&shared.peers, &shared.ports.ledgers, &member.name, &member.name);
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, pull).await;
+        });
+        futures::future::join_all(syncs).await;
+    })
 }
 
 /// Streams this node's ledger from `position`: first the current claims, then each change.

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -91,29 +92,33 @@ pub(crate) fn skipped_holders(shared: &Shared, key: &Key) -> Vec<PendingMember> 
 ///
 /// # Errors
 /// The origin does not have it, or is unavailable.
-pub(crate) async fn update_at_least(
-    shared: &Arc<Shared>,
-    key: &Key,
-    wanted: &AtLeast,
-) -> Result<Vec<UpdatedReplica>, RouteError> {
-    let mut holders = shared.lookup.holders_by_preference(key);
-    let deadline = Instant::now() + FETCH_MAX;
-    let mut has_updated = false;
-    let first = loop {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        match renew(shared, key, wanted, holders.clone(), timeout).await? {
-            Renewed::At(first) => break first,
-            // The holder may have replied from its negative cache, and an explicit update must reach the origin.
-            Renewed::Lacking if !has_updated => {
-                has_updated = true;
-                update(shared, key).await?;
+pub(crate) fn update_at_least<'a>(
+    shared: &'a Arc<Shared>,
+    key: &'a Key,
+    wanted: &'a AtLeast,
+) -> BoxFuture<'a, Result<Vec<UpdatedReplica>, RouteError>> {
+    Box::pin(async move {
+        let mut holders = shared.lookup.holders_by_preference(key);
+        let deadline = Instant::now() + FETCH_MAX;
+        let mut has_updated = false;
+        let first = loop {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            match renew(shared, key, wanted, holders.clone(), timeout).await? {
+                Renewed::At(first) => break first,
+                // The holder may have replied from its negative cache, and an explicit update must reach the origin.
+                Renewed::Lacking if !has_updated => {
+                    has_updated = true;
+                    update(shared, key).await?;
+                }
+                Renewed::Lacking => return Err(RouteError::Lacking { key: key.clone(), wanted: wanted.to_string() }),
+                Renewed::NotHeld => {
+                    holders = create(shared, key).await?.into_iter().map(|replica| replica.node).collect()
+                }
             }
-            Renewed::Lacking => return Err(RouteError::Lacking { key: key.clone(), wanted: wanted.to_string() }),
-            Renewed::NotHeld => holders = create(shared, key).await?.into_iter().map(|replica| replica.node).collect(),
-        }
-    };
-    holders.retain(|node| *node != first);
-    Ok(copied(&shared.as_ref().into(), key, first, holders.into_iter(), FETCH_MAX).await)
+        };
+        holders.retain(|node| *node != first);
+        Ok(copied(&shared.as_ref().into(), key, first, holders.into_iter(), FETCH_MAX).await)
+    })
 }
 
 /// Refreshes the first reachable holder from the origin, and the others from that one. Every node picks the same first

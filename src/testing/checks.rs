@@ -2,6 +2,8 @@
 
 use std::{io::Write, time::Duration};
 
+use futures::future::BoxFuture;
+
 use super::{
     crash::stop_at,
     opened::{Opened, from_origin, from_peers},
@@ -33,15 +35,17 @@ impl<T> Under for Result<T, BrokenRule> {
     }
 }
 
-pub(super) async fn check(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    holds_what_was_updated(suite).await?;
-    warn_of_hidden_provider(suite).await?;
-    may_be_repeated(suite).await?;
-    fails_without_trace(suite).await?;
-    copies_from_peers(suite).await?;
-    serves_during_updates(suite).await?;
-    may_be_stopped(suite).await?;
-    survives_crashes(suite).await
+pub(super) fn check(suite: &ProviderSuite) -> BoxFuture<'_, Result<(), BrokenRule>> {
+    Box::pin(async move {
+        holds_what_was_updated(suite).await?;
+        warn_of_hidden_provider(suite).await?;
+        may_be_repeated(suite).await?;
+        fails_without_trace(suite).await?;
+        copies_from_peers(suite).await?;
+        serves_during_updates(suite).await?;
+        may_be_stopped(suite).await?;
+        survives_crashes(suite).await
+    })
 }
 
 async fn holds_what_was_updated(suite: &ProviderSuite) -> Result<(), BrokenRule> {

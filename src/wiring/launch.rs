@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ractor::{Actor, ActorRef};
 use tokio::{sync::watch, task::JoinHandle};
 use tracing::info;
@@ -61,7 +62,12 @@ impl Plan {
     ///
     /// # Errors
     /// See [`StartError`]; nothing is left running.
-    pub(crate) async fn launch(self) -> Result<Running, StartError> {
+    pub(crate) fn launch(self) -> BoxFuture<'static, Result<Running, StartError>> {
+        // Without the box, every crate that starts a node would compile all its actors again.
+        Box::pin(self.start_actors())
+    }
+
+    async fn start_actors(self) -> Result<Running, StartError> {
         self.config.check()?;
         self.coordination.check().await?;
         let credentials = self.credentials.ok_or(StartError::NoCredentials)?;

@@ -57,6 +57,13 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
+        self.respond(request.map(Body::new))
+    }
+}
+
+impl GatewayService {
+    /// Handles a request. It is not generic, so the caller's crate does not compile the gateway again.
+    fn respond(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let from = request.extensions().get::<ConnectInfo<SocketAddr>>();
         let from = from.map_or_else(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), |ConnectInfo(from)| *from);
         let state = &self.service.state;
@@ -66,8 +73,6 @@ where
         let service = self.service.clone();
         let active = Activity::new(IdleConnections::default()).begin_request();
         let peer = Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None };
-        Box::pin(async move {
-            Ok(service.handle(&peer, unrouted(request.map(Body::new)).await, active).await.map(Body::new))
-        })
+        Box::pin(async move { Ok(service.handle(&peer, unrouted(request).await, active).await.map(Body::new)) })
     }
 }

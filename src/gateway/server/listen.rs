@@ -159,7 +159,6 @@ pub(crate) async fn serve(
     let address = listener.address()?;
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     let stop = CancellationToken::new();
-    let connections = TaskTracker::new();
     service.closing = Closing(stop.clone());
     // Aborts the connections when this future ends or is dropped.
     let abort = CancellationToken::new();
@@ -167,17 +166,12 @@ pub(crate) async fn serve(
     let mut shutdown = pin!(shutdown);
     let idle = IdleConnections::default();
     let mut sweep = pin!(service.state.slow_readers.clone().sweep(service.state.client_idle_timeout));
-    let spawn = |stream, peer, revoked: Revoked, slot: OwnedSemaphorePermit| {
-        let revoked = OptionFuture::from(revoked);
-        let abort = abort.child_token();
-        let abort = async move {
-            tokio::select! {
-                Some(()) = revoked => debug!("closing a connection with a revoked client certificate"),
-                () = abort.cancelled() => {}
-            }
-        };
-        let connection = serve_connection(service.clone(), stream, peer, stop.child_token(), abort, idle.clone());
-        connections.spawn(connection.map(|()| drop(slot)));
+    let connections = Connections {
+        service,
+        tasks: TaskTracker::new(),
+        stop: stop.clone(),
+        abort: abort.clone(),
+        idle: idle.clone(),
     };
     debug!(%address, "gateway started");
     loop {
@@ -191,7 +185,7 @@ pub(crate) async fn serve(
             accepted = accepted => match accepted {
                 Ok((stream, peer, slot)) => {
                     let revoked = listener.revoked(&stream);
-                    spawn(stream, peer, revoked, slot);
+                    connections.spawn(Box::new(stream), peer, revoked, slot);
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
@@ -204,24 +198,56 @@ pub(crate) async fn serve(
     stop.cancel();
     let serve_begun = async {
         while let Some((stream, peer, revoked)) = begun.next().await {
-            spawn(stream, peer, revoked, slot(&slots, &idle).await);
+            connections.spawn(Box::new(stream), peer, revoked, slot(&slots, &idle).await);
         }
     };
     let _ = tokio::time::timeout(NEW_CONNECTION_GRACE.min(limits.shutdown_timeout), serve_begun).await;
     drop(begun);
-    connections.close();
-    if tokio::time::timeout(limits.shutdown_timeout, connections.wait()).await.is_err() {
-        warn!(connections = connections.len(), "shutdown timeout reached; aborting the remaining requests");
+    connections.tasks.close();
+    if tokio::time::timeout(limits.shutdown_timeout, connections.tasks.wait()).await.is_err() {
+        warn!(connections = connections.tasks.len(), "shutdown timeout reached; aborting the remaining requests");
         abort.cancel();
-        connections.wait().await;
+        connections.tasks.wait().await;
     }
     debug!(%address, "gateway stopped");
     Ok(())
 }
 
+/// A client's socket of any kind. Erasing its type compiles the HTTP server once, instead of for each kind of listener
+/// in each crate that serves.
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+/// The open connections of one listener.
+struct Connections {
+    service: Service,
+    tasks: TaskTracker,
+    /// Closes each connection after its running requests.
+    stop: CancellationToken,
+    abort: CancellationToken,
+    idle: IdleConnections,
+}
+
+impl Connections {
+    fn spawn(&self, stream: Box<dyn Socket>, peer: Peer, revoked: Revoked, slot: OwnedSemaphorePermit) {
+        let revoked = OptionFuture::from(revoked);
+        let abort = self.abort.child_token();
+        let abort = async move {
+            tokio::select! {
+                Some(()) = revoked => debug!("closing a connection with a revoked client certificate"),
+                () = abort.cancelled() => {}
+            }
+        };
+        let stop = self.stop.child_token();
+        let connection = serve_connection(self.service.clone(), stream, peer, stop, abort, self.idle.clone());
+        self.tasks.spawn(connection.map(|()| drop(slot)));
+    }
+}
+
 async fn serve_connection(
     service: Service,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: Box<dyn Socket>,
     peer: Peer,
     stop: CancellationToken,
     abort: impl Future<Output = ()>,
