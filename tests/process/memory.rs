@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use http_body_util::Empty;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ring::aead;
 use tokio::net::TcpStream;
 
 use super::harness::{Checkout, Cluster, QUICK, Serve, Upstream, eventually, get};
@@ -18,18 +19,13 @@ const GROWTH_MIB_MAX: u64 = 48;
 
 /// Bytes that cannot be compressed (xorshift64, Marsaglia, 2003).
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut state = seed;
-    let mut words = std::iter::repeat_with(|| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    });
-    let mut bytes = Vec::with_capacity(length + 8);
-    while bytes.len() < length {
-        bytes.extend_from_slice(&words.next().expect("it never ends"));
-    }
-    bytes.truncate(length);
+    let mut bytes = vec![0; length];
+    // This crate is not optimized, but the cipher is.
+    let mut key = [0; 32];
+    key[..8].copy_from_slice(&seed.to_le_bytes());
+    let cipher = aead::LessSafeKey::new(aead::UnboundKey::new(&aead::CHACHA20_POLY1305, &key).unwrap());
+    let nonce = aead::Nonce::assume_unique_for_key([0; 12]);
+    let _tag = cipher.seal_in_place_separate_tag(nonce, aead::Aad::empty(), &mut bytes).unwrap();
     bytes
 }
 

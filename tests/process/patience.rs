@@ -36,12 +36,7 @@ async fn slow() -> (Upstream, Cluster) {
 
 /// Bytes that cannot be compressed.
 fn noise(length: u64) -> Vec<u8> {
-    let mut state = 1_u64;
-    let step = |_| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
-    (0..length).map(step).collect()
+    crate::memory::noise(1, length as usize)
 }
 
 /// Waits until a waiting request was refused on each node: all earlier requests then wait for

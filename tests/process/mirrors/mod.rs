@@ -70,5 +70,5 @@ async fn listing(node: &Serve, key: &str) -> Answer {
 
 /// Returns `length` incompressible bytes.
 fn noise(length: u32) -> Vec<u8> {
-    (0..length).map(|_| rand::random()).collect()
+    crate::memory::noise(rand::random(), length as usize)
 }

@@ -30,10 +30,11 @@ impl Host {
         }
         let show = path.display();
         // With another home, the shell does not run the startup files of the user, which can take seconds.
+        // The default key exchange takes more CPU time than everything else in these tests.
         let server = format!(
             "HostKey {show}/host\nAuthorizedKeysFile {show}/client.pub\nStrictModes no\nUsePAM no\nPidFile none\n\
              PasswordAuthentication no\nPermitRootLogin prohibit-password\nAcceptEnv GIT_PROTOCOL\n\
-             SetEnv HOME={show} PATH={show}:/usr/bin:/bin\n"
+             KexAlgorithms curve25519-sha256\nSetEnv HOME={show} PATH={show}:/usr/bin:/bin\n"
         );
         fs::write(path.join("server"), server).unwrap();
         let user = String::from_utf8(Command::new("id").arg("-un").output().await.unwrap().stdout).unwrap();

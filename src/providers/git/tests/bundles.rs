@@ -2,7 +2,7 @@
 
 use headers::{ETag, HeaderMapExt};
 use http_body_util::BodyExt;
-use rand::{RngExt, SeedableRng, rngs::StdRng};
+use ring::rand::{SecureRandom, SystemRandom};
 
 use super::*;
 use crate::provider::PeerFetch;
@@ -12,8 +12,9 @@ const REPOSITORY: &str = "org/repo";
 /// Commits a file of `bytes` bytes that cannot be compressed, and pushes it.
 async fn push_large(lab: &Lab, bytes: usize) {
     let mut content = vec![0; bytes];
-    StdRng::seed_from_u64(7).fill(&mut content[..]);
+    SystemRandom::new().fill(&mut content).unwrap();
     fs::write(lab.path("work/large"), content).unwrap();
+    lab.git(&["-C", "work", "config", "core.compression", "0"]).await;
     lab.git(&["-C", "work", "add", "large"]).await;
     lab.commit("large").await;
     lab.push("trunk").await;

@@ -87,7 +87,9 @@ async fn clients_that_hold_all_turns_do_not_keep_nodes_from_copying_and_the_next
     // An unread response holds its permit.
     let held = provider.serve(&key, head()).await.unwrap();
     assert_eq!(provider.export(&key, head()).await.unwrap().status(), StatusCode::OK);
+    tokio::time::pause();
     assert!(matches!(provider.serve(&key, head()).await, Err(ServeError::Overloaded { .. })));
+    tokio::time::resume();
     drop(held);
     assert_eq!(provider.serve(&key, head()).await.unwrap().status(), StatusCode::OK);
 }
