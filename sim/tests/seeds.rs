@@ -1,4 +1,4 @@
-//! Whole runs: repeatable seeds, and what a scenario demands. `tests/simulate` has many more, with optimization.
+//! Whole runs: repeatable seeds, and what a scenario demands. `tests/simulate` has many more.
 
 use std::{sync::Arc, time::Duration};
 

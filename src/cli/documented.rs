@@ -54,7 +54,8 @@ fn commands(text: &str) -> Vec<Vec<String>> {
         let block = block.split("```").next().unwrap_or_default().replace("\\\n", " ");
         for line in block.lines() {
             let line = line.split(" #").next().unwrap_or_default().trim();
-            let arguments = line.strip_prefix("cargo run --release -- ").or_else(|| line.strip_prefix("datad-gossip "));
+            let programs = ["cargo run -- ", "cargo run --release -- ", "datad-gossip "];
+            let arguments = programs.iter().find_map(|program| line.strip_prefix(program));
             commands.extend(arguments.map(words));
         }
     }

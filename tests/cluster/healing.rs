@@ -234,8 +234,7 @@ async fn an_observer_looks_up_and_routes_but_never_owns() {
 
 /// Waits until the members have this number of observers, and checks that they do not list them.
 async fn until_followed(cluster: &Cluster, observers: usize) {
-    #[cfg(feature = "etcd")]
-    if crate::common::BY_ETCD {
+    if crate::common::Coordination::selected().is_etcd() {
         let alive = |view: &datad_gossip::View| view.alive().filter(|member| member.observer).count() == observers;
         tokio::time::timeout(DEADLINE, cluster.any().view_when(alive)).await.unwrap();
         return;
@@ -252,8 +251,7 @@ async fn until_followed(cluster: &Cluster, observers: usize) {
 
 #[tokio::test]
 async fn an_observer_continues_when_the_members_that_it_follows_die() {
-    #[cfg(feature = "etcd")]
-    if crate::common::BY_ETCD {
+    if crate::common::Coordination::selected().is_etcd() {
         return eprintln!("skipped: with etcd, observers follow no members");
     }
     let mut cluster = Cluster::start(4).await;
@@ -283,8 +281,7 @@ async fn an_observer_continues_when_the_members_that_it_follows_die() {
 
 #[tokio::test]
 async fn an_observer_that_has_lost_all_members_reports_it_and_finds_one_that_returns() {
-    #[cfg(feature = "etcd")]
-    if crate::common::BY_ETCD {
+    if crate::common::Coordination::selected().is_etcd() {
         return eprintln!("skipped: with etcd, observers follow no members");
     }
     let mut cluster = Cluster::start(1).await;
@@ -317,8 +314,7 @@ async fn the_name_of_an_observer_is_taken_while_it_runs() {
 
 #[tokio::test]
 async fn observers_cost_no_gossip() {
-    #[cfg(feature = "etcd")]
-    if crate::common::BY_ETCD {
+    if crate::common::Coordination::selected().is_etcd() {
         return eprintln!("skipped: with etcd, observers follow no members");
     }
     let cluster = Cluster::start(3).await;
@@ -439,8 +435,7 @@ async fn a_refusal_of_the_origin_is_remembered_for_a_while_and_an_explicit_updat
 
 #[tokio::test]
 async fn observers_and_restarts_leave_nothing_behind_in_gossip() {
-    #[cfg(feature = "etcd")]
-    if crate::common::BY_ETCD {
+    if crate::common::Coordination::selected().is_etcd() {
         return eprintln!("skipped: with etcd, there is no gossip");
     }
     let mut cluster = Cluster::start(2).await;

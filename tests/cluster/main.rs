@@ -11,6 +11,7 @@
 //! | `freshness` | keys follow their origin |
 //! | `catalog`, `overtaken`, `explain` | pins and forgets, also during a refresh, and why a key is where it is |
 //! | `containment` | providers and peers that misbehave |
+//! | `etcd` | what only clusters with etcd do |
 
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
@@ -23,6 +24,8 @@ mod authority;
 mod catalog;
 mod containment;
 mod drain;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod explain;
 mod fairness;
 mod freshness;

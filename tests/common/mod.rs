@@ -1,7 +1,8 @@
-//! A cluster of real nodes in one process, on real sockets, with data in memory. In the test
-//! program `etcd` it is coordinated by a private etcd, where all tests have to hold as well.
+//! A cluster of real nodes in one process, on real sockets, with data in memory. With
+//! `TEST_COORDINATION=etcd` a private etcd coordinates it.
 #![allow(dead_code, unreachable_pub, reason = "every test file uses its own part")]
 
+mod coordination;
 pub mod cut;
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -25,6 +26,8 @@ use datad_gossip::{
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
+
+pub(crate) use self::coordination::Coordination;
 
 /// How long anything may take before a test gives up on it.
 pub const DEADLINE: Duration = Duration::from_secs(40);
@@ -167,16 +170,21 @@ pub struct Cluster {
     pub etcd: Option<etcd::Etcd>,
 }
 
-/// Whether this is the test program whose clusters are coordinated by etcd.
-#[cfg(feature = "etcd")]
-pub const BY_ETCD: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd");
-
 impl Cluster {
     pub async fn start(count: usize) -> Self {
         Self::with_config(count, quick()).await
     }
 
     pub async fn with_config(count: usize, config: NodeConfig) -> Self {
+        Self::coordinated_by(Coordination::selected(), count, config).await
+    }
+
+    #[cfg(feature = "etcd")]
+    pub async fn with_etcd(count: usize) -> Self {
+        Self::coordinated_by(Coordination::Etcd, count, quick()).await
+    }
+
+    async fn coordinated_by(coordination: Coordination, count: usize, config: NodeConfig) -> Self {
         // RUST_LOG shows what the nodes do.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
@@ -187,8 +195,13 @@ impl Cluster {
             config,
             cuts: cut::Cuts::default(),
             #[cfg(feature = "etcd")]
-            etcd: if BY_ETCD { Some(etcd::Etcd::start(1).await) } else { None },
+            etcd: None,
         };
+        match coordination {
+            Coordination::Gossip => {}
+            #[cfg(feature = "etcd")]
+            Coordination::Etcd => cluster.etcd = Some(etcd::Etcd::start(1).await),
+        }
         for number in 1..=count {
             let memory = cluster.upstream.memory();
             cluster.add(&format!("n{number}"), memory).await;
@@ -235,10 +248,10 @@ impl Cluster {
         self.members.insert(text.to_owned(), Member { node, memory, clock });
     }
 
-    /// The private etcd, in the test program that has one.
+    /// The private etcd of a cluster that has one.
     #[cfg(feature = "etcd")]
     pub fn etcd(&mut self) -> &mut etcd::Etcd {
-        self.etcd.as_mut().expect("this test program has one")
+        self.etcd.as_mut().expect("the cluster was started with etcd")
     }
 
     /// Drops a node without a goodbye: to the others it is dead.

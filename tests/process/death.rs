@@ -292,7 +292,7 @@ async fn a_frozen_node_does_not_fail_requests_through_the_others() {
 
 #[tokio::test]
 async fn nodes_that_got_no_cpu_time_do_not_blame_each_other_but_still_notice_a_death() {
-    if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
+    if crate::harness::Coordination::selected().is_etcd() {
         return eprintln!("skipped: with etcd, leases decide which members are alive");
     }
     let upstream = Upstream::start().await;

@@ -11,6 +11,7 @@
 //! | `deployment` | the Kubernetes manifest and the systemd unit |
 //! | `doctor` | what is wrong, and what to do |
 //! | `drain` | a rolling restart while requests go on |
+//! | `etcd` | joining a cluster with etcd, outages of etcd, and moving to gossip |
 //! | `events` | what happened, and why, for those who watch |
 //! | `examples` | the examples that are programs, when a process of them is killed |
 //! | `failover` | nodes with a broken disk or link, or without the origin |
@@ -48,15 +49,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
-pub(crate) mod alerts;
+mod alerts;
 mod blocks;
 mod credentials;
 mod damage;
 mod death;
 mod deployment;
 mod descriptors;
-pub(crate) mod doctor;
+mod doctor;
 mod drain;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod events;
 mod examples;
 mod exec;
@@ -68,7 +71,7 @@ mod floods;
 mod full;
 mod gateway;
 mod git;
-pub(crate) mod harness;
+mod harness;
 mod https;
 mod input;
 mod intents;

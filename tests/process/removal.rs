@@ -29,7 +29,7 @@ async fn a_killed_node_is_removed_by_command_and_joins_like_any_other_when_it_st
         eventually("it is known to be dead", || async { node.state_of("n3").await == "dead" }).await;
     }
     #[cfg(feature = "etcd")]
-    if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
+    if crate::harness::Coordination::selected().is_etcd() {
         // Nodes do not share their memory of gone members there.
         let refused = cluster.nodes[0].ask(&["members", "--remove", "n3"]).await.unwrap_err();
         assert!(refused.contains("registry/nodes/n3/"), "{refused}");

@@ -91,7 +91,7 @@ async fn an_upgrade_node_by_node_and_the_way_back_fail_no_request_and_lose_no_in
 }
 
 #[tokio::test]
-#[ignore = "it needs the program of the last release: tests/long upgrade"]
+#[ignore = "it needs the program of a release before 0.3.0: tests/long old-upgrades"]
 async fn files_are_converted_under_load_once_the_last_node_is_upgraded() {
     const KEYS: usize = 60;
     let release = std::env::var("DATAD_RELEASE").expect("the path of the last release's program");

@@ -17,7 +17,7 @@ use super::harness::{Dev, DevNode, Tls, Upstream, command, eventually};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The name by which `cargo run` calls the program. The commands that it suggests begin with the same.
-const BUILT: &str = "target/release/datad-gossip";
+const BUILT: &str = "target/debug/datad-gossip";
 
 /// The README's words for the time until a lost copy is replaced, and what they may mean on a busy
 /// machine.
@@ -66,7 +66,7 @@ fn blocks(section: &str, language: &str) -> Vec<String> {
 
 /// `line` as a shell runs it, with the program under test.
 fn shell(line: &str, folder: &Path) -> Command {
-    let line = line.replace("cargo run --release --", "datad-gossip");
+    let line = line.replace("cargo run --", "datad-gossip");
     let programs = Path::new(command()).parent().unwrap().display();
     let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("bash");

@@ -26,7 +26,7 @@ async fn observer(cluster: &Cluster) -> Client {
 #[tokio::test]
 async fn an_observer_gets_the_file_instead_of_its_block_map() {
     // It joins through a seed, which a cluster on etcd does not have.
-    if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
+    if crate::harness::Coordination::selected().is_etcd() {
         return eprintln!("skipped: this observer needs a seed, which a cluster on etcd lacks");
     }
     let origin = Origin::start().await;
@@ -41,7 +41,7 @@ async fn an_observer_gets_the_file_instead_of_its_block_map() {
 
 #[tokio::test]
 async fn an_observer_never_gets_the_stored_form_of_package_metadata() {
-    if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
+    if crate::harness::Coordination::selected().is_etcd() {
         return eprintln!("skipped: this observer needs a seed, which a cluster on etcd lacks");
     }
     let origin = Mock::start(None, |_| Some(response(200, &[], r#"{"versions":{}}"#))).await;

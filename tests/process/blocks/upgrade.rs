@@ -13,7 +13,7 @@ async fn join_old_node(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test]
-#[ignore = "it needs the program of the last release: tests/long upgrade"]
+#[ignore = "it needs the program of a release before 0.3.0: tests/long old-upgrades"]
 async fn files_are_split_only_once_all_members_are_upgraded() {
     let origin = Origin::start().await;
     let mut cluster = cluster(2, &origin).await;

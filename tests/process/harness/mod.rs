@@ -4,6 +4,8 @@
 #[path = "../../common/authority.rs"]
 mod authority;
 mod browser;
+#[path = "../../common/coordination.rs"]
+mod coordination;
 mod dev;
 #[cfg(feature = "etcd")]
 #[path = "../../common/etcd.rs"]
@@ -29,6 +31,7 @@ use std::{
 pub(crate) use self::{
     authority::Authority,
     browser::Browser,
+    coordination::Coordination,
     dev::{Dev, DevNode},
     git::{Checkout, Cloning, git},
     http::{Answer, get, raw, send},
@@ -87,11 +90,27 @@ impl Cluster {
 
     /// As [`Cluster::start`], with nodes that `change` modifies first.
     pub(crate) async fn start_with(count: usize, config: &str, provider: &[&str], change: impl Fn(&mut Serve)) -> Self {
+        Self::coordinated_by(Coordination::selected(), count, config, provider, change).await
+    }
+
+    /// As [`Cluster::start`], with a private etcd.
+    #[cfg(feature = "etcd")]
+    pub(crate) async fn with_etcd(count: usize, config: &str, provider: &[&str]) -> Self {
+        Self::coordinated_by(Coordination::Etcd, count, config, provider, |_| {}).await
+    }
+
+    async fn coordinated_by(
+        coordination: Coordination,
+        count: usize,
+        config: &str,
+        provider: &[&str],
+        change: impl Fn(&mut Serve),
+    ) -> Self {
         let mut cluster = Self::prepare(config, provider);
-        // In the test program of that name, all clusters are coordinated by a private etcd.
-        #[cfg(feature = "etcd")]
-        if matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"etcd") {
-            cluster.etcd = Some(etcd::Etcd::start(1).await);
+        match coordination {
+            Coordination::Gossip => {}
+            #[cfg(feature = "etcd")]
+            Coordination::Etcd => cluster.etcd = Some(etcd::Etcd::start(1).await),
         }
         for number in 1..=count {
             let node = cluster.node(&format!("n{number}"));
@@ -139,11 +158,10 @@ impl Cluster {
         self.nodes.iter().flat_map(|node| ["--seed".into(), format!("127.0.0.1:{}", node.port)]).collect()
     }
 
-    /// The private etcd, in the test program that has one.
+    /// The private etcd of a cluster that has one.
     #[cfg(feature = "etcd")]
-    #[allow(dead_code, reason = "the other test program has none")]
     pub(crate) fn etcd(&self) -> &etcd::Etcd {
-        self.etcd.as_ref().expect("this test program has one")
+        self.etcd.as_ref().expect("the cluster was started with etcd")
     }
 
     pub(crate) fn folder(&self) -> &Path {

@@ -99,14 +99,12 @@ impl Serve {
     }
 
     /// Leaves out an option and its value from the next start on.
-    #[allow(dead_code, reason = "not all test programs need it")]
     pub(crate) fn without(&mut self, option: &str) {
         let at = self.args.iter().position(|arg| arg == option).expect("it is among them");
         self.args.drain(at..at + 2);
     }
 
     /// Leaves out all seeds from the next start on.
-    #[allow(dead_code, reason = "not all test programs need it")]
     pub(crate) fn without_seeds(&mut self) {
         while self.args.iter().any(|arg| arg == "--seed") {
             self.without("--seed");
@@ -124,7 +122,6 @@ impl Serve {
     }
 
     /// Has another program start it from the next start on; kills then hit that program.
-    #[allow(dead_code, reason = "not all test programs need it")]
     pub(crate) fn wrap(&mut self, wrapper: &[&str]) {
         self.wrapper = wrapper.iter().map(|part| (*part).to_owned()).collect();
     }

@@ -7,7 +7,7 @@ use std::sync::{
 
 use serde_json::json;
 
-use crate::process::harness::{Cluster, QUICK, Upstream, eventually, get};
+use crate::harness::{Cluster, QUICK, Upstream, eventually, get};
 
 const KEYS: usize = 12;
 
@@ -17,7 +17,7 @@ async fn node_by_node_a_cluster_leaves_etcd_and_no_request_fails() {
     for number in 0..=KEYS {
         upstream.put_file(&format!("file{number}"), format!("content {number}"), "text/plain");
     }
-    let mut cluster = Cluster::start(3, QUICK, &["--files", &upstream.files_url()]).await;
+    let mut cluster = Cluster::with_etcd(3, QUICK, &["--files", &upstream.files_url()]).await;
     for number in 0..KEYS {
         get(cluster.nodes[0].http, &format!("/file{number}")).await.unwrap();
     }

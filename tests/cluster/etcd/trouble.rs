@@ -12,15 +12,12 @@ use datad_gossip::{MemberState, Node, StartError, etcd::EtcdConfig};
 use http::StatusCode;
 use rustix::process::Signal;
 
-use crate::{
-    common::{Cluster, etcd::Etcd, etcd_config, eventually, fetch, key, name, quick},
-    process::harness,
-    proxy::Proxy,
-};
+use super::proxy::Proxy;
+use crate::common::{Cluster, etcd::Etcd, etcd_config, eventually, fetch, key, name, quick};
 
 #[tokio::test]
 async fn without_etcd_nodes_serve_known_keys_and_report_what_they_cannot_do() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::with_etcd(3).await;
     for text in ["known", "cold"] {
         cluster.upstream.put(text, "v");
     }
@@ -59,7 +56,7 @@ async fn without_etcd_nodes_serve_known_keys_and_report_what_they_cannot_do() {
 #[tokio::test]
 async fn all_nodes_name_a_wall_clock_that_is_an_hour_late() {
     const HOUR_MS: i64 = 3_600_000;
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::with_etcd(2).await;
     let memory = cluster.upstream.memory();
     cluster.add_with_clock("n3", memory, -HOUR_MS).await;
     for (text, expected) in [("n1", vec![("n3", -3_600)]), ("n3", vec![("n1", 3_600), ("n2", 3_600)])] {
@@ -77,7 +74,7 @@ async fn all_nodes_name_a_wall_clock_that_is_an_hour_late() {
 
 #[tokio::test]
 async fn a_node_that_missed_compacted_history_catches_up_and_registers_again() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::with_etcd(1).await;
     let proxy = Proxy::to(&cluster.etcd().url(0)).await;
     let mut etcd = etcd_config(cluster.etcd());
     etcd.endpoints = vec![proxy.url()];
@@ -110,7 +107,7 @@ async fn a_node_that_missed_compacted_history_catches_up_and_registers_again() {
 
 #[tokio::test]
 async fn a_short_interruption_is_resumed_where_it_broke_off() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::with_etcd(1).await;
     let proxy = Proxy::to(&cluster.etcd().url(0)).await;
     let mut etcd = etcd_config(cluster.etcd());
     etcd.endpoints = vec![proxy.url()];
@@ -131,7 +128,7 @@ async fn a_short_interruption_is_resumed_where_it_broke_off() {
 
 #[tokio::test]
 async fn an_etcd_that_lost_its_data_gets_it_again() {
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::with_etcd(2).await;
     for text in ["a", "b", "c"] {
         cluster.upstream.put(text, "v");
         fetch(&cluster.any(), text).await.unwrap();
@@ -153,7 +150,7 @@ async fn an_etcd_that_lost_its_data_gets_it_again() {
 
 #[tokio::test]
 async fn no_request_fails_while_a_three_member_etcd_loses_its_leader() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::with_etcd(0).await;
     cluster.etcd = Some(Etcd::start(3).await);
     for member in ["n1", "n2", "n3"] {
         let memory = cluster.upstream.memory();
@@ -213,7 +210,7 @@ async fn no_request_fails_while_a_three_member_etcd_loses_its_leader() {
 
 #[tokio::test]
 async fn a_member_that_answers_is_not_gone_because_etcd_lost_its_record() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::with_etcd(3).await;
     let was_missed = Arc::new(AtomicBool::new(false));
     let watches: Vec<_> = ["n1", "n3"]
         .map(|watcher| {
@@ -245,7 +242,7 @@ async fn a_member_that_answers_is_not_gone_because_etcd_lost_its_record() {
 
 #[tokio::test]
 async fn a_full_etcd_is_reported_and_used_again_once_it_has_space() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::with_etcd(0).await;
     cluster.etcd = Some(Etcd::with_quota(4 << 20).await);
     let memory = cluster.upstream.memory();
     cluster.add("n1", memory).await;
@@ -267,39 +264,6 @@ async fn a_full_etcd_is_reported_and_used_again_once_it_has_space() {
     eventually("it goes on", || async { fetch(&cluster.any(), "after").await.is_ok() }).await;
     let client = cluster.any();
     eventually("nothing is wrong", || async { client.status().await.trouble.is_none() }).await;
-}
-
-#[tokio::test]
-async fn the_program_reports_the_failure_of_etcd_and_stays_ready() {
-    let source = tempfile::tempdir().unwrap();
-    std::fs::write(source.path().join("a"), "content").unwrap();
-    let provider = ["--files", source.path().to_str().unwrap()];
-    let mut cluster = harness::Cluster::start(2, harness::QUICK, &provider).await;
-    let node = &cluster.nodes[0];
-    assert_eq!(harness::get(node.http, "/a").await.unwrap().text(), "content");
-    assert!(!node.ask(&["status"]).await.unwrap().contains("trouble"));
-
-    cluster.etcd().signal(0, Signal::STOP);
-    let node = &cluster.nodes[0];
-    harness::eventually("it notices", || async { node.status().await.unwrap()["trouble"].is_string() }).await;
-    let status = node.ask(&["status"]).await.unwrap();
-    assert!(status.lines().any(|line| line.starts_with("trouble ") && line.contains("cannot reach etcd")), "{status}");
-    assert_eq!(harness::get(node.http, "/a").await.unwrap().text(), "content");
-    assert_eq!(harness::get(node.http, "/-/readyz").await.unwrap().status, StatusCode::OK);
-    cluster.etcd().signal(0, Signal::CONT);
-    let node = &cluster.nodes[0];
-    harness::eventually("it is over", || async { node.status().await.unwrap()["trouble"].is_null() }).await;
-    cluster.until_members_are(2).await;
-
-    let last = cluster.nodes.last_mut().unwrap();
-    last.kill9();
-    last.without("--etcd");
-    last.with("--etcd", "http://127.0.0.1:1");
-    last.start();
-    assert_eq!(last.until_exit().await.code(), Some(1));
-    let log = last.log();
-    let complaint = log.lines().last().unwrap();
-    assert!(complaint.starts_with("error: cannot reach etcd at http://127.0.0.1:1: "), "{complaint}");
 }
 
 async fn refusal(etcd: EtcdConfig) -> String {

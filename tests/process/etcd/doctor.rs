@@ -1,6 +1,6 @@
 //! `doctor` before a node joins a cluster that etcd coordinates.
 
-use crate::process::{
+use crate::{
     alerts::faketime,
     doctor::{Settings, is_named},
     harness::{Cluster, QUICK, get, port},
@@ -10,7 +10,7 @@ use crate::process::{
 async fn a_visit_of_the_doctor_names_what_is_wrong_and_leaves_all_claims_as_they_are() {
     let source = tempfile::tempdir().unwrap();
     std::fs::write(source.path().join("a"), "a").unwrap();
-    let cluster = Cluster::start(2, QUICK, &["--files", source.path().to_str().unwrap()]).await;
+    let cluster = Cluster::with_etcd(2, QUICK, &["--files", source.path().to_str().unwrap()]).await;
     get(cluster.nodes[0].http, "/a").await.unwrap();
     let holders = cluster.until_held("a", 2).await;
     let new = |name| Settings::of(&cluster, name).without("--seed").with("--etcd", cluster.etcd().url(0));

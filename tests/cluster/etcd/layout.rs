@@ -4,7 +4,7 @@ use crate::common::{Cluster, DEADLINE, eventually, fetch, key, name};
 
 #[tokio::test]
 async fn etcd_reads_like_the_ancestors_registry() {
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::with_etcd(2).await;
     cluster.upstream.put("a", "1");
     cluster.upstream.put("a/b", "2");
     for text in ["a", "a/b"] {
@@ -36,7 +36,7 @@ async fn etcd_reads_like_the_ancestors_registry() {
 
 #[tokio::test]
 async fn pins_are_mirrored_by_any_node() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::with_etcd(3).await;
     cluster.upstream.put("k", "v");
     cluster.client("n2").pin(&key("k"), Some(2)).await.unwrap();
     cluster.client("n3").pin(&key("org/*"), Some(3)).await.unwrap();
@@ -74,7 +74,7 @@ async fn pins_are_mirrored_by_any_node() {
 
 #[tokio::test]
 async fn a_key_set_below_a_node_is_created_or_updated_there() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::with_etcd(3).await;
     let etcd = cluster.etcd.as_ref().unwrap();
     for number in 1..=3 {
         let text = format!("key{number}");
@@ -98,7 +98,7 @@ async fn a_key_set_below_a_node_is_created_or_updated_there() {
 
 #[tokio::test]
 async fn an_early_assignment_is_carried_out_later_and_an_impossible_one_is_removed() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::with_etcd(1).await;
     cluster.upstream.put("early", "v");
     for text in ["early", "impossible"] {
         cluster.etcd().ctl(&["put", &format!("/datad/registry/nodes/n2/$$keys/{text}"), ""]);
@@ -116,7 +116,7 @@ async fn an_early_assignment_is_carried_out_later_and_an_impossible_one_is_remov
 #[tokio::test]
 async fn thousands_of_assignments_at_once_are_all_carried_out() {
     const COUNT: usize = 2_000;
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_etcd(1).await;
     let keys: Vec<String> = (0..COUNT).map(|number| format!("many/{number}")).collect();
     for text in &keys {
         cluster.upstream.put(text, text);
@@ -137,7 +137,7 @@ async fn thousands_of_assignments_at_once_are_all_carried_out() {
 
 #[tokio::test]
 async fn a_node_corrects_its_registrations_after_changes_by_other_programs() {
-    let cluster = Cluster::start(2).await;
+    let cluster = Cluster::with_etcd(2).await;
     cluster.upstream.put("k", "v");
     fetch(&cluster.any(), "k").await.unwrap();
     cluster.until_replicated("k", 2).await;

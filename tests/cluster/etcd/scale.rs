@@ -10,7 +10,7 @@ const KEYS: usize = 50_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fifty_thousand_keys_on_disk_are_registered_listed_and_not_written_again() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::with_etcd(0).await;
     let memory = cluster.upstream.memory();
     for number in 0..KEYS {
         memory.insert(key(&format!("some/organisation/repository-{number}")), "v");
