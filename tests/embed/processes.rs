@@ -147,7 +147,7 @@ async fn a_rolling_restart_under_load_fails_no_call_and_loses_no_count() {
 }
 
 #[tokio::test]
-#[ignore = "it needs a program that is built with 0.3.0: tests/long upgrade"]
+#[ignore = "it needs a program that is built with a release: tests/long upgrade"]
 async fn an_upgrade_under_load_fails_no_call_and_loses_no_count() {
     let (site, nodes) =
         Site::three_of(std::env::var_os("DATAD_RELEASE").unwrap().into(), "processes::upgraded_node").await;

@@ -63,6 +63,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("parts", nargs="*", metavar="PART", default=DEFAULT_PARTS, help="default: all but short and upgrade")
+    add("--skip", action="append", default=[], choices=PARTS, metavar="PART", help="leave out this part")
     release = f"{REPOSITORY}/target/release/datad-gossip"
     add("--program", type=executable, default=release, help="the binary to test (default: the release build)")
     add("--previous", type=executable, help="the binary that `upgrade` starts from")
@@ -75,6 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_intermixed_args()
     if unknown := set(arguments.parts) - set(PARTS):
         parser.error(f"unknown part {min(unknown)}; the parts are: {', '.join(PARTS)}")
+    arguments.parts = [name for name in arguments.parts if name not in arguments.skip]
     return arguments
 
 

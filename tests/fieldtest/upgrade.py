@@ -36,6 +36,7 @@ def upgrade(lab: Lab, report: Report) -> None:
     download(lab, cluster.sites(archive), old_files, clients=3)
     cluster.until_converged()
 
+    previous_can_deny = can_deny(cluster.nodes[0])
     load = Load(report, "upgrade", cluster, content, pause_seconds=0.25)
     with load.phase("before", STEP_SECONDS):
         pass
@@ -47,7 +48,7 @@ def upgrade(lab: Lab, report: Report) -> None:
                 node.program = lab.options.program
                 load.restart(node)
                 download(lab, cluster.sites(archive), old_files, clients=3)
-                if can_deny(node) != (node is cluster.nodes[-1]):
+                if can_deny(node) != (previous_can_deny or node is cluster.nodes[-1]):
                     raise Failure("`deny` must work exactly when all members can enforce it")
     with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
         for origin in content.origins:

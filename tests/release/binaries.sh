@@ -1,0 +1,78 @@
+# The binaries and clients that the parts of tests/long use. Each function returns quickly if its work is done.
+
+last_release=9e206ce9
+
+# Sets `program` to what we ship.
+build_program() {
+  program=${LONG_PROGRAM:-$PWD/target/dist/datad-gossip}
+  [ -n "${LONG_PROGRAM:-}" ] || cargo build --quiet --profile dist --bin datad-gossip
+}
+
+# Sets `simulator` to that of the tests.
+build_simulator() {
+  simulator=${LONG_SIMULATOR:-$PWD/target/debug/datad-sim}
+  [ -n "${LONG_SIMULATOR:-}" ] || build_tests
+}
+
+# Sets `simulator` to a release build, which pays off over thousands of seeds.
+build_fast_simulator() {
+  simulator=${LONG_SIMULATOR:-$PWD/target/release/datad-sim}
+  [ -n "${LONG_SIMULATOR:-}" ] || cargo build --quiet --release -p datad-sim
+}
+
+build_planted_simulator() {
+  local stamp=target/datad-sim-planted.tree
+  grep -qsx "$tree" "$stamp" && return
+  sim/bugs/run build
+  echo "$tree" >"$stamp"
+}
+
+wire_crates() { # wire_crates COMMIT
+  git show "$1:Cargo.lock" | grep -A1 -xE 'name = "(bincode|chitchat|hashring|quinn|quinn-proto|ractor)"'
+}
+
+# Sets `earlier` to the program of a release. `$earlier-actors` is its program with key actors.
+build_release() { # build_release COMMIT
+  earlier=$PWD/target/datad-gossip-$1
+  [ ! -x "$earlier" ] || return 0
+  # Today's lock file would hide an incompatible update of these crates.
+  diff <(wire_crates "$1") <(wire_crates HEAD) || { echo "build $1 with its own lock file, as $earlier" >&2 && return 1; }
+  rm -rf target/earlier
+  mkdir -p target/earlier
+  git archive "$1" | tar -x --touch -C target/earlier
+  # Today's manifests share all dependencies with the tests. Another version keeps the rest apart.
+  version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+)\..*/\1.997/p' target/earlier/Cargo.toml)
+  git archive HEAD benches examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
+  rm -rf target/earlier/.cargo
+  sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
+  # An example enables the same features of dependencies as the tests do.
+  example=target/earlier/examples/counter_node.rs
+  printf '//! Empty.\nfn main() {}\n' >"$example"
+  ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$example"
+  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example counter_node --target-dir ../)
+  cp target/debug/examples/counter_node "$earlier-actors"
+  mv target/debug/datad-gossip "$earlier"
+}
+
+install_clients() {
+  need containerd containerd
+  need debootstrap debootstrap
+  need mvn maven
+  need wrk wrk
+  need zip zip
+  need zstd zstd
+  python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+  install_missing
+  local tools=$PWD/target/clients
+  # Debian lacks these, or has versions that are too old.
+  command -v micromamba >/dev/null || { echo "install micromamba: it is a client, and provides others" >&2 && return 1; }
+  [ -e "$tools/complete" ] || {
+    rm -rf "$tools"
+    python3 -m venv "$tools"
+    "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pypiserver poetry wheel
+    npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun
+    micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny go-nocgo gradle jujutsu pixi
+    touch "$tools/complete"
+  }
+  PATH=$tools/bin:$tools/node_modules/.bin:$PATH:$tools/conda/bin
+}

@@ -1,0 +1,296 @@
+# The parts of tests/long, which lists them. Each runs in a process of its own, and prints "skipped: REASON" for what it cannot check.
+
+ignored_tests() { # ignored_tests FILTER
+  build_tests
+  run_tests long --run-ignored only -E "$1"
+}
+
+sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
+  # A failed sweep does not hide the results of the others.
+  local status=0
+  sweep() { "$simulator" sweep "$@" || status=1; }
+  sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
+  sweep --seeds 1..17 --minutes 2
+  for kind in --etcd --git --files --zones --actors; do
+    sweep --seeds "$2" "$kind"
+  done
+  sweep --seeds "$2" --guided --check-determinism-every 20
+  # That restarts and mass failures copy nothing does not depend on chance.
+  for scenario in rolling-restart mass-failure; do
+    sweep --scenario "$scenario" --seeds 2..12
+  done
+  return "$status"
+}
+
+check_histories() { # check_histories COUNT
+  folder=$(mktemp -d)
+  seq "${LONG_HISTORIES:-$1}" | xargs -P "$(nproc)" -I{} \
+    "$simulator" run --seed {} --history "$folder/{}.jsonl" >"$folder/out"
+  cargo run --quiet --release --manifest-path tests/histories/Cargo.toml -- "$folder"/*.jsonl
+  rm -r "$folder"
+}
+
+# All binaries and clients of the release check. Older and planted trees replace the programs in target/debug for a moment, so no
+# test may run beside this.
+binaries() {
+  build_program &
+  local shipped=$!
+  install_clients
+  build_release "$last_release"
+  build_planted_simulator
+  build_tests
+  wait "$shipped"
+}
+
+# Licences and advisories; lints of everything, including benchmarks; docs; each feature alone; and the crates as others build them:
+# without the flag that only the simulator needs, with the oldest toolchain that we promise, and as they are published.
+builds() {
+  install_clients
+  cargo deny --all-features --log-level error check bans licenses sources
+  # The list of advisories comes from the network, which not every machine has.
+  cargo deny fetch db || echo "skipped: the list of advisories cannot be updated"
+  if compgen -G "${CARGO_HOME:-$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then
+    cargo deny --all-features check --disable-fetch advisories
+  else
+    echo "skipped: advisories, because there is no list"
+  fi
+
+  # In the folder of the tests, these would hold cargo's lock against other parts.
+  export CARGO_TARGET_DIR=$PWD/target/check
+  cargo clippy --quiet "${all[@]}" --all-targets -- -D warnings
+  RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
+  # The first is a node alone, as programs embed it. `installs` builds the default features.
+  for feature in '' gateway metrics git files exec cli otlp etcd cli,exec,files,gateway,git; do
+    cargo check --quiet --no-default-features --features "$feature"
+  done
+  RUSTFLAGS=-Cdebuginfo=0 cargo check --quiet --all-features
+  oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
+  toolchain=$PWD/target/rust-$oldest
+  [ -x "$toolchain/bin/cargo" ] || micromamba create --quiet --yes --prefix "$toolchain" --channel conda-forge "rust=$oldest"
+  PATH=$toolchain/bin:$PATH cargo check --quiet "${all[@]}"
+  CARGO_PROFILE_DEV_DEBUG=false cargo package --quiet -p datad-gossip -p datad-sim
+}
+
+# The public API, compared with every release.
+semver() {
+  tests/semver/run
+}
+
+# The tests of processes about data, again where etcd coordinates.
+etcd() {
+  about='damage|events|examples|fairness|files|git|large|origins|record|versions'
+  build_tests
+  TEST_COORDINATION=etcd run_tests default -E "binary(process) & test(/^($about)::/) - test(events::a_thousand)"
+}
+
+upgrade_with_mirrors_and_actors() { # upgrade_with_mirrors_and_actors COMMIT
+  build_release "$1"
+  build_program
+  install_clients
+  tests/field --program "$program" --previous "$earlier" upgrade
+  DATAD_RELEASE=$earlier-actors ignored_tests 'test(an_upgrade_under_load)'
+}
+
+# A rolling upgrade from the last release, under mirror traffic and with actors; and with git, also the way back.
+upgrade() {
+  upgrade_with_mirrors_and_actors "$last_release"
+  DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
+}
+
+# Rolling upgrades from 0.3.0; from 0.2.0 and from a1892a8, and back.
+old-upgrades() {
+  upgrade_with_mirrors_and_actors c6b13b1
+  for release in 7780981 a1892a8; do
+    build_release "$release"
+    DATAD_RELEASE=$earlier ignored_tests 'binary(process) & test(upgrade::)'
+  done
+}
+
+# `cargo install` from the packaged crate and from a git URL, and the README's first steps with both.
+installs() {
+  # What is packaged does not depend on optimization, and `binaries` builds the same source with it.
+  export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false
+  tests/install crate --debug
+  tests/install git --debug
+}
+
+# The package, upgraded on three machines while clients go on reading. Needs root.
+rolling() {
+  build_program
+  install_clients
+  tests/rolling "$program"
+}
+
+# Seeds of every kind.
+seeds() {
+  build_simulator
+  sweeps 1..101 1..13
+}
+
+# Thousands of seeds, and hundreds of histories.
+search() {
+  build_fast_simulator
+  sweeps 1..2001 1..401
+  check_histories 200
+}
+
+# Each scenario once. `scale` has the one with fifty nodes.
+scenarios() {
+  build_simulator
+  basename -s .toml sim/scenarios/*.toml | grep -vx fifty-join |
+    xargs -P "$(nproc)" -I{} "$simulator" sweep --jobs 1 --scenario {} --seeds 1..2
+}
+
+# What clients wrote and read, judged by stateright.
+histories() {
+  build_simulator
+  check_histories 20
+}
+
+# What three real processes did, again in the simulator: no count may differ by more than a tenth.
+recording() {
+  build_tests
+  build_simulator
+  folder=$(mktemp -d)
+  LONG_RECORDING="$folder/day.jsonl" run_tests long -E 'binary(process) & test(/^record::/)'
+  "$simulator" run --seed 1 --scenario "$folder/day.jsonl" | tee "$folder/out"
+  awk '/recorded +here$/ { counts = 1; next }
+    counts && NF { off = $NF - $(NF - 1); if (off < 0) off = -off; if (off * 10 > $(NF - 1)) bad = 1 }
+    END { exit bad || !counts }' "$folder/out"
+  rm -r "$folder"
+}
+
+# The planted bugs, which the simulator must find.
+bugs() {
+  build_planted_simulator
+  SEEDS=1000 sim/bugs/run find
+}
+
+# Hundreds of observers that come and go, and the gossip of a hundred members.
+observers() {
+  ignored_tests 'test(gossip_of_a_hundred)'
+  target/debug/examples/observers 900
+}
+
+# The largest clusters: 900 observers at once, the gossip of up to 1,000 members, and 300 simulated nodes.
+scale() {
+  cargo run --quiet --release --example observers -- 900 stay
+  cargo test --quiet --release --lib -- --ignored --nocapture gossip_of
+  build_fast_simulator
+  "$simulator" sweep --scenario fifty-join --seeds 1..3
+  "$simulator" scale --nodes 300 --plaintext
+}
+
+# The gateway answers as its description says, whatever it is asked. Left out are streams that do not end, and the end of
+# the node. A schema cannot state all rules for keys, so requests that fit it may be refused.
+gateway() {
+  tools=target/schemathesis folder=$(mktemp -d) port=18490
+  [ -x "$tools/bin/schemathesis" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet schemathesis; }
+  build_program
+  mkdir "$folder/origin"
+  echo content | tee "$folder/origin/a" >"$folder/origin/b"
+  "$program" keygen --out "$folder/key"
+  "$program" serve --name n1 --data "$folder/data" --cluster-key-file "$folder/key" --listen "127.0.0.1:$port" \
+    --http "127.0.0.1:$port" --files "$folder/origin" >"$folder/out" 2>"$folder/log" &
+  node=$!
+  trap 'kill "$node"' EXIT
+  curl --silent --fail --retry 60 --retry-all-errors --retry-delay 1 --output /dev/null "http://127.0.0.1:$port/-/readyz"
+  "$tools/bin/schemathesis" run "http://127.0.0.1:$port/-/openapi.json" --header "Authorization: Bearer $(cat "$folder/data/admin.token")" \
+    --exclude-path /-/events --exclude-path /-/requests --exclude-path '/-/members/{name}/drain' \
+    --include-path-regex '^/-/' --exclude-checks positive_data_acceptance --max-examples "${LONG_EXAMPLES:-500}" --continue-on-failure
+  kill "$node"
+  wait "$node"
+  trap - EXIT
+  rm -r "$folder"
+}
+
+# The process tests with `--auth tokens` and a rule that lets anyone read.
+rights() {
+  # These set up rules of their own, or run the node as a user who cannot read these files.
+  own_setup='^(https|rights)::|rights_cover_all_routes|authorizes_a_client|the_service_user_reads_secrets'
+  # With tokens, a node rejects foreign credentials, never redirects them, and confines symlinks to their folder.
+  differs='only_what_is_part_of_the_key|one_instead_of_rule|a_write_is_not_redirected|a_link_gives_no_access|the_access_log_names'
+  build_tests
+  folder=$(mktemp -d)
+  echo 'anyone read,monitor *' >"$folder/rules"
+  install -m 600 /dev/null "$folder/tokens"
+  DATAD_AUTH=tokens DATAD_RULES="$folder/rules" DATAD_TOKENS="$folder/tokens" \
+    run_tests default -E "binary(process) - test(/^etcd::/) - test(/$own_setup|$differs/)"
+  rm -r "$folder"
+}
+
+# The table in docs/security.md, on a machine that does nothing else.
+floods() {
+  build_program
+  DATAD_TEST_PROGRAM=$program ignored_tests 'test(/^floods::/)'
+}
+
+# Bytes that a node cannot read, for a quarter of an hour for each kind.
+fuzz() {
+  tests/fuzz/run "${LONG_FUZZ_SECONDS:-900}"
+}
+
+# Git dependencies of package managers.
+clients() {
+  install_clients
+  ignored_tests 'test(/^mirrors::clients::/)'
+}
+
+# Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Needs root.
+mirrors() {
+  install_clients
+  build_tests
+  DATAD_TEST_INSTALLS=20 run_tests long --run-ignored all packages::installs::
+  DATAD_TEST_TIERS=1 run_tests long --run-ignored all packages::installs::
+  ignored_tests 'test(/^packages::digests::/)'
+}
+
+# The bytes between zones with 10,000 keys, and zones that are added node by node.
+zones() {
+  build_program
+  DATAD_TEST_PROGRAM=$program ignored_tests 'test(/^zones::/)'
+}
+
+# Installs from archive URLs, and a 500 MB file.
+archives() {
+  install_clients
+  ignored_tests 'test(/^mirrors::browse::/)'
+}
+
+untimed_field_parts=(control offline guides soak)
+
+# The parts of the field test that judge no speed. Needs root.
+soak() {
+  build_program
+  install_clients
+  tests/field --program "$program" "${untimed_field_parts[@]}"
+}
+
+# The rest of the field test, on a machine that does nothing else. Needs root.
+field() {
+  build_program
+  install_clients
+  tests/field --program "$program" "${untimed_field_parts[@]/#/--skip=}"
+}
+
+# A git pack that is damaged right after a check.
+damage() {
+  ignored_tests 'test(/^doctor::outcomes::/)'
+}
+
+# Repositories with hundreds of thousands of references, and a listing that never ends.
+references() {
+  ignored_tests 'test(with_very_many_references) | test(references_without_an_end)'
+}
+
+# How long a clean build of the library takes.
+build-times() {
+  rm -rf target/clean
+  for features in --no-default-features --features=default; do
+    crates=$(cargo tree --edges normal --prefix none --format '{p}' $features | cut -d' ' -f1 | sort -u | wc -l)
+    begin=$SECONDS
+    cargo build --quiet --lib --target-dir target/clean $features
+    echo "$features: $crates crates, built in $((SECONDS - begin)) s"
+    rm -rf target/clean
+  done
+}
