@@ -59,7 +59,7 @@ builds() {
   export CARGO_TARGET_DIR=$PWD/target/check
   cargo clippy --quiet "${all[@]}" --all-targets -- -D warnings
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
-  # The first is a node alone, as programs embed it. `installs` builds the default features.
+  # The first is a node alone, as programs embed it.
   for feature in '' gateway metrics git files exec cli otlp etcd cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
