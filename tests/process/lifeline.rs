@@ -71,8 +71,7 @@ async fn a_fetch_that_hangs_ends_with_the_last_request_that_waits_for_it() {
     .await;
     asking.abort();
     eventually("git is ended", async || at_work(&data).is_empty()).await;
-    let status = cluster.nodes[0].status().await.unwrap();
-    assert_eq!(status["fetching"], 0, "{status}");
+    eventually("the claim is withdrawn", async || cluster.nodes[0].status().await.unwrap()["fetching"] == 0).await;
     upstream.set_delay(Duration::ZERO);
     assert_eq!(get(port, "/org/repo/info/refs?service=git-upload-pack").await.unwrap().status, 200);
 }
