@@ -26,12 +26,9 @@ pub struct Clock {
 impl Clock {
     /// A clock at zero. Other threads see its time in `driven_ns`.
     #[must_use]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "stands still on a simulated thread; the instant that all count from"
-    )]
     pub fn new(driven_ns: Arc<AtomicU64>) -> Self {
-        Self { epoch: Instant::now(), driven_ns }
+        // Within a paused runtime, the real clock may be ahead. Until that is made up, no operation would seem to end.
+        Self { epoch: tokio::time::Instant::now().into_std(), driven_ns }
     }
 
     /// Time since the beginning of the run: on a machine, that machine's time; between windows,
