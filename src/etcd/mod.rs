@@ -33,6 +33,8 @@ mod session;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures::{StreamExt, stream::FuturesUnordered};
+
 pub use self::{
     config::EtcdConfig,
     connection::{EtcdError, EtcdTls},
@@ -46,32 +48,37 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Checks that at least one endpoint works with these settings, so that startup fails with a clear reason.
 pub(crate) async fn check(config: &EtcdConfig) -> Result<(), EtcdError> {
-    open_any(config).await.map(drop)
+    open(config, 0).await.map(drop)
 }
 
 /// A connection with the identity and the revision of its etcd cluster.
 type Opened = (Arc<dyn Connection>, u64, i64);
 
-/// Connects to the `attempt`-th endpoint, counted cyclically.
+/// Connects to any working endpoint, beginning with the `attempt`-th, counted cyclically. The next ones follow after a
+/// moment each, because a member that hangs would otherwise outlast a write's timeout. Returns the first error.
 async fn open(config: &EtcdConfig, attempt: usize) -> Result<Opened, EtcdError> {
-    let endpoint = &config.endpoints[attempt % config.endpoints.len()];
+    let count = config.endpoints.len();
+    let mut attempts = FuturesUnordered::new();
+    for (turn, endpoint) in (0..).zip(config.endpoints.iter().cycle().skip(attempt % count).take(count)) {
+        attempts.push(async move {
+            tokio::time::sleep(RETRY * turn).await;
+            open_endpoint(config, endpoint).await
+        });
+    }
+    let mut errors = Vec::new();
+    while let Some(result) = attempts.next().await {
+        match result {
+            Ok(opened) => return Ok(opened),
+            Err(error) => errors.push(error),
+        }
+    }
+    Err(errors.swap_remove(0))
+}
+
+async fn open_endpoint(config: &EtcdConfig, endpoint: &str) -> Result<Opened, EtcdError> {
     let connection = config.connector.connect(endpoint, config.user.as_ref(), &config.tls).await?;
     let (cluster, revision) = connection.probe(&Layout::new(&config.prefix).members()).await?;
     Ok((connection, cluster, revision))
-}
-
-/// Connects to the first working endpoint, or returns the error of the first one.
-async fn open_any(config: &EtcdConfig) -> Result<Opened, EtcdError> {
-    let first = match open(config, 0).await {
-        Ok(opened) => return Ok(opened),
-        Err(error) => error,
-    };
-    for attempt in 1..config.endpoints.len() {
-        if let Ok(opened) = open(config, attempt).await {
-            return Ok(opened);
-        }
-    }
-    Err(first)
 }
 
 /// Returns the keys that any node has registered, in order, including nodes of the ancestor. Reads page by page.
@@ -79,7 +86,7 @@ async fn open_any(config: &EtcdConfig) -> Result<Opened, EtcdError> {
 /// # Errors
 /// See [`EtcdError`]; a retry starts from the beginning.
 pub async fn registered_keys(config: &EtcdConfig) -> Result<Vec<Key>, EtcdError> {
-    let (connection, ..) = open_any(config).await?;
+    let (connection, ..) = open(config, 0).await?;
     let layout = Layout::new(&config.prefix);
     let mut keys = BTreeSet::new();
     let take = |entries: Vec<connection::Entry>| {

@@ -24,7 +24,7 @@ use super::{
     EtcdConfig, EtcdError, Layout,
     connection::{Connection, Entry, Write},
     layout::Place,
-    list, open_any,
+    list, open,
 };
 use crate::{
     config::REPLICAS_MAX,
@@ -67,7 +67,7 @@ pub(super) async fn keep(catalog: Mailbox<Request>, etcd: EtcdConfig, mut duty: 
 }
 
 async fn equalize(catalog: &Mailbox<Request>, etcd: &EtcdConfig) -> Result<(), EtcdError> {
-    let (connection, ..) = open_any(etcd).await?;
+    let (connection, ..) = open(etcd, 0).await?;
     let layout = Layout::new(&etcd.prefix);
     let standing = standing(&*connection, &layout).await?;
     // While the catalog recovers, there is nothing to compare with.
@@ -117,7 +117,7 @@ fn value(pin: &Pin) -> String {
 /// # Errors
 /// See [`EtcdError`]; a retry starts from the beginning.
 pub async fn recorded_pins(config: &EtcdConfig) -> Result<Vec<Pin>, EtcdError> {
-    let (connection, ..) = open_any(config).await?;
+    let (connection, ..) = open(config, 0).await?;
     let layout = Layout::new(&config.prefix);
     let pin = |entry: &Entry| {
         let Some(Place::Pin(key)) = layout.place(&entry.name) else { return None };
