@@ -11,7 +11,7 @@ const COMMIT_WAIT: Duration = Duration::from_millis(10);
 
 #[derive(Args, Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StoreOptions {
-    /// Size of the memory cache for small files and their metadata, for each origin of files [default: 96MiB]
+    /// Size of the memory cache for small files and their metadata, for each origin of files [default: up to 96MiB, within the memory budget]
     #[arg(long, env = "DATAD_FILES_MEMORY_BYTES", value_name = "SIZE")]
     files_memory_bytes: Option<u64>,
     /// How long clients wait for a downloaded file of up to 1 MiB to reach the disk, before they get it from memory

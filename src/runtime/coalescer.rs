@@ -25,7 +25,7 @@ use super::cache_key::CacheKey;
 use crate::{
     limits::Limits,
     provider::{self, Body, header_names::USES},
-    util::{body::BufferedBody, single_flight::SingleFlight, ttl_map::TtlMap},
+    util::{body::BufferedBody, memory, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// Identical requests in flight.
@@ -77,7 +77,10 @@ pub(crate) fn uses_of(request: &mut Request<Body>) -> usize {
 
 impl Default for RequestCoalescer {
     fn default() -> Self {
-        Self { flights: SingleFlight::with_concurrency(CONCURRENCY), cache: Mutex::new(TtlMap::new(CACHE_BYTES)) }
+        Self {
+            flights: SingleFlight::with_concurrency(CONCURRENCY),
+            cache: Mutex::new(TtlMap::new(memory::scaled(CACHE_BYTES))),
+        }
     }
 }
 

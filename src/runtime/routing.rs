@@ -19,7 +19,7 @@ use crate::{
     core::router::{CopyRateLimiter, PeerStats, RetryBudget, SeenVersions},
     key::Key,
     provider::tier::NodeId,
-    util::{fair_semaphore::FairSemaphore, published::Published, ttl_map::TtlMap},
+    util::{fair_semaphore::FairSemaphore, memory, published::Published, ttl_map::TtlMap},
 };
 
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
@@ -79,7 +79,7 @@ impl Routing {
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
             validations: Validations::default(),
-            derived: TtlMap::new(DERIVED_BYTES_MAX).into(),
+            derived: TtlMap::new(memory::scaled(DERIVED_BYTES_MAX)).into(),
             tiers: Tiers::new(NodeId(context.world.seed())),
         }
     }

@@ -4,24 +4,20 @@
 //! on disk is checked periodically.
 
 use std::{
-    hash::Hash,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
-use quick_cache::{
-    DefaultHashBuilder, OptionsBuilder, Weighter,
-    sync::{Cache, DefaultLifecycle},
-};
+use quick_cache::Weighter;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::manifest::{Manifest, Object};
-use crate::{durable::PIECE_BYTES, key::Key};
+use crate::{durable::PIECE_BYTES, key::Key, util::memory::SharedCache};
 
-/// The default memory limit. Manifests get a third of it.
+/// The default memory limit, if the budget allows it. Manifests get a third of it.
 const DEFAULT_BYTES: u64 = 96 << 20;
 /// Larger blobs are not cached, because opening the file is a small part of their cost.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
@@ -44,8 +40,8 @@ type Piece = ([u8; 32], u64);
 /// The most recently and frequently used manifests and blobs.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    manifests: Cache<Key, CachedManifest, ByBytes>,
-    contents: Cache<Piece, Bytes, ByBytes>,
+    manifests: SharedCache<Key, CachedManifest, ByBytes>,
+    contents: SharedCache<Piece, Bytes, ByBytes>,
     /// Counts replacements and deletions of manifests, by a hash of the key.
     changes: [Mutex<u64>; STRIPES],
 }
@@ -72,20 +68,14 @@ impl Weighter<Piece, Bytes> for ByBytes {
     }
 }
 
-fn cache<K: Eq + Hash, V: Clone>(bytes: u64) -> Cache<K, V, ByBytes>
-where
-    ByBytes: Weighter<K, V>,
-{
-    let mut options = OptionsBuilder::new();
-    options.shards(SHARDS).weight_capacity(bytes).estimated_items_capacity((bytes / (8 << 10)) as usize);
-    let options = options.build().expect("all that has no default is set");
-    Cache::with_options(options, ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default())
-}
-
 impl Default for Memory {
     fn default() -> Self {
         let (manifests, contents) = shares(DEFAULT_BYTES);
-        Self { manifests: cache(manifests), contents: cache(contents), changes: Default::default() }
+        Self {
+            manifests: SharedCache::new(manifests, SHARDS, ByBytes),
+            contents: SharedCache::new(contents, SHARDS, ByBytes),
+            changes: Default::default(),
+        }
     }
 }
 
@@ -98,8 +88,8 @@ impl Memory {
     /// Sets the memory limit.
     pub(super) fn resize(&self, bytes: u64) {
         let (manifests, contents) = shares(bytes);
-        self.manifests.set_capacity(manifests);
-        self.contents.set_capacity(contents);
+        self.manifests.set_fixed_capacity(manifests);
+        self.contents.set_fixed_capacity(contents);
     }
 
     /// Returns the manifest of `key`, and whether it was seen on disk recently.

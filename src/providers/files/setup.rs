@@ -118,8 +118,8 @@ impl Files {
         Self::open_with(FilesConfig::new("", data), files, |_, _| Ok(Source::Code(Arc::new(origin))))
     }
 
-    /// Sets the size of the memory cache for metadata and for files of up to 1 MiB. The default is 96 MiB. Metadata always
-    /// gets at least 1 MiB.
+    /// Sets the size of the memory cache for metadata and for files of up to 1 MiB. By default it is up to 96 MiB,
+    /// within a budget that all sources share. Metadata always gets at least 1 MiB.
     #[must_use]
     pub fn with_memory_bytes(self, bytes: u64) -> Self {
         self.cache.memory.resize(bytes);

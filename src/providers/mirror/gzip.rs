@@ -10,10 +10,7 @@ use flate2::{
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt;
-use quick_cache::{
-    DefaultHashBuilder, OptionsBuilder, Weighter,
-    sync::{Cache, DefaultLifecycle},
-};
+use quick_cache::Weighter;
 use tokio::sync::Semaphore;
 
 use super::accept;
@@ -22,6 +19,7 @@ use crate::{
     key::Key,
     provider::{Body, UpdateError, full},
     providers::parts::ByteStream,
+    util::memory::SharedCache,
 };
 
 /// Holds the largest conda index.
@@ -40,7 +38,7 @@ type Version = (Key, HeaderValue, Option<RenderedFor>);
 pub(super) struct RenderedFor(pub(super) String);
 
 pub(super) struct Compressor {
-    cache: Cache<Version, Bytes, ByBytes>,
+    cache: SharedCache<Version, Bytes, ByBytes>,
     /// Each compression in progress buffers its output.
     permits: Semaphore,
 }
@@ -57,14 +55,7 @@ impl Weighter<Version, Bytes> for ByBytes {
 
 impl Default for Compressor {
     fn default() -> Self {
-        let options =
-            OptionsBuilder::new().shards(1).weight_capacity(CACHE_BYTES).estimated_items_capacity(4_096).build();
-        let options = options.expect("both capacities are set");
-        let hasher = DefaultHashBuilder::default();
-        Self {
-            cache: Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default()),
-            permits: Semaphore::new(8),
-        }
+        Self { cache: SharedCache::new(CACHE_BYTES, 1, ByBytes), permits: Semaphore::new(8) }
     }
 }
 

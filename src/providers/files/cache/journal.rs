@@ -25,13 +25,13 @@ use super::{
     record,
     segment::{self, Records},
 };
-use crate::{durable::ignore_missing, key::Key, providers::key_store::KeyStore};
+use crate::{durable::ignore_missing, key::Key, providers::key_store::KeyStore, util::memory};
 
 /// A checkpoint starts in the background when a segment reaches this age or size.
 const CHECKPOINT_AGE: Duration = Duration::from_secs(5);
-const CHECKPOINT_BYTES: u64 = 24 << 20;
+const CHECKPOINT_BYTES: usize = 24 << 20;
 /// At this size, commits wait for the checkpoint. Two segments can be in memory and on disk.
-const SEGMENT_BYTES_MAX: u64 = 32 << 20;
+const SEGMENT_BYTES_MAX: usize = 32 << 20;
 
 /// Writes and deletes records. Callers must lock the key, and must not be cancelled.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ struct Segment {
 
 impl Segment {
     fn is_closed(&self) -> bool {
-        self.has_failed || self.bytes >= SEGMENT_BYTES_MAX
+        self.has_failed || self.bytes >= memory::scaled(SEGMENT_BYTES_MAX) as u64
     }
 
     fn may_contain(&self, path: &Path) -> bool {
@@ -178,7 +178,8 @@ impl Journal {
             }
             let _ = reply.send(result);
         }
-        if before < CHECKPOINT_BYTES && active.bytes >= CHECKPOINT_BYTES {
+        let checkpoint_bytes = memory::scaled(CHECKPOINT_BYTES) as u64;
+        if before < checkpoint_bytes && active.bytes >= checkpoint_bytes {
             self.schedule_checkpoint(active.number, Duration::ZERO);
         } else if before == 0 {
             self.schedule_checkpoint(active.number, CHECKPOINT_AGE);

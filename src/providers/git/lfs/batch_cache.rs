@@ -7,7 +7,10 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{messages::Download, pointer::Pointer};
-use crate::{key::Key, util::ttl_map::TtlMap};
+use crate::{
+    key::Key,
+    util::{memory, ttl_map::TtlMap},
+};
 
 /// The approximate memory limit of each of the three maps.
 const MAP_BYTES: usize = 16 << 20;
@@ -35,7 +38,11 @@ pub(super) struct BatchCache {
 
 impl Default for BatchCache {
     fn default() -> Self {
-        Self { batches: TtlMap::new(MAP_BYTES), confirmed: TtlMap::new(MAP_BYTES), links: TtlMap::new(MAP_BYTES) }
+        Self {
+            batches: TtlMap::new(memory::scaled(MAP_BYTES)),
+            confirmed: TtlMap::new(memory::scaled(MAP_BYTES)),
+            links: TtlMap::new(memory::scaled(MAP_BYTES)),
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
         plan::{Broken, Plan, Skipped},
         references::References,
     },
-    util::ttl_map::TtlMap,
+    util::{memory, ttl_map::TtlMap},
 };
 
 const TTL: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ pub(crate) struct Findings {
 impl Default for Findings {
     fn default() -> Self {
         Self {
-            listings: TtlMap::new(LISTINGS_BYTES_MAX).into(),
+            listings: TtlMap::new(memory::scaled(LISTINGS_BYTES_MAX)).into(),
             skipped: TtlMap::new(ITEMS_MAX).into(),
             wants: TtlMap::new(ITEMS_MAX).into(),
         }

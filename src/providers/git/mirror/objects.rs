@@ -23,9 +23,10 @@ use crate::{
         },
         key_store::KeyStore,
     },
+    util::memory,
 };
 
-const CACHE_BYTES: u64 = 32 << 20;
+const CACHE_BYTES: usize = 32 << 20;
 /// The overhead of a cache entry.
 const ENTRY_BYTES: u64 = 200;
 
@@ -48,8 +49,11 @@ impl Weighter<(Key, ObjectId), Object> for BySize {
 
 impl Objects {
     pub(crate) fn new(store: Arc<KeyStore>, pool: CatFilePool) -> Self {
-        let options =
-            OptionsBuilder::new().shards(1).weight_capacity(CACHE_BYTES).estimated_items_capacity(50_000).build();
+        let options = OptionsBuilder::new()
+            .shards(1)
+            .weight_capacity(memory::scaled(CACHE_BYTES) as u64)
+            .estimated_items_capacity(50_000)
+            .build();
         let options = options.expect("all required options are set");
         let cache = Cache::with_options(options, BySize, BuildHasherDefault::default(), DefaultLifecycle::default());
         Self { store, pool, cache }

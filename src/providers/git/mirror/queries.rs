@@ -11,7 +11,7 @@ use crate::{
     key::Key,
     provider::{DataVersion, Description, ProviderError},
     providers::git::protocol::references::References,
-    util::{single_flight::SingleFlight, ttl_map::TtlMap},
+    util::{memory, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// Concurrent queries that requests wait for.
@@ -56,7 +56,7 @@ impl Default for RepoQueries {
     fn default() -> Self {
         let caches = Caches {
             objects: TtlMap::new(MIRRORS_MAX),
-            references: TtlMap::new(REFERENCES_CACHE_BYTES),
+            references: TtlMap::new(memory::scaled(REFERENCES_CACHE_BYTES)),
             descriptions: TtlMap::new(MIRRORS_MAX),
         };
         Self { permits: Semaphore::new(CONCURRENCY), descriptions: SingleFlight::default(), caches: Mutex::new(caches) }

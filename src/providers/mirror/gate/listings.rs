@@ -5,10 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, header, response::Parts};
 use http_body_util::BodyExt;
-use quick_cache::{
-    DefaultHashBuilder, OptionsBuilder, Weighter,
-    sync::{Cache, DefaultLifecycle},
-};
+use quick_cache::Weighter;
 
 use crate::{
     key::Key,
@@ -19,6 +16,7 @@ use crate::{
         releases::{IndexFormat, Refused, Release},
         site::short_hash,
     },
+    util::memory::SharedCache,
 };
 
 /// The size of each of the two caches.
@@ -29,8 +27,8 @@ const ENTRY_BYTES: usize = 128;
 type Version = (Key, HeaderValue);
 
 pub(super) struct Listings {
-    parsed: Cache<Version, Arc<[Release]>, ByBytes>,
-    filtered: Cache<(Version, String), Bytes, ByBytes>,
+    parsed: SharedCache<Version, Arc<[Release]>, ByBytes>,
+    filtered: SharedCache<(Version, String), Bytes, ByBytes>,
 }
 
 #[derive(Clone)]
@@ -104,23 +102,7 @@ impl<'a> Index<'a> {
 
 impl Listings {
     pub(super) fn new() -> Self {
-        let options = || {
-            OptionsBuilder::new()
-                .shards(1)
-                .weight_capacity(CACHE_BYTES)
-                .estimated_items_capacity(4_096)
-                .build()
-                .expect("both capacities are set")
-        };
-        Self {
-            parsed: Cache::with_options(options(), ByBytes, DefaultHashBuilder::default(), DefaultLifecycle::default()),
-            filtered: Cache::with_options(
-                options(),
-                ByBytes,
-                DefaultHashBuilder::default(),
-                DefaultLifecycle::default(),
-            ),
-        }
+        Self { parsed: SharedCache::new(CACHE_BYTES, 1, ByBytes), filtered: SharedCache::new(CACHE_BYTES, 1, ByBytes) }
     }
 
     pub(super) async fn releases(&self, index: &mut Index<'_>) -> Result<Arc<[Release]>, MountError> {

@@ -41,13 +41,13 @@ use crate::{
     durable::Durable,
     provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, Unchecked, full},
     providers::{git::resource::Caller, programs::Priority},
-    util::{body::buffer_prefix, trace},
+    util::{body::buffer_prefix, memory, trace},
 };
 
 /// The maximum size of a response that is cached in memory.
 const MEMORY_BYTES_MAX: u64 = 64 << 10;
 /// The capacity of the memory tier.
-const ALL_IN_MEMORY_BYTES: u64 = 32 << 20;
+const ALL_IN_MEMORY_BYTES: usize = 32 << 20;
 /// A response in memory is also limited to 1/N of the cache size.
 const MEMORY_SHARE: u64 = 1_024;
 /// The overhead of an entry.
@@ -159,7 +159,7 @@ impl PackCache {
             reused: AtomicU64::new(0),
             limit: bytes,
             space: Arc::new(Space::new(bytes)),
-            in_memory: cache(ALL_IN_MEMORY_BYTES.min(bytes), ENTRY_BYTES.min(bytes)),
+            in_memory: cache(bytes.min(memory::scaled(ALL_IN_MEMORY_BYTES) as u64), ENTRY_BYTES.min(bytes)),
             on_disk: cache(bytes, bytes / files_max.max(1) as u64),
             in_progress: Mutex::default(),
         }))
