@@ -14,6 +14,14 @@ groups:
           summary: "{{ $labels.instance }} is down"
           action: "The other nodes serve its keys and restore its replicas. Restart it, or remove it permanently with `datad-gossip members --remove NODE`."
 
+      - alert: DatadCertificateExpires
+        expr: datad_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the {{ $labels.kind }} certificate of {{ $labels.instance }} expires within three weeks, or has expired"
+          action: "Renew it. `datad-gossip doctor` shows the date. A node reloads its HTTPS certificate by itself."
+
       - alert: DatadRepairsPaused
         expr: max by (job) (datad_repairs_paused) > 0
         for: 1m

@@ -184,3 +184,13 @@ tests:
       - expr: count(ALERTS{alertname="DatadUnderReplicated", alertstate="firing"})
         eval_time: 55m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - interval: 1m
+    input_series:
+      # Three weeks are left after ten minutes, and it is renewed after twenty.
+      - { series: 'datad_certificate_expiry_timestamp_seconds{job="datad",instance="a",kind="https"}', values: '1815000x20 9000000x10' }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="DatadCertificateExpires"}', eval_time: 9m }
+      - expr: count(ALERTS{alertname="DatadCertificateExpires", alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - { expr: 'ALERTS{alertname="DatadCertificateExpires"}', eval_time: 25m }

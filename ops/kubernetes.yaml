@@ -14,7 +14,7 @@ spec:
   ports:
     - { name: http, port: 8400 }
 ---
-# DNS names for the pods. They must resolve early, because a node is ready only once it has found another.
+# DNS names for the pods. They must resolve early, because a new node is ready only once it has found another.
 apiVersion: v1
 kind: Service
 metadata:

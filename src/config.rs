@@ -41,11 +41,15 @@ pub struct NodeConfig {
     /// UDP address of the endpoint. Default `0.0.0.0:0`: the system chooses a port, which is fine
     /// for tests. A member that other nodes use as a seed needs a fixed port.
     pub listen: SocketAddr,
+    /// Whether `0.0.0.0` in `listen` includes IPv6, as it does for the default address. The node then advertises an IPv6
+    /// address if IPv4 leads to no seed. Default false. It is not serialized.
+    #[serde(skip)]
+    pub dual_stack: bool,
     /// The address at which other nodes reach this one, if it differs from `listen`, for example behind a port mapping.
-    /// Default: the bound address or, for `0.0.0.0`, the local address that routes to the first remote seed. It is
+    /// Default: the bound address or, for `0.0.0.0`, the local address on the route to the other nodes, which may change. It is
     /// required if the node listens on `0.0.0.0` and has no seeds.
     pub advertise: Option<SocketAddr>,
-    /// Addresses of members, as `host:port`. Names are resolved again every minute. One reachable seed is enough, but
+    /// Addresses of members, as `host:port`. Names are resolved again every few seconds. One reachable seed is enough, but
     /// three or all members are safer. All nodes can use the same list, including the first. Default: none, so the node
     /// waits for others to contact it.
     pub seeds: Vec<String>,
@@ -193,6 +197,7 @@ impl Default for NodeConfig {
         Self {
             listen: SocketAddr::from(([0, 0, 0, 0], 0)),
             advertise: None,
+            dual_stack: false,
             seeds: Vec::new(),
             expect_members: 0,
             cluster: None,

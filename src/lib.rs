@@ -166,7 +166,7 @@ pub use self::core::{
     balancer::{IntendedAction, PlannedAction},
     catalog::{DenyRule, IntentAck, IntentError, PendingMember, Pin},
     events::{Cause, Event},
-    health::{Finding, Severity},
+    health::{CertificateKind, Finding, Severity},
     membership::{
         ClockDifference, Load, Member, MemberState, Obstacle, OriginProblem, OriginProblemKind, RemoveError,
         SeedStatus, SettingDifference, View,

@@ -15,6 +15,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
@@ -56,6 +57,14 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
     fn source_for(&self, target: SocketAddr) -> io::Result<IpAddr> {
         let _ = target;
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Resolves `host:port`, by default with the system's resolver.
+    ///
+    /// # Errors
+    /// The name is unknown, or no name server answers.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move { Ok(tokio::net::lookup_host(address).await?.collect()) })
     }
 
     /// Returns a new random seed on each call.
@@ -153,13 +162,17 @@ impl Machine {
 #[expect(clippy::disallowed_methods, reason = "this is where they are allowed")]
 impl World for Machine {
     fn bind(&self, listen: SocketAddr) -> io::Result<Socket> {
-        let socket = UdpSocket::bind(listen)?;
-        let options = socket2::SockRef::from(&socket);
+        let socket = socket2::Socket::new(socket2::Domain::for_address(listen), socket2::Type::DGRAM, None)?;
+        if listen.ip() == Ipv6Addr::UNSPECIFIED {
+            // The default depends on `net.ipv6.bindv6only`.
+            socket.set_only_v6(false)?;
+        }
+        socket.bind(&listen.into())?;
         // Best effort: a small buffer costs throughput, not correctness.
-        let _ = options.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-        let _ = options.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+        let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime);
-        Ok((runtime.wrap_udp_socket(socket)?, runtime))
+        Ok((runtime.wrap_udp_socket(socket.into())?, runtime))
     }
 
     fn disk(&self) -> Option<Arc<dyn Disk>> {

@@ -425,7 +425,7 @@ impl State {
             if alone() {
                 Company::Alone { expected: has_seeds }
             } else {
-                let is_caught_up = || self.following.is_caught_up(|name| self.replicas.known(name));
+                let is_caught_up = || self.following.has_all_available(|name| self.replicas.known(name));
                 Company::Others { told: knows_all() && is_caught_up() }
             }
         };

@@ -23,7 +23,9 @@ pub(super) async fn setup(options: &Setup) -> Result<(), Failure> {
     if !url.contains("://") {
         return Err(Failure::Usage("--at must be the URL that clients use, not a Unix socket".into()));
     }
-    let mirrors: Vec<Mirror> = typed(options.endpoint.get("mirrors", &[]).await?)?;
+    // The settings are of no use unless the node answers at that URL.
+    let endpoint = options.endpoint.or_at(url.parse().ok().as_ref());
+    let mirrors: Vec<Mirror> = typed(endpoint.get("mirrors", &[]).await?)?;
     let is_wanted =
         |mirror: &&Mirror| options.kind.as_ref().is_none_or(|kind| [&mirror.kind, &mirror.name].contains(&kind));
     let recipes: Vec<_> = mirrors.iter().filter(is_wanted).map(|mirror| mirror.client_settings(&url)).collect();

@@ -23,6 +23,8 @@ use super::{
 
 /// The URL that is used if none is given.
 pub(super) const AT: &str = "http://127.0.0.1:8400";
+/// The socket of the node that the Debian package runs.
+const PACKAGE_SOCKET: &str = "/var/lib/datad-gossip/admin.sock";
 /// Keeps a path readable, and safe to paste into a shell.
 pub(super) const IN_PATH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -48,8 +50,8 @@ struct Target {
 #[derive(Args, Clone)]
 pub(crate) struct Place {
     /// The node to connect to: a URL, HOST:PORT, `unix:DATA/admin.sock`, or the name of a table with `at` and `admin_token_file`
-    /// in ~/.config/datad-gossip/clusters.toml [default: http://127.0.0.1:8400, or the running `dev` cluster if nothing
-    /// listens there]
+    /// in ~/.config/datad-gossip/clusters.toml [default: the socket of the packaged service,
+    /// else http://127.0.0.1:8400, or the running `dev` cluster if nothing listens there]
     #[arg(long, env = "DATAD_AT", value_name = "URL", hide_env_values = true, value_parser = parse_target)]
     at: Option<Target>,
 }
@@ -216,6 +218,11 @@ impl Endpoint {
     /// Resolves the node and its token, for any number of requests.
     pub(super) async fn connect(&self) -> anyhow::Result<Connection> {
         let running = running::all();
+        // A token is for HTTP, and the user of a `dev` cluster means that one.
+        let has_no_choice = !self.place.is_given() && self.admin_token_file.is_none() && running.is_empty();
+        if has_no_choice && tokio::net::UnixStream::connect(PACKAGE_SOCKET).await.is_ok() {
+            return Connection::new(None, At::Unix(PACKAGE_SOCKET.into()), None);
+        }
         let at = self.at(&running).await;
         Connection::new(self.token(&at, &running), at, None)
     }

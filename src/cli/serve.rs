@@ -94,7 +94,7 @@ list may name the node itself.
 Write durations like 30s, 5m or 7d, sizes like 500GB or 2TiB, and fractions like 0.9 or 90%. Lists are comma-separated.
 
 Prints `ready NAME http://ADDR pid PID` once the node is serving, has reached another node (if it has seeds) \
-and sees --expect-members members. Until then, /-/readyz returns 503 with the reason.
+and sees --expect-members members. A former member waits only briefly for another node. Until then, /-/readyz returns 503 with the reason.
 
 SIGHUP reloads the settings. SIGTERM shuts down gracefully; a second SIGTERM exits immediately. As PID 1 in a \
 container, the program runs the node as a child, prints the child's PID, and forwards signals to it.";
@@ -270,9 +270,10 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
         .provider(provider)
         .offline(plan.is_offline)
         .data_folder(plan.data.join("node"))
-        .advertise_http(url_of(plan, http, plan.config.advertise))
+        .advertise_http(url_of(plan, http, None))
         .launch()
         .await?;
+    plan.monitor_certificates(&node);
     if plan.is_child {
         output::line(&format!("udp {}", node.address()))?;
     }
@@ -329,7 +330,7 @@ async fn until_stopped(plan: &Plan, node: &Node, http: SocketAddr, signals: &mut
     let mut orphaned = pin!(stdin_ended(plan.is_child));
     let ready = async {
         node.serving().await?;
-        node.joined().await
+        node.ready().await
     };
     tokio::select! {
         ready = ready => ready.map_err(anyhow::Error::from)?,

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use datad_gossip::{
-    Credentials, Node,
+    CertificateKind, Credentials, Node,
     config::NodeConfig,
     gateway::{AccessLog, Certificate, OriginRights, Rights},
     key::NodeName,
@@ -44,6 +44,8 @@ pub(super) struct Plan {
     pub(super) http: SocketAddr,
     /// The HTTPS certificate. `None` means plain HTTP.
     pub(super) certificate: Option<Certificate>,
+    /// The certificates that the node does not read itself.
+    certificate_files: Vec<(CertificateKind, PathBuf)>,
     /// Access rules. `None` lets every client read everything.
     pub(super) rights: Option<Rights>,
     /// Set if origins authorize reads.
@@ -80,6 +82,14 @@ impl Plan {
         if self.certificate.is_some() { "https" } else { "http" }
     }
 
+    /// Has the node warn of the expiry of these settings' certificates.
+    pub(super) fn monitor_certificates(&self, node: &Node) {
+        for (kind, file) in &self.certificate_files {
+            // The files were checked with the settings.
+            node.client().monitor_certificates(*kind, &fs::read(file).unwrap_or_default());
+        }
+    }
+
     /// Reads the gateway's secrets, generating an admin token if there is none.
     pub(super) fn secrets(&self) -> anyhow::Result<Secrets> {
         Ok(Secrets {
@@ -105,6 +115,11 @@ impl Plan {
         let public_host = own.provider.web.public_url.as_ref().and_then(|url| url.host_str()).map(str::to_owned);
         let is_offline = own.offline.unwrap_or_default();
         node.refresh.retain(|_, _| !is_offline);
+        let certificate_files = [
+            (CertificateKind::Https, &own.http_tls_cert),
+            (CertificateKind::ClientCa, &own.http_tls_client_ca),
+            (CertificateKind::OriginCa, &own.provider.origin_ca),
+        ];
         let plan = Self {
             name: own.node_name()?,
             config: node,
@@ -113,6 +128,10 @@ impl Plan {
             origin: own.origin()?,
             credentials: own.credentials()?,
             certificate: own.certificate()?,
+            certificate_files: certificate_files
+                .into_iter()
+                .filter_map(|(kind, file)| Some((kind, file.clone()?)))
+                .collect(),
             rights: own.auth.rights(&own.provider)?,
             origin_rights: own.auth.origin_rights(&own.provider)?,
             is_open: own.auth.auth.unwrap_or_default() == Auth::None && own.http_tls_client_ca.is_none(),

@@ -17,6 +17,8 @@ use super::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The kinds of findings that block nothing, but may explain why a member is missing.
+const CAUSES: [&str; 5] = ["cluster_key", "dns", "duplicate_name", "link", "silent_seed"];
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -42,17 +44,23 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     if let Some(trouble) = &status.trouble {
         return Some(trouble.clone());
     }
+    let mut reasons = Vec::new();
     if let Some(members) = members.filter(|members| status.members < *members) {
         let verb = if status.members == 1 { "is" } else { "are" };
-        return Some(format!("{} of {members} members {verb} up", status.members));
-    }
-    if let Some(found) = status.scanning {
+        reasons.push(format!("{} of {members} members {verb} up", status.members));
+    } else if let Some(found) = status.scanning {
         return Some(format!("the node is scanning its disk: {} so far", counted(found, "key", "keys")));
     }
-    let blocking = status.findings.iter().flatten().filter(|finding| finding.is_blocking());
-    let mut reasons: Vec<String> = blocking.map(|finding| finding.message.clone()).collect();
-    reasons.extend(status.waiting_for.iter().map(|what| format!("the node is waiting for {what}")));
+    let findings = status.findings.iter().flatten();
+    reasons.extend(findings.clone().filter(|finding| finding.is_blocking()).map(|finding| finding.message.clone()));
+    for what in &status.waiting_for {
+        if !reasons.iter().any(|reason| reason.contains(what)) {
+            reasons.push(format!("the node is waiting for {what}"));
+        }
+    }
     if !reasons.is_empty() {
+        let causes = findings.filter(|finding| CAUSES.contains(&&*finding.kind));
+        reasons.extend(causes.map(|finding| finding.message.clone()));
         reasons.extend(status.repairs_paused.clone());
         return Some(reasons.join("; "));
     }
@@ -69,7 +77,23 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
         let detail = status.repairs_paused.clone().or(example).map(|text| format!(": {text}")).unwrap_or_default();
         return Some(format!("{keys} under-replicated{detail}"));
     }
-    (!status.converged).then(|| "the cluster is still converging".to_owned())
+    (!status.converged).then(|| format!("the cluster is still converging: {}", remaining_work(status)))
+}
+
+fn remaining_work(status: &Status) -> String {
+    let repairs = status.repairs_running + status.repairs_waiting;
+    let link = status.findings.iter().flatten().find(|finding| finding.kind == "link");
+    if repairs > 0 {
+        counted(repairs, "replica is", "replicas are") + " being copied to this node"
+    } else if status.fetching > 0 {
+        counted(status.fetching, "key is", "keys are") + " being fetched"
+    } else if status.stale > 0 {
+        counted(status.stale, "key has", "keys have") + " an outdated replica"
+    } else if let Some(link) = link {
+        link.message.clone()
+    } else {
+        "the node is catching up with changes, or waits to drop surplus copies (--trim-delay)".to_owned()
+    }
 }
 
 /// Describes the converged cluster, with the problems that waiting does not solve.

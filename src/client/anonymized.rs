@@ -9,6 +9,7 @@ impl Client {
         let usual = NodeConfig::default();
         NodeConfig {
             listen: usual.listen,
+            dual_stack: usual.dual_stack,
             advertise: None,
             seeds: Vec::new(),
             cluster: None,

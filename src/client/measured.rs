@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Client, reports::Status};
 use crate::{
-    core::{membership::Member, router::Nature, updater::Backlog, usage::Counts},
+    core::{health::CertificateKind, membership::Member, router::Nature, updater::Backlog, usage::Counts},
     key::NodeName,
     net::Link,
     operations::{health, usage},
@@ -21,6 +21,10 @@ use crate::{
 pub(crate) struct Measured {
     pub(crate) status: Status,
     pub(crate) actor_state_losses: u64,
+    pub(crate) is_ready: bool,
+    pub(crate) keys_not_handed_off: u64,
+    /// The next expiry of each kind of certificate, in seconds since the Unix epoch.
+    pub(crate) certificates: Vec<(CertificateKind, u64)>,
     pub(crate) members: Vec<Member>,
     /// Under-replicated keys that are pinned and may exist, or that this node can repair.
     pub(crate) awaiting_repair: usize,
@@ -77,6 +81,9 @@ impl Client {
         let tally = ports.balancer.summarize().await.unwrap_or_default().tally;
         Measured {
             actor_state_losses: self.actor_state_losses(),
+            is_ready: self.is_ready(),
+            keys_not_handed_off: shared.lifecycle.keys_not_handed_off.load(std::sync::atomic::Ordering::Relaxed),
+            certificates: shared.lifecycle.certificates.earliest(),
             awaiting_repair: tally
                 .iter()
                 .filter(|(outlook, _)| outlook.awaits_repair())

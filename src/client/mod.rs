@@ -350,6 +350,7 @@ impl Client {
     pub fn change_credentials(&self, credentials: &Credentials) -> Result<(), IdentityError> {
         let context = &self.shared.context;
         let identity = Identity::new(&context.name, context.config.cluster.as_deref(), credentials)?;
+        self.shared.lifecycle.certificates.replace_all(identity.expiries.clone());
         self.shared.peers.net.replace_identity(identity);
         Ok(())
     }

@@ -11,12 +11,12 @@ use super::{
 use crate::{
     core::{
         balancer::{DiskPressure, Short},
-        health::Finding,
+        health::{CertificateKind, Finding},
         membership::{Explained, MassFailure, Member, MemberState, Obstacle, OriginProblemKind},
         registry::HolderState,
     },
     key::{Key, NodeName},
-    operations::{activity::KeyList, drain, health, queues},
+    operations::{activity::KeyList, concerns, drain, health, queues, readiness},
     runtime::{Received, ports::registry::Summary},
 };
 
@@ -39,8 +39,9 @@ impl Client {
     pub async fn check(&self) -> Vec<Finding> {
         let shared = &self.shared;
         let deleted = self.reported_keys(KeyList::Deleted, "", 1);
-        let (mut findings, queued, deleted) =
-            tokio::join!(biased; health::check(shared), queues::check(shared), deleted);
+        let (mut findings, health, queued, deleted) =
+            tokio::join!(biased; concerns::check(shared), health::check(shared), queues::check(shared), deleted);
+        findings.extend(health);
         findings.extend(queued);
         findings.extend(Finding::deleted(&Vec::from_iter(deleted.into_keys())));
         findings.sort_by_key(|finding| finding.severity);
@@ -175,11 +176,24 @@ impl Client {
         self.shared.lookup.policy.pinned_keys().iter().filter(lacks).count()
     }
 
-    /// Describes what keeps this node from joining. Returns `None` once it has joined.
-    pub(crate) fn waits_to_join(&self) -> Option<String> {
-        let lacking =
-            || self.shared.lifecycle.lacking(&self.shared.lookup.view.load()).into_iter().map(|(_, text)| text);
-        (!*self.shared.lifecycle.joined().borrow()).then(|| Vec::from_iter(lacking()).join("; and for "))
+    /// Returns whether this node should get clients: it has become [ready](crate::Node::ready), and is neither draining nor
+    /// stopping. Use it for the readiness probe of your application.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        let stays = matches!(self.own_state(), Some(MemberState::Joining | MemberState::Serving));
+        stays && self.shared.context.is_running() && *self.shared.lifecycle.ready.borrow()
+    }
+
+    /// Describes what this node waits for. Returns `None` once it has been ready.
+    pub(crate) async fn waits_to_be_ready(&self) -> Option<String> {
+        let missing: Vec<String> = readiness::waits_for(&self.shared).await.into_iter().map(|(_, text)| text).collect();
+        (!missing.is_empty()).then(|| missing.join("; and for "))
+    }
+
+    /// Adds the certificates in `pem` to [`Client::check`], the log and the metrics, which warn three weeks before one
+    /// expires. They replace earlier ones of that kind. The node's own and those of its gateway are monitored anyway.
+    pub fn monitor_certificates(&self, kind: CertificateKind, pem: &[u8]) {
+        self.shared.lifecycle.certificates.replace_pem(kind, pem);
     }
 
     /// Returns this node's state. A drain or stop counts at once, even if etcd has not recorded it yet.
@@ -192,11 +206,6 @@ impl Client {
             _ if lifecycle.leaving.load(Ordering::Acquire) => Some(MemberState::Leaving),
             listed => listed,
         }
-    }
-
-    /// Returns whether this node has applied all changes that its peers have announced.
-    pub(crate) async fn is_caught_up(&self) -> bool {
-        self.shared.ports.registry.summarize().await.is_ok_and(|summary| summary.caught_up)
     }
 
     /// Returns all known members with their numbers of ready keys.

@@ -140,8 +140,7 @@ impl Actor for Membership {
             taken_since: None,
         };
         let mut state = State {
-            roster: Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
-                .serving(facts.serves.clone()),
+            roster: parts.lifecycle.saved_roster.restore().serving(facts.serves.clone()),
             layout,
             incarnation,
             others: BTreeMap::new(),
@@ -392,11 +391,13 @@ impl State {
         let known = self.others.values().chain(self.lapsed.values().map(|(_, other)| other));
         let mut observations: Vec<Observation> = known.filter(proved).cloned().collect();
         observations.push(observation(context.name.clone(), own));
+        self.roster.forget_replaced();
         if let Some(view) = self.roster.observe(context.uptime(), observations) {
             publish(lookup, lifecycle, events, registry, balancer, view);
         }
         // Whether this node has joined depends on its clock too, which makes no new view.
         lifecycle.note_members(&lookup.view.load());
+        lifecycle.save_roster(&mut self.roster, &lookup.view.load());
         self.assign_mirror();
         let digests = self.roster.catalog_digests().map(|(name, digest)| (name.clone(), digest)).collect();
         catalog.digests_seen(digests);

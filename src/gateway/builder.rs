@@ -194,7 +194,13 @@ impl Gateway {
         certificate: Certificate,
         shutdown: impl Future<Output = ()>,
     ) -> io::Result<()> {
-        listen::serve(self.service, self.limits, TlsListener::new(listener, certificate)?, shutdown).await
+        let node = self.service.state.client.clone();
+        let listener = TlsListener::new(listener, certificate.clone())?;
+        tokio::select! {
+            biased;
+            never = certificate.report_expiries(&node) => match never {},
+            served = listen::serve(self.service, self.limits, listener, shutdown) => served,
+        }
     }
 
     /// Like [`Gateway::serve`], but on a Unix socket. Anyone who can open it is the operator, without a token.

@@ -14,7 +14,11 @@ use rustls::{
 };
 
 use super::credentials::{ClusterKey, IdentityError, KEY_BYTES};
-use crate::{key::NodeName, syntax::read_pem};
+use crate::{
+    core::health::{CertificateKind, Expiries},
+    key::NodeName,
+    syntax::{der::expiry_times, read_pem},
+};
 
 /// The prefix of the certificate URI that names a cluster.
 const CLUSTER_SCHEME: &str = "datad-gossip:";
@@ -25,6 +29,7 @@ pub(super) struct Material {
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) roots: RootCertStore,
     pub(super) reset_key: [u8; KEY_BYTES],
+    pub(super) expiries: Vec<Expiries>,
 }
 
 impl Material {
@@ -55,6 +60,8 @@ impl Material {
             chain: vec![own.der().clone()],
             key: PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(own_key.serialize_der())),
             roots,
+            // A cluster key does not expire.
+            expiries: expiries(&[], &[]),
             reset_key: secret.derive(&format!("stateless reset {name}")).next().expect("there is a secret"),
         })
     }
@@ -81,8 +88,16 @@ impl Material {
             return Err(IdentityError::OtherCluster { uri, names });
         }
         let reset_key = ClusterKey::generate().derive("stateless reset").next().expect("there is a secret");
-        Ok(Self { chain, key: own_key, roots, reset_key })
+        let expiries = expiries(&chain, &authority.certificates()?);
+        Ok(Self { chain, key: own_key, roots, reset_key, expiries })
     }
+}
+
+fn expiries(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Vec<Expiries> {
+    vec![
+        Expiries { kind: CertificateKind::Peer, times: expiry_times(chain) },
+        Expiries { kind: CertificateKind::PeerCa, times: expiry_times(authorities) },
+    ]
 }
 
 /// A PEM text, and the file that it is from, or what it is.

@@ -75,12 +75,16 @@ impl Net {
         }
         // After a restart at the same address, gossip still names the earlier incarnation of this
         // node.
-        if address == self.advertise {
+        if address == self.advertise() {
             return Err(DialError::Unreachable {
                 address,
                 cause: Obstacle::OwnAddress,
                 reason: "it is this node's own".into(),
             });
+        }
+        if self.address.postpones(address) {
+            let reason = "this machine has no route to it yet".into();
+            return Err(DialError::Unreachable { address, cause: Obstacle::Other, reason });
         }
         let mut slots = self.slots.lock().expect("no panic under this lock");
         let failures = match slots.get(&address) {
@@ -103,12 +107,22 @@ impl Net {
     }
 
     async fn dial(self: Arc<Self>, address: SocketAddr, failures: u32) -> Result<Arc<Peer>, DialError> {
+        let advertised = self.advertise();
         let attempt = tokio::time::timeout(DIAL_TIMEOUT, self.handshake(address));
         let outcome = tokio::select! {
             outcome = attempt => outcome.unwrap_or_else(|_| {
                 Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason: format!("no answer within {DIAL_TIMEOUT:?}") })
             }),
             () = self.stop.cancelled() => Err(DialError::Stopping),
+        };
+        let outcome = if advertised == self.advertise() {
+            outcome
+        } else {
+            Err(DialError::Unreachable {
+                address,
+                cause: Obstacle::Other,
+                reason: "this node's address has changed".into(),
+            })
         };
         match &outcome {
             Ok(peer) => {
@@ -124,7 +138,7 @@ impl Net {
         // A node with our name at our own address is this one: a seed list may name every node.
         let is_self = matches!(
             error,
-            DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. } if *at == self.advertise
+            DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. } if *at == self.advertise()
         );
         if failures <= 1 && !is_self && !matches!(error, DialError::Stopping) {
             warn!(%error, "cannot connect")
@@ -143,6 +157,9 @@ impl Net {
             self.refused.send_replace(Some(refusal.clone()));
         }
         if !is_connected {
+            if let DialError::Unreachable { cause, reason, .. } = error {
+                self.failures.record(address, *cause, reason.clone());
+            }
             slots.insert(
                 address,
                 ConnectionState::Down { error: error.clone(), failures, retry: Instant::now() + pause },
@@ -196,7 +213,7 @@ impl Net {
             revision: self.revision,
             name: self.name.clone(),
             incarnation: self.incarnation.load(Ordering::Acquire),
-            advertise: self.advertise,
+            advertise: self.advertise(),
         }
     }
 
@@ -207,6 +224,7 @@ impl Net {
     /// dial is either dead at the other end, though this end may not notice for seconds, or the
     /// peer knows it by another address, for instance that of a seed.
     pub(super) fn keep(&self, address: SocketAddr, peer: Arc<Peer>) {
+        self.failures.clear(address);
         let mut slots = self.slots.lock().expect("no panic under this lock");
         // A peer that has a connection with this node, in either direction, accepts its identity.
         self.refused.send_if_modified(|refused| refused.take_if(|refusal| !self.still_applies(refusal)).is_some());

@@ -18,7 +18,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use super::{
+    address::OwnAddress,
     errors::code,
+    failures::HandshakeFailures,
     identity::{Identity, ShownCertificate},
     no_socket::NoSocket,
     peer_service::PeerService,
@@ -30,7 +32,7 @@ use crate::{
     config::Profile,
     key::NodeName,
     util::rate_limiter::KeyedRateLimiter,
-    world::{Sessions, World},
+    world::{Sessions, Socket, World},
 };
 
 /// The shortest scheduling gap that counts as a suspension of this process. A shorter one may be mere load.
@@ -55,7 +57,8 @@ const GOSSIP_IN_FLIGHT_MAX: usize = 512;
 pub(crate) struct Net {
     pub(super) name: NodeName,
     pub(super) incarnation: AtomicU64,
-    pub(super) advertise: SocketAddr,
+    pub(crate) address: OwnAddress,
+    pub(crate) failures: HandshakeFailures,
     pub(super) endpoint: Endpoint,
     pub(super) slots: Mutex<BTreeMap<SocketAddr, ConnectionState>>,
     pub(super) inbound: OnceLock<Weak<dyn PeerService>>,
@@ -130,17 +133,16 @@ fn proof(identity: Identity, insecure: Option<Sessions>, transport: &Arc<Transpo
 }
 
 impl Net {
-    /// Binds the endpoint. Nothing is accepted before [`Net::serve`]. If the advertised address has
+    /// Creates the endpoint. Nothing is accepted before [`Net::serve`]. If the advertised address has
     /// port 0, the bound port takes its place.
-    pub(crate) fn bind(
+    pub(crate) fn new(
         world: &dyn World,
         name: NodeName,
         identity: Identity,
-        listen: SocketAddr,
+        (socket, runtime): Socket,
         advertise: Option<SocketAddr>,
         profile: &Profile,
     ) -> std::io::Result<Arc<Self>> {
-        let (socket, runtime) = world.bind(listen)?;
         let bound = socket.local_addr()?;
         let mut transport = transport(profile, &world.limits());
         world.adjust_transport(&mut transport);
@@ -160,11 +162,12 @@ impl Net {
         Ok(Arc::new(Self {
             name,
             incarnation: AtomicU64::new(0),
-            advertise: match advertise {
+            address: OwnAddress::new(match advertise {
                 Some(address) if address.port() == 0 => SocketAddr::new(address.ip(), bound.port()),
                 Some(address) => address,
                 None => bound,
-            },
+            }),
+            failures: HandshakeFailures::default(),
             endpoint,
             slots: Mutex::default(),
             inbound: OnceLock::new(),
@@ -191,12 +194,22 @@ impl Net {
 
     /// Where other nodes reach this one.
     pub(crate) fn advertise(&self) -> SocketAddr {
-        self.advertise
+        self.address.get()
     }
 
     /// Why others reject this node's certificate at `unix_ms`; `None` if they accept it.
     pub(crate) fn certificate_rejection(&self, unix_ms: u64) -> Option<String> {
         self.proof.load().shown.rejection(unix_ms)
+    }
+
+    /// Returns the certificates that this node would show in a handshake now.
+    pub(crate) fn certificate_chain(&self) -> Vec<Vec<u8>> {
+        self.proof.load().shown.chain()
+    }
+
+    /// Returns whether this node's current cluster key or authority covers `chain`.
+    pub(crate) fn trusts(&self, chain: &[Vec<u8>], unix_ms: u64) -> bool {
+        self.proof.load().shown.trusts(chain, unix_ms)
     }
 
     /// Replaces the TLS identity. Established connections continue.

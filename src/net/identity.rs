@@ -38,7 +38,7 @@ use super::{
     credentials::KEY_BYTES,
     wire::ALPN,
 };
-use crate::key::NodeName;
+use crate::{core::health::Expiries, key::NodeName};
 
 /// TLS configurations of one node, ready for quinn.
 pub(crate) struct Identity {
@@ -49,6 +49,7 @@ pub(crate) struct Identity {
     /// the idle timeout.
     pub(crate) reset_key: [u8; KEY_BYTES],
     pub(crate) shown: ShownCertificate,
+    pub(crate) expiries: Vec<Expiries>,
 }
 
 /// The certificate that a node shows to others, and how they verify it.
@@ -71,6 +72,20 @@ impl ShownCertificate {
             Some((at, result)) if *at == minute => result.clone(),
             _ => verified.insert((minute, self.verify(unix_ms))).1.clone(),
         }
+    }
+
+    pub(super) fn chain(&self) -> Vec<Vec<u8>> {
+        self.chain.iter().map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Returns false if another node's `chain` is from an unknown cluster key or authority.
+    pub(super) fn trusts(&self, chain: &[Vec<u8>], unix_ms: u64) -> bool {
+        use CertificateError::{BadSignature, UnknownIssuer};
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(unix_ms));
+        let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        let verified = self.as_client.verify_client_cert(leaf, intermediates, now);
+        !matches!(verified, Err(rustls::Error::InvalidCertificate(BadSignature | UnknownIssuer)))
     }
 
     fn verify(&self, unix_ms: u64) -> Option<String> {
@@ -146,6 +161,7 @@ impl Identity {
             client: Arc::new(QuicClientConfig::try_from(client).map_err(general)?),
             reset_key: material.reset_key,
             shown,
+            expiries: material.expiries,
         })
     }
 }

@@ -25,6 +25,7 @@
 //! - **Writes also watch for a stopped stream.** quinn does not wake a writer that waits for the connection, which
 //!   would leak its task.
 
+mod address;
 mod certificates;
 mod congestion;
 mod connections;
@@ -32,6 +33,7 @@ mod credentials;
 mod endpoint;
 mod errors;
 mod exchange;
+mod failures;
 mod gossip;
 mod graceful_close;
 mod headers;

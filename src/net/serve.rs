@@ -28,10 +28,13 @@ use super::{
         compat, gossip,
     },
 };
-use crate::util::{
-    codec::{self, CodecError, FRAME_BYTES_MAX, OPENING_BYTES_MAX},
-    rate_limiter::subscriber,
-    trace,
+use crate::{
+    core::membership::Obstacle,
+    util::{
+        codec::{self, CodecError, FRAME_BYTES_MAX, OPENING_BYTES_MAX},
+        rate_limiter::subscriber,
+        trace,
+    },
 };
 
 /// How many times the watch for pauses runs within the shortest pause that counts.
@@ -121,7 +124,16 @@ impl Net {
     /// The accepting side of a handshake: certificate, then hello. Returns `None` if the dialler is this process,
     /// which happens when a seed is another address of its host.
     async fn accept(&self, incoming: quinn::Incoming) -> Result<Option<Arc<Peer>>, String> {
-        let connection = incoming.await.map_err(|error| format!("it is not a member: {error}"))?;
+        let remote = incoming.remote_address();
+        let connection = match incoming.await {
+            Ok(connection) => connection,
+            Err(error) => {
+                if let (cause @ (Obstacle::ClusterKey | Obstacle::Certificate), reason) = refusal::explain(&error) {
+                    self.failures.record(remote, cause, reason);
+                }
+                return Err(format!("it is not a member: {error}"));
+            }
+        };
         let refuse = |reason: String| {
             connection.close(code::REFUSED, reason.as_bytes());
             reason
@@ -136,12 +148,18 @@ impl Net {
         if let Err(refusal) = self.check(&hello, &connection) {
             let reason = format!("{} at {}: {refusal}", hello.name, hello.advertise);
             let is_self = matches!(refusal, HelloRefusal::NameInUse { .. }) && hello == self.hello();
+            if matches!(refusal, HelloRefusal::NameInUse { .. }) && hello.advertise != self.advertise() {
+                self.failures.record(hello.advertise, Obstacle::NameInUse, refusal.to_string());
+            }
             // The reply has to arrive before the close does.
             let _ = codec::write_frame(&mut send, &HelloReply::Refused(refusal)).await;
             let _ = send.finish();
             let _ = send.stopped().await;
             let reason = refuse(reason);
             return if is_self { Ok(None) } else { Err(reason) };
+        }
+        if self.address.postpones(hello.advertise) {
+            return Err(refuse(format!("{} does not know its own address yet", self.name)));
         }
         let reply = HelloReply::Welcome(self.hello());
         codec::write_frame(&mut send, &reply).await.map_err(|error| error.to_string())?;
@@ -154,7 +172,7 @@ impl Net {
             return Err(HelloRefusal::WrongName { claimed: hello.name.clone() });
         }
         if hello.name == self.name {
-            return Err(HelloRefusal::NameInUse { name: hello.name.clone(), at: self.advertise });
+            return Err(HelloRefusal::NameInUse { name: hello.name.clone(), at: self.advertise() });
         }
         let inbound = self.inbound.get().and_then(std::sync::Weak::upgrade);
         inbound.map_or(Ok(()), |inbound| inbound.admit(hello, self.connected_elsewhere(hello)))

@@ -54,6 +54,7 @@ impl Env<'_> {
             None => return Err(invalid("DATAD_CLUSTER_KEY", "not set; give all nodes the same 64 hexadecimal digits")),
         };
         config.listen = listen.unwrap_or(default_address);
+        config.dual_stack = listen.is_none();
         let builder = Node::builder(self.name()?).config(config).credentials(Credentials::ClusterKey(key));
         Ok(self.raw("DATAD_DATA").into_iter().fold(builder, NodeBuilder::data_folder))
     }

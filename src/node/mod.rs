@@ -27,7 +27,7 @@ use crate::{
     client::{Client, Observer},
     core::events::What,
     key::NodeName,
-    operations::{drain, recency, storage_upgrade::upgrade_storage, usage},
+    operations::{drain, recency, retire::retire, storage_upgrade::upgrade_storage, usage},
     runtime::lifecycle::ActorKind,
     wiring::{Running, StopReason},
 };
@@ -65,7 +65,7 @@ impl Node {
         &self.running.shared.context.name
     }
 
-    /// Returns the advertised address, which other nodes can use as a seed.
+    /// Returns the advertised address, which other nodes can use as a seed. It may change if the node derives it from its routes.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.running.shared.peers.net.advertise()
@@ -97,13 +97,13 @@ impl Node {
         }
     }
 
-    /// Announces a restart, and spends up to `timeout` handing off keys that only this node holds (zero skips the
+    /// Announces a restart, and spends up to `timeout` handing off keys that no remaining node holds (zero skips the
     /// handoff). The node keeps serving until [`Node::shutdown`], and stays on the ring for `repair_delay`, so a quick
     /// restart moves no other data. To remove a node permanently, use [`Client::drain`].
     ///
     /// Cancelling leaves the node announced as leaving.
     pub async fn retire(&self, timeout: Duration) {
-        drain::retire(&self.running.shared, timeout).await;
+        retire(&self.running.shared, timeout).await;
     }
 
     /// Announces the departure, waits up to [`Node::SHUTDOWN_TIMEOUT`] for running requests, and stops. The departure
@@ -123,7 +123,7 @@ impl Node {
             self.running.shared.events.note(&What::Stopping);
             if !self.running.shared.context.services.announced.ids.is_empty() {
                 // Other nodes take over the actors once they see this one leaving.
-                drain::retire(&self.running.shared, Duration::ZERO).await;
+                retire(&self.running.shared, Duration::ZERO).await;
             }
             self.running.shared.context.services.hand_off().await;
             drain::say_goodbye(&self.running.shared).await;

@@ -73,6 +73,20 @@ impl Node {
         )
     }
 
+    /// Waits until this node is ready for clients, as `/-/readyz` reports it: it has [joined](Self::joined), and has the
+    /// pins and deny rules of the members that it can reach. A node that has been a member with its data folder is also
+    /// ready alone after 10 s (with the profile `lan`), unless `expect_members` is set. Cancel safe.
+    ///
+    /// # Errors
+    /// The node failed. Shut it down or drop it.
+    pub async fn ready(&self) -> Result<(), StartError> {
+        let mut ready = self.running.shared.lifecycle.ready.subscribe();
+        tokio::select! {
+            _ = ready.wait_for(|ready| *ready) => Ok(()),
+            reason = self.failed() => Err(StartError::Actor(reason.to_string())),
+        }
+    }
+
     /// Waits until this node has joined its cluster: it has reached another member if it has seeds, and sees
     /// `expect_members` members. Meanwhile it serves local data, and [`Client::status`](crate::Client::status) reports
     /// what it is waiting for. Cancel safe.

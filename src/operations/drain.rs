@@ -1,6 +1,6 @@
-//! Takes a node out of service without affecting clients.
+//! Takes a node out of service for good, without affecting clients. `retire` does it for a restart.
 //!
-//! **Permanently** (`drain`): the node announces the drain, which takes it off the ring. The new owners copy its keys,
+//! The node announces the drain, which takes it off the ring. The new owners copy its keys,
 //! and it leaves once every key has another replica. In a full cache, the [`Handoff`] may release keys instead.
 //!
 //! ```text
@@ -9,16 +9,13 @@
 //!                                            +-- a moment-+--> no progress, or no node to take it: refuse, or leave if forced
 //! ```
 //!
-//! **Temporarily** (`retire`, at shutdown): the node keeps its place on the ring for `repair_delay`. Only keys without
-//! another live replica are copied.
-//!
 //! Invariants: a draining node neither accepts nor drops keys, and never leaves as a key's last live holder unless
 //! forced, or the key fits nowhere and may be evicted.
 //! Another owner must vouch for each key first. Draining nodes never vouch, so two concurrent drains cannot
 //! rely on each other. A node that refuses to leave keeps draining and serving until it restarts.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -29,18 +26,13 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{
-    handoff::{Handoff, copy_to, sort_by_value},
-    last_copy::LastCopyGuard,
-    pages::pages,
-    vouch::ask_to_vouch,
-};
+use super::{handoff::Handoff, pages::pages, vouch::ask_to_vouch};
 use crate::{
-    core::{balancer::LastCopyRule, membership::AdvertisedState, registry::HolderState},
+    core::{membership::AdvertisedState, registry::HolderState},
     key::{Key, NodeName},
     net::CallError,
     net::wire::calls::{self, DrainCounts, DrainTimeout},
-    runtime::{Handover, Shared, free_space::members_with_space},
+    runtime::{Handover, Shared},
 };
 
 /// The interval between checks for keys that only this node holds.
@@ -158,7 +150,7 @@ pub(crate) fn drain(shared: &Arc<Shared>, force: bool, timeout: DrainTimeout) ->
         }
         // A node that is being restored announces its state by itself.
         let _ = shared.ports.membership.announce(AdvertisedState::Draining);
-        let (sole, _) = keys_only_here(shared).await;
+        let (sole, _) = matching_keys(shared, |key| is_only_here(shared, key)).await;
         settled(shared, deadline.at).await;
         deadline.extend();
         let handoff = Handoff::new(shared);
@@ -289,60 +281,6 @@ async fn say(shared: &Arc<Shared>, goodbye: AdvertisedState) {
     let _ = tokio::time::timeout(GOODBYE_TIMEOUT, shared.ports.membership.leave(goodbye)).await;
 }
 
-/// Announces a temporary shutdown, and spends up to `time_limit` handing over the keys that only this node holds.
-pub(crate) fn retire(shared: &Arc<Shared>, time_limit: Duration) -> BoxFuture<'_, ()> {
-    Box::pin(async move {
-        let deadline = Instant::now() + time_limit;
-        if shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire) {
-            return;
-        }
-        shared.lifecycle.leaving.store(true, Ordering::Release);
-        let _ = shared.ports.membership.announce(AdvertisedState::Leaving);
-        if time_limit.is_zero() {
-            return;
-        }
-        if tokio::time::timeout_at(deadline, hand_over_all(shared, deadline)).await.is_err() {
-            warn!(node = %shared.context.name, "timed out handing over keys that only this node holds");
-        }
-    })
-}
-
-/// Hands over each key that only this node has, once. During a scan, keys follow as the node finds them.
-async fn hand_over_all(shared: &Arc<Shared>, deadline: Instant) {
-    let mut tried = BTreeSet::new();
-    let at_once = shared.context.limits.hand_overs;
-    while a_node_may_take_them(shared) {
-        let (mut sole, knows_all) = keys_only_here(shared).await;
-        sole.retain(|key| shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && tried.insert(key.clone()));
-        sort_by_value(shared, &mut sole);
-        let handoffs = futures::stream::iter(sole).map(|key| hand_over(shared, key, deadline));
-        let failed: Vec<Key> =
-            handoffs.buffer_unordered(at_once).flat_map(|result| futures::stream::iter(result.err())).collect().await;
-        if let Some(first) = failed.first() {
-            warn!(keys = failed.len(), %first, "these keys could not be handed over");
-        }
-        if knows_all {
-            break;
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Asks the next node on the ring to copy the key, and returns the key if that fails. One that may be evicted goes only to a
-/// node with space, or each restart in a full cache would displace as many keys as it hands over.
-async fn hand_over(shared: &Arc<Shared>, key: Key, deadline: Instant) -> Result<(), Key> {
-    let view = shared.lookup.view.snapshot();
-    let spacious = members_with_space(&shared.context, &shared.lookup, &shared.gossip);
-    let is_protected = LastCopyGuard::of(shared).rule(&key) == LastCopyRule::Keep;
-    let takes = |name: &&NodeName| {
-        let accepts = **name != shared.context.name && view.is_staying(name) && view.has_space(name);
-        accepts && (is_protected || spacious.contains(*name))
-    };
-    let Some(name) = view.ring().walk(&key).find(takes).cloned() else { return Ok(()) };
-    let time_limit = deadline.saturating_duration_since(Instant::now());
-    if copy_to(shared, &name, key.clone(), time_limit).await { Ok(()) } else { Err(key) }
-}
-
 /// Waits until the drain is visible and membership has settled, so that concurrent drains are known.
 async fn settled(shared: &Arc<Shared>, deadline: Instant) {
     let is_draining = shared.lookup.view.wait_for(|view| view.is_draining());
@@ -397,16 +335,16 @@ async fn keys_at_risk(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut deadline:
     at_risk
 }
 
-/// Returns the keys that no remaining node holds, and whether the list is complete.
-async fn keys_only_here(shared: &Arc<Shared>) -> (Vec<Key>, bool) {
-    let mut sole = Vec::new();
+/// Returns the known keys that match, and whether all local keys were among the candidates.
+pub(super) async fn matching_keys(shared: &Shared, matches: impl Fn(&Key) -> bool) -> (Vec<Key>, bool) {
+    let mut found = Vec::new();
     let mut knows_all = shared.disk.scanned.load(Ordering::Acquire);
     let mut pages = pin!(pages(&shared.ports.registry, None, shared.context.limits.page_keys));
     while let Some(page) = pages.next().await {
         knows_all &= page.is_ok() && shared.disk.scanned.load(Ordering::Acquire);
-        sole.extend(page.unwrap_or_default().keys.into_iter().filter(|key| is_only_here(shared, key)));
+        found.extend(page.unwrap_or_default().keys.into_iter().filter(&matches));
     }
-    (sole, knows_all)
+    (found, knows_all)
 }
 
 /// Returns whether `key` is here and on no remaining node.

@@ -9,10 +9,11 @@
 //! | `explain`, `activity`, `events` | querying members about keys and events |
 //! | `scan`, `scrub`, `disk_watch` | claiming, verifying and measuring the local data |
 //! | `audit`, `recency` | noticing vanished data; saving the eviction order |
-//! | `health`, `usage` | collecting the members' reports about themselves |
+//! | `health`, `concerns`, `usage` | collecting the members' reports about themselves |
 //! | `vouch`, `last_copy` | confirming that a copy may be dropped |
 //! | `answers`, `survey` | replicating a mirror's absences; telling a deletion from an outage |
-//! | `drain` | leaving the cluster without losing keys |
+//! | `drain`, `retire` | leaving the cluster, or stopping for a while, without losing keys |
+//! | `readiness` | noticing when a starting node is ready |
 //! | `pull` | replicating ledgers |
 //! | `publish` | publishing a new view of the members |
 //! | `watch`, `observer_feed` | the membership feed for observers |
@@ -22,6 +23,7 @@ pub(crate) mod answers;
 pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod broadcast_intent;
+pub(crate) mod concerns;
 pub(crate) mod disk_watch;
 pub(crate) mod drain;
 pub(crate) mod events;
@@ -37,7 +39,9 @@ pub(crate) mod peer_client;
 pub(crate) mod publish;
 pub(crate) mod pull;
 pub(crate) mod queues;
+pub(crate) mod readiness;
 pub(crate) mod recency;
+pub(crate) mod retire;
 pub(crate) mod scan;
 pub(crate) mod scrub;
 pub(crate) mod self_check;

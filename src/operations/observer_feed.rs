@@ -124,6 +124,7 @@ mod tests {
             origin_problems: Vec::new(),
             degraded: None,
             gone: Some(2),
+            remembers_since: None,
             clock: Some(3),
             load: None,
             serves: None,

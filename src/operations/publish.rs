@@ -9,8 +9,9 @@ use tracing::{info, warn};
 
 use crate::{
     core::{
+        balancer::readiness::is_joining,
         events::{What, of_member},
-        membership::{ClockDifference, Load, MemberState, Observation, SettingDifference, View},
+        membership::{ClockDifference, Load, Member, MemberState, Observation, SettingDifference, View},
     },
     key::{Key, NodeName},
     runtime::{
@@ -37,7 +38,7 @@ pub(crate) fn publish(
     let old = lookup.view.snapshot();
     note_changes(events, lifecycle, &old, &view);
     lifecycle.note_members(&view);
-    let moves_keys = (old.since(), old.brake()) != (view.since(), view.brake());
+    let moves_keys = old.since() != view.since() || old.brake() != view.brake() || old.overdue() != view.overdue();
     lookup.view.publish(Arc::new(view));
     registry.members_changed();
     if moves_keys {
@@ -139,8 +140,11 @@ fn changed_heat(old: &View, new: &View) -> Vec<Key> {
 }
 
 fn note_changes(events: &Events, lifecycle: &Lifecycle, old: &View, new: &View) {
-    for member in new.members() {
-        let before = old.member(&member.name);
+    // A joining node has not heard from all members that it remembers, so it does not report them as lost yet.
+    let is_certain = |view: &View, member: &Member| member.state != MemberState::Dead || !is_joining(view);
+    let brake = |view: &View| view.brake().filter(|_| !is_joining(view));
+    for member in new.members().filter(|member| is_certain(new, member)) {
+        let before = old.member(&member.name).filter(|member| is_certain(old, member));
         if member.serves_other && !before.is_some_and(|before| before.serves_other) {
             warn!(member = %member.name, "member serves a different kind of data; no keys are shared with it");
         }
@@ -151,7 +155,7 @@ fn note_changes(events: &Events, lifecycle: &Lifecycle, old: &View, new: &View) 
         }
     }
     // A stopping node repairs nothing, and others may be stopping with it.
-    if old.brake().is_some() != new.brake().is_some() && !lifecycle.leaving.load(Ordering::Acquire) {
+    if brake(old).is_some() != brake(new).is_some() && !is_joining(new) && !lifecycle.leaving.load(Ordering::Acquire) {
         let lost = new.brake().map(|brake| format!("{} of {} members were lost at once", brake.lost, brake.members));
         let expected = new.members().all(|member| member.state != MemberState::Dead);
         events.note(&What::Held { back: lost, expected });

@@ -11,9 +11,10 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{context::Context, peers::Peers};
+use super::{certificates::Certificates, context::Context, peers::Peers, saved_roster::RosterRecord};
 use crate::{
-    core::membership::{Explained, Joining, SeedStatus, View},
+    core::membership::{Explained, Joining, Roster, SeedStatus, View},
+    key::NodeName,
     net::wire::HelloRefusal,
     util::published::Published,
 };
@@ -52,6 +53,14 @@ pub(crate) struct Lifecycle {
     pub(crate) seeds: Published<Vec<SeedStatus>>,
     /// Whether this node has joined its cluster since the process began; never reset.
     joined: watch::Sender<bool>,
+    /// Whether this node has been ready since the process began; never reset.
+    pub(crate) ready: watch::Sender<bool>,
+    /// The members whose pins and deny rules this node has taken over before that.
+    synced_with: Mutex<BTreeSet<NodeName>>,
+    pub(crate) saved_roster: RosterRecord,
+    pub(crate) certificates: Certificates,
+    /// The keys of which a graceful stop has left no copy on a node that stays.
+    pub(crate) keys_not_handed_off: AtomicU64,
     /// Whether this node leaves for good: it takes no keys and drops none.
     pub(crate) draining: AtomicBool,
     /// The progress of the drain.
@@ -69,6 +78,11 @@ pub(crate) struct Lifecycle {
 impl Lifecycle {
     pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>, seeds: Vec<SeedStatus>) -> Self {
         Self {
+            ready: watch::Sender::new(false),
+            synced_with: Mutex::default(),
+            saved_roster: RosterRecord::new(context.clone()),
+            certificates: Certificates::new(context.world.clone()),
+            keys_not_handed_off: AtomicU64::new(0),
             context,
             peers,
             seeds: Published::new(seeds),
@@ -122,6 +136,24 @@ impl Lifecycle {
     /// members as it expects. Members that it loses later do not count.
     pub(crate) fn joined(&self) -> watch::Receiver<bool> {
         self.joined.subscribe()
+    }
+
+    /// Saves the list of members if it has changed. `view` is its latest view.
+    pub(crate) fn save_roster(&self, roster: &mut Roster, view: &View) {
+        let has_peer = view.alive().any(|member| member.name != *view.me() && !member.observer);
+        let is_ready = *self.ready.borrow();
+        self.saved_roster.update(roster, is_ready && has_peer);
+    }
+
+    /// Records that this node's catalog has all that `member` had.
+    pub(crate) fn note_synced(&self, member: &NodeName) {
+        if !*self.ready.borrow() {
+            self.synced_with.lock().expect("no panic under this lock").insert(member.clone());
+        }
+    }
+
+    pub(crate) fn synced_with(&self) -> BTreeSet<NodeName> {
+        self.synced_with.lock().expect("no panic under this lock").clone()
     }
 
     /// Explains why this node has not joined its cluster, according to `view`.

@@ -15,7 +15,7 @@
 //! | `usage` | requests and bytes by source; a part of `traffic` |
 //! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks` |
 //! | `admission` | how much the node does for its peers at once |
-//! | `lifecycle` | joined, degraded, leaving |
+//! | `lifecycle` | joined, ready, degraded, leaving; `saved_roster` and `certificates` |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
 //!
 //! `shared` holds all parts, for clients and for the operations that need most of them.
@@ -23,6 +23,7 @@
 pub(crate) mod admission;
 pub(crate) mod blocks;
 mod cache_key;
+mod certificates;
 mod coalescer;
 pub(crate) mod context;
 pub(crate) mod counts;
@@ -42,6 +43,7 @@ pub(crate) mod peers;
 pub(crate) mod ports;
 pub(crate) mod routing;
 mod running_updates;
+pub(crate) mod saved_roster;
 pub(crate) mod shared;
 pub(crate) mod traffic;
 pub(crate) mod usage;

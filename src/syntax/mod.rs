@@ -1,5 +1,6 @@
 //! The syntax that all hand-written input shares: text encodings, line-based files and durations.
 
+pub(crate) mod der;
 mod duration;
 mod encoding;
 pub(crate) mod lines;

@@ -39,6 +39,24 @@ impl Coordination {
         }
     }
 
+    /// Keeps the expiry dates of the certificates for etcd current. Each connection reads their files again.
+    #[cfg_attr(not(feature = "etcd-coordination"), expect(unused_variables, reason = "only etcd has any"))]
+    pub(super) fn monitor_certificates(&self, shared: &Shared) {
+        match self {
+            Self::Gossip => {}
+            #[cfg(feature = "etcd-coordination")]
+            Self::Etcd(etcd) => {
+                use crate::core::health::CertificateKind::{Etcd, EtcdCa};
+                let own = etcd.tls.identity.clone().map(|(certificate, _)| (Etcd, certificate));
+                let authority = etcd.tls.authority.clone().map(|file| (EtcdCa, file));
+                for (kind, file) in own.into_iter().chain(authority) {
+                    let lifecycle = shared.lifecycle.clone();
+                    shared.context.spawn(async move { lifecycle.certificates.follow_file(kind, &file).await });
+                }
+            }
+        }
+    }
+
     /// The seeds that a node has to meet before it counts as joined.
     pub(super) fn seeds(&self, config: &NodeConfig) -> Vec<SeedStatus> {
         match self {

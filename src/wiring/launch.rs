@@ -8,7 +8,7 @@ use tokio::{sync::watch, task::JoinHandle};
 use tracing::info;
 
 use super::{
-    advertise,
+    advertise::Addresses,
     coordination::Coordination,
     incarnation,
     peer_server::PeerServer,
@@ -17,15 +17,15 @@ use super::{
 };
 use crate::{
     config::NodeConfig,
-    core::membership::Services,
+    core::membership::{SavedRoster, Services},
     key::NodeName,
     net::{
         Net, PeerService,
         identity::{Credentials, Identity},
     },
-    operations::{audit::audit, blocks, recency, scrub::scrub, self_check::self_check, usage},
+    operations::{audit::audit, blocks, readiness, recency, scrub::scrub, self_check::self_check, usage},
     provider::{Handlers, Provider},
-    runtime::{Context, Shared},
+    runtime::{Context, Shared, saved_roster},
     world::World,
 };
 
@@ -50,7 +50,7 @@ pub(crate) struct Running {
     pub(crate) shared: Arc<Shared>,
     /// Answers its peers: the network holds only a weak reference to it.
     _server: Arc<dyn PeerService>,
-    pub(crate) supervisor: ActorRef<()>,
+    pub(crate) supervisor: ActorRef<supervisor::Message>,
     pub(crate) supervising: Option<JoinHandle<()>>,
     /// Why it ended by itself, once it has.
     pub(crate) ended: watch::Receiver<Option<StopReason>>,
@@ -74,9 +74,20 @@ impl Plan {
         let identity = Identity::new(&self.name, self.config.cluster.as_deref(), &credentials)?;
         let world = self.world;
         let listen = self.config.listen;
-        let advertise = advertise::address(&*world, &self.config).await?;
-        let bind = Net::bind(&*world, self.name.clone(), identity, listen, advertise, &self.config.profile);
-        let net = bind.map_err(|error| StartError::Bind { listen, error })?;
+        // The data folder of an offline node may be a copy from another cluster.
+        let is_alone = self.is_offline && self.config.seeds.is_empty();
+        let remembers = self.provider.is_some() && !is_alone;
+        let saved = if remembers { saved_roster::read(&*world, &self.name).await } else { None };
+        let remembered = saved.as_ref().map(SavedRoster::addresses).unwrap_or_default();
+        let addresses = Addresses::find(&*world, &self.config, &remembered).await?;
+        let cannot_bind = |error| StartError::Bind { listen, error };
+        let socket = addresses.bind(&*world).map_err(cannot_bind)?;
+        let expiries = identity.expiries.clone();
+        let net = Net::new(&*world, self.name.clone(), identity, socket, addresses.advertise, &self.config.profile);
+        let net = net.map_err(cannot_bind)?;
+        if addresses.routes.is_some() {
+            net.address.set_derived(net.advertise().ip());
+        }
         let incarnation = incarnation::next(&*world).await.map_err(StartError::Disk)?;
         net.reincarnate(incarnation);
         info!(node = %self.name, address = %net.advertise(), incarnation, "starting");
@@ -87,13 +98,16 @@ impl Plan {
         context.is_offline = self.is_offline;
         let shared = Shared::new(context, net, seeds);
         let coordination = self.coordination;
+        shared.lifecycle.saved_roster.start(saved);
+        shared.lifecycle.certificates.replace_all(expiries);
+        coordination.monitor_certificates(&shared);
         shared.disk.integrity.recall(&shared.context).await;
         shared.events.recall().await;
         usage::restore(&shared).await;
         let server: Arc<dyn PeerService> = Arc::new(PeerServer(shared.clone()));
         shared.peers.net.serve(&server);
         let (ended_tx, ended) = watch::channel(None);
-        let http = self.http.map(|url| advertise::reachable(url, shared.peers.net.advertise().ip()));
+        let http = self.http;
         let arguments =
             supervisor::Arguments { shared: shared.clone(), coordination, incarnation, http, ended: ended_tx };
         let (supervisor, supervising) = Actor::spawn(None, Supervisor, arguments).await.map_err(|error| {
@@ -101,6 +115,15 @@ impl Plan {
             shared.peers.net.abort();
             StartError::Actor(error.to_string())
         })?;
+        if let Some(routes) = addresses.routes {
+            let supervisor = supervisor.clone();
+            shared.context.spawn(routes.follow(shared.clone(), move |address| {
+                let _ = supervisor.send_message(supervisor::Message::AddressChanged(address));
+            }));
+        }
+        shared.context.spawn(readiness::watch(shared.clone()));
+        let lifecycle = shared.lifecycle.clone();
+        shared.context.spawn(async move { lifecycle.certificates.log_expiries().await });
         shared.context.spawn(scrub(shared.clone()));
         shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));

@@ -22,7 +22,7 @@ use crate::{
     },
     operations::{
         activity::{self, KeyList},
-        answers, drain, events,
+        answers, concerns, drain, events,
         explain::local_report,
         handoff, health,
         pull::feed,
@@ -128,6 +128,8 @@ impl PeerService for PeerServer {
             Call::Store(call) => Reply::Stored(derived::store_here(shared, &call.key, call.content).await),
             Call::Space(call) => calls::Space::respond(space::local(shared, call).await.map_err(stopping)),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
+            Call::Concerns(call) => Reply::Concerns(concerns::report(shared, &call).await),
+            Call::Stays(_) => Reply::Stays(!shared.lifecycle.is_on_its_way_out()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
             Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),

@@ -12,6 +12,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    net::IpAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -21,6 +22,7 @@ use tokio::{sync::watch, time::Instant};
 use tracing::{error, info};
 
 use super::{
+    advertise,
     coordination::{self, Coordination},
     incarnation,
 };
@@ -57,6 +59,15 @@ pub enum StopReason {
     GaveUp(String),
 }
 
+pub(crate) enum Message {
+    /// The first policy for refreshes was set while the node runs.
+    RefreshesEnabled,
+    /// The routes to the other nodes start at another address.
+    AddressChanged(IpAddr),
+}
+
+impl ractor::Message for Message {}
+
 pub(crate) struct Arguments {
     pub(crate) shared: Arc<Shared>,
     pub(crate) coordination: Coordination,
@@ -78,11 +89,11 @@ pub(crate) struct State {
 }
 
 impl Actor for Supervisor {
-    type Msg = ();
+    type Msg = Message;
     type State = State;
     type Arguments = Arguments;
 
-    async fn pre_start(&self, myself: ActorRef<()>, args: Arguments) -> Result<State, ActorProcessingErr> {
+    async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { shared, coordination, incarnation, http, ended } = args;
         let children = BTreeMap::new();
         let restarts = VecDeque::new();
@@ -91,17 +102,23 @@ impl Actor for Supervisor {
         Ok(state)
     }
 
-    /// The first policy for refreshes was set while the node runs.
-    async fn handle(&self, myself: ActorRef<()>, (): (), state: &mut State) -> Result<(), ActorProcessingErr> {
-        if !state.children.values().any(|(kind, _)| *kind == ActorKind::Refresher) {
-            state.start_refresher(&myself).await?;
+    async fn handle(
+        &self,
+        myself: ActorRef<Message>,
+        message: Message,
+        state: &mut State,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            Message::RefreshesEnabled if state.is_running(ActorKind::Refresher) => {}
+            Message::RefreshesEnabled => state.start_refresher(&myself).await?,
+            Message::AddressChanged(address) => state.change_address(&myself, address).await,
         }
         Ok(())
     }
 
     /// Stops the actors in a fixed order: ractor's would depend on numbers that all nodes of the
     /// process share.
-    async fn post_stop(&self, myself: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
         state.stop_all();
         // Those of keys are left.
         let mut others = myself.get_children();
@@ -112,7 +129,7 @@ impl Actor for Supervisor {
 
     async fn handle_supervisor_evt(
         &self,
-        myself: ActorRef<()>,
+        myself: ActorRef<Message>,
         event: SupervisionEvent,
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
@@ -130,12 +147,12 @@ impl Actor for Supervisor {
 }
 
 impl State {
-    async fn recover(&mut self, myself: &ActorRef<()>, kind: ActorKind, reason: &str) {
+    async fn recover(&mut self, myself: &ActorRef<Message>, kind: ActorKind, reason: &str) {
         error!(actor = ?kind, %reason, "an actor failed; restarting it");
         self.shared.lifecycle.note_restart(kind);
         let outcome = if self.may_restart() {
             match kind {
-                ActorKind::Membership | ActorKind::Registry => self.restart_all(myself).await,
+                ActorKind::Membership | ActorKind::Registry => self.restart_all(myself, None).await,
                 ActorKind::Updater => {
                     self.stop(ActorKind::Balancer);
                     self.start_updater(myself).await.and(self.start_balancer(myself).await)
@@ -150,12 +167,33 @@ impl State {
             Err(format!("{kind:?} failed more than {RESTARTS_MAX} times within {RESTART_WINDOW:?}: {reason}"))
         };
         if let Err(reason) = outcome {
-            error!(%reason, "the node gives up");
-            self.ended.send_replace(Some(StopReason::GaveUp(reason)));
-            self.shared.context.end();
-            self.shared.peers.net.abort();
-            myself.stop(None);
+            self.give_up(myself, reason);
         }
+    }
+
+    /// Starts again at another address, which is part of the node's identity in gossip.
+    async fn change_address(&mut self, myself: &ActorRef<Message>, address: IpAddr) {
+        let was = self.shared.peers.net.advertise().ip();
+        // A new incarnation would undo a goodbye.
+        if address == was || self.shared.lifecycle.is_on_its_way_out() {
+            return;
+        }
+        info!(%address, %was, "the advertised address changes");
+        if let Err(error) = self.restart_all(myself, Some(address)).await {
+            self.give_up(myself, error.to_string());
+        }
+    }
+
+    fn give_up(&self, myself: &ActorRef<Message>, reason: String) {
+        error!(%reason, "the node gives up");
+        self.ended.send_replace(Some(StopReason::GaveUp(reason)));
+        self.shared.context.end();
+        self.shared.peers.net.abort();
+        myself.stop(None);
+    }
+
+    fn is_running(&self, actor: ActorKind) -> bool {
+        self.children.values().any(|(kind, _)| *kind == actor)
     }
 
     fn may_restart(&mut self) -> bool {
@@ -167,10 +205,13 @@ impl State {
         self.restarts.len() <= RESTARTS_MAX
     }
 
-    async fn restart_all(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn restart_all(&mut self, myself: &ActorRef<Message>, address: Option<IpAddr>) -> Result<(), SpawnErr> {
         self.stop_all();
         self.incarnation = incarnation::after(&self.shared, self.incarnation).await;
         info!(incarnation = self.incarnation, "starting again under a new incarnation");
+        if let Some(address) = address {
+            self.shared.peers.net.address.set_derived(address);
+        }
         self.shared.peers.net.reincarnate(self.incarnation);
         self.start_all(myself).await
     }
@@ -203,7 +244,7 @@ impl State {
         });
     }
 
-    async fn start_all(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_all(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         self.shared.events.note(&What::Started(self.shared.context.world.program_version().to_owned()));
         // The catalog comes first: pending forgets must be known before the registry finds those
         // keys on disk.
@@ -221,32 +262,32 @@ impl State {
         Ok(())
     }
 
-    async fn start_updater(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_updater(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         let arguments = self.shared.as_ref().into();
         let port = self.shared.ports.updater.clone();
         self.start(ActorKind::Updater, Updater, arguments, &port, myself).await
     }
 
-    async fn start_catalog(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_catalog(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         let arguments = self.shared.as_ref().into();
         let port = self.shared.ports.catalog.clone();
         self.start(ActorKind::Catalog, CatalogKeeper, arguments, &port, myself).await
     }
 
-    async fn start_balancer(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_balancer(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         let arguments = self.shared.as_ref().into();
         let port = self.shared.ports.balancer.clone();
         self.start(ActorKind::Balancer, Balancer, arguments, &port, myself).await
     }
 
-    async fn start_router(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_router(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         let arguments = self.shared.as_ref().into();
         let port = self.shared.ports.router.clone();
         self.start(ActorKind::Router, Router, arguments, &port, myself).await
     }
 
     /// Starts the refresher, or has it started as soon as a policy is set.
-    async fn start_refresher(&mut self, myself: &ActorRef<()>) -> Result<(), SpawnErr> {
+    async fn start_refresher(&mut self, myself: &ActorRef<Message>) -> Result<(), SpawnErr> {
         if self.shared.context.provider.is_none() {
             return Ok(());
         }
@@ -256,7 +297,7 @@ impl State {
             let myself = myself.clone();
             self.shared.context.spawn(async move {
                 if present.wait_for(is_needed).await.is_ok() {
-                    let _ = myself.send_message(());
+                    let _ = myself.send_message(Message::RefreshesEnabled);
                 }
             });
             return Ok(());
@@ -279,7 +320,7 @@ impl State {
         actor: A,
         arguments: A::Arguments,
         port: &Mailbox<R>,
-        myself: &ActorRef<()>,
+        myself: &ActorRef<Message>,
     ) -> Result<(), SpawnErr> {
         let (actor, _) = Actor::spawn_linked(None, actor, arguments, myself.get_cell()).await?;
         self.adopt(kind, actor.get_cell());
@@ -305,13 +346,14 @@ impl State {
             weight: if self.shared.context.provider.is_some() { self.shared.context.config.weight } else { 0 },
             zone: self.shared.context.config.zone.clone(),
             accepting: self.shared.disk.accepts(),
-            http: self.http.clone(),
+            http: self.http.clone().map(|url| advertise::reachable(url, self.shared.peers.net.advertise().ip())),
             ledger: LedgerDigest::default(),
             catalog: Some(self.shared.gossip.catalog_digest.load(Ordering::Acquire)),
             hot: self.shared.traffic.extra_replicas(),
             origin_problems: Vec::new(),
             degraded: None,
             gone: None,
+            remembers_since: None,
             clock: None,
             load: None,
             serves: self.shared.context.provider.as_ref().and_then(|provider| {

@@ -95,8 +95,13 @@ pub(crate) fn faketime() -> Option<String> {
 async fn nodes_that_disagree_or_wait_for_their_operator() {
     let Some(clock) = faketime() else { return };
     let source = tempfile::tempdir().unwrap();
+    let mut expired = rcgen::CertificateParams::default();
+    expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let authority = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&authority, expired.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
     let other = |node: &mut Serve| {
         if node.name == "n2" {
+            node.with("--origin-ca", authority.path().to_str().unwrap());
             node.with("--replicas", "3");
             node.with_variable("LD_PRELOAD", &clock);
             node.with_variable("FAKETIME", "+600s");
@@ -110,7 +115,7 @@ async fn nodes_that_disagree_or_wait_for_their_operator() {
     lonely.start();
     cluster.nodes.push(lonely);
     let prometheus = Prometheus::start(cluster.folder(), &cluster);
-    let alerts = ["DatadSettingsDiffer", "DatadClocksApart", "DatadWaiting", "DatadSplit"];
+    let alerts = ["DatadSettingsDiffer", "DatadClocksApart", "DatadWaiting", "DatadSplit", "DatadCertificateExpires"];
     until_all(&prometheus, &alerts, true).await;
 
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
@@ -119,6 +124,7 @@ async fn nodes_that_disagree_or_wait_for_their_operator() {
     }
     let n2 = cluster.by_name_mut("n2");
     n2.without("--replicas");
+    n2.without("--origin-ca");
     n2.with_variable("FAKETIME", "+0s");
     n2.start();
     let n3 = cluster.by_name_mut("n3");

@@ -92,19 +92,19 @@ async fn after_a_power_failure_the_first_nodes_wait_for_the_last_until_the_repai
     }
     assert!(!keys_of_last.is_empty());
     let knows_last =
-        |node: &Serve| std::fs::read_to_string(node.data.join("node/ring")).is_ok_and(|it| it.contains(&last));
-    eventually("all have saved the ring", async || cluster.nodes.iter().all(knows_last)).await;
+        |node: &Serve| std::fs::read_to_string(node.data.join("node/members")).is_ok_and(|it| it.contains(&last));
+    eventually("all have saved the members", async || cluster.nodes.iter().all(knows_last)).await;
 
     cluster.nodes.iter_mut().for_each(Serve::kill9);
     cluster.nodes[..2].iter_mut().for_each(Serve::start);
-    let (first, reason) = (&cluster.nodes[0], format!("the return of {last}"));
+    let (first, reason) = (&cluster.nodes[0], "keeps its place until the repair delay ends");
     eventually("both have checked all keys", async || {
         let statuses = join_all(cluster.nodes[..2].iter().map(Serve::status)).await;
         statuses.into_iter().all(|it| it.is_some_and(|it| it["under_replicated"] == keys_of_last.len()))
     })
     .await;
     for key in &keys_of_last {
-        let is_waiting = async || first.ask(&["locate", key, "--explain"]).await.is_ok_and(|it| it.contains(&reason));
+        let is_waiting = async || first.ask(&["locate", key, "--explain"]).await.is_ok_and(|it| it.contains(reason));
         eventually("the other node waits instead of copying", is_waiting).await;
         assert_eq!(first.ready_holders(key).await.len(), 1);
     }

@@ -29,15 +29,14 @@ use super::{
     evictor::{self, Demand},
     message::Message,
     observation::{KeyObservation, awaits_holder},
-    saved_ring::SavedRing,
     vouching::{ask_owners, drop_replica, vouch},
     zones,
 };
 use crate::{
     core::{
         balancer::{
-            Absentees, Action, Backoff, Blockers, Candidate, DiskPressure, DiskWatermarks, IntendedAction, Outlook,
-            PlanInput, PlannedAction, Promises, Queue, Relays, Shortages, Urgency, giver, planned_action,
+            Action, Backoff, Blockers, Candidate, DiskPressure, DiskWatermarks, IntendedAction, Outlook, PlanInput,
+            PlannedAction, Promises, Queue, Relays, Shortages, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -66,8 +65,6 @@ pub(crate) struct State {
     proceeding: bool,
     queue: Queue,
     readiness: Readiness,
-    saved_ring: SavedRing,
-    absentees: Absentees,
     rng: StdRng,
     shortages: Shortages,
     /// Keys that wait after a failed copy, or because the updater rejected them.
@@ -99,8 +96,6 @@ impl Actor for Balancer {
         let limits = &parts.context.limits;
         let queue = Queue::new(config.repairs.min(config.updaters.saturating_sub(1)).max(1), limits.queue_keys);
         let readiness = Readiness::new(&parts.context.config, &parts.lookup.view.load());
-        let saved_ring = SavedRing::open(&parts.context).await;
-        let absentees = Absentees::new(&parts.context.name, saved_ring.members(), config.repair_delay);
         let sweep = Sweep::new(parts.context.uptime(), parts.context.config.balance_interval);
         let rng = parts.context.rng();
         let demands = spawn_evictor(&parts, &myself);
@@ -113,8 +108,6 @@ impl Actor for Balancer {
             proceeding: false,
             queue,
             readiness,
-            saved_ring,
-            absentees,
             rng,
             shortages: Shortages::default(),
             paused_until: ExpiryMap::default(),
@@ -294,7 +287,6 @@ impl State {
             // Checks again keys that were not copied for lack of space.
             self.sweep.schedule(now);
         }
-        self.track_ring(now);
         if self.sweep.is_due(now) || self.queue.take_refused() {
             self.start_sweep();
         }
@@ -302,24 +294,6 @@ impl State {
         if self.parts.traffic.judge_heat() {
             self.parts.membership.load_changed();
         }
-    }
-
-    /// Ends the wait for the members of the saved ring, and then keeps that record current.
-    fn track_ring(&mut self, now: Duration) {
-        let view = self.parts.lookup.view.load();
-        if self.absentees.observe(&view, now) {
-            self.sweep.schedule(now);
-        }
-        if self.absentees.is_empty() && self.is_settled() {
-            self.saved_ring.update(&view);
-        }
-    }
-
-    /// Returns the member that has not returned since this node's start, and whose replica of `key` it would replace.
-    fn absent_owner(&mut self, key: &Key) -> Option<NodeName> {
-        let lookup = &self.parts.lookup;
-        let view = self.parts.lookup.view.load();
-        self.absentees.replaced_owner(&view, key, lookup.replicas(&view, key), |name| lookup.has(name, key))
     }
 
     /// Returns whether some replicas are not made, because their space is needed for other keys.
@@ -482,7 +456,6 @@ impl State {
     fn plan(&mut self, key: &Key) -> (Action, bool, Option<(usize, Outlook)>) {
         let observation = KeyObservation::of(&self.parts, key);
         let backoff = self.check_backoff(key);
-        let awaits_owner = self.absent_owner(key).is_some();
         let situation = observation.situation(&self.parts, backoff);
         let saves_space = observation.saves_space(&self.parts, key);
         // A node that drains or stops takes no keys either.
@@ -501,7 +474,6 @@ impl State {
             Action::Fetch if observation.holder_may_return && self.parts.lookup.policy.pinned(key).is_none() => {
                 Action::Nothing
             }
-            Action::Copy if awaits_owner => Action::Nothing,
             Action::Copy | Action::Fetch if saves_space => {
                 self.skipped_copies = true;
                 Action::Nothing
@@ -519,8 +491,7 @@ impl State {
         (action, situation.is_under_replicated(), shortage)
     }
 
-    fn explain(&mut self, key: &Key) -> PlannedAction {
-        let absent_owner = self.absent_owner(key);
+    fn explain(&self, key: &Key) -> PlannedAction {
         let now = self.parts.context.uptime();
         let parts = &self.parts;
         let observation = KeyObservation::of(parts, key);
@@ -539,10 +510,6 @@ impl State {
         if wish == Action::Fetch && observation.holder_may_return && parts.lookup.policy.pinned(key).is_none() {
             let reason = "a request, the return of its holder, or the end of the repair delay";
             return PlannedAction { action: IntendedAction::Nothing, waits_for: Some(reason.to_owned()) };
-        }
-        if let Some(owner) = absent_owner.filter(|_| wish == Action::Copy) {
-            let reason = format!("the return of {owner}, or the end of the repair delay");
-            return PlannedAction { action: IntendedAction::Nothing, waits_for: Some(reason) };
         }
         let left = |until: Duration| (until > now).then(|| until - now);
         let obstacles = Blockers {

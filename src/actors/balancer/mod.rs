@@ -8,7 +8,6 @@ mod disk_pressure;
 mod evictor;
 mod message;
 mod observation;
-mod saved_ring;
 mod vouching;
 mod zones;
 

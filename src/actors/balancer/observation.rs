@@ -40,6 +40,11 @@ impl KeyObservation {
         let asked = parts.lookup.policy.replicas(key);
         // A node that has just restarted is not on the ring yet. Its copy is not surplus while an owner is missing.
         let owners_wanted = live_owners.len() + usize::from(live_owners.len() < asked && view.is_a_member_arriving());
+        let is_orphaned = !live_owners.is_empty() && live_owners.iter().all(|name| view.overdue().contains(name));
+        if is_orphaned && parts.lookup.policy.pinned(key).is_some() && !live.iter().any(|(_, state)| state.has_it()) {
+            // A mass failure pauses repairs, but a pinned key needs one copy.
+            live_owners = parts.lookup.live_owners(&view, key);
+        }
         live_owners.retain(|name| view.is_staying(name));
         let dead = || claims.iter().filter(|(name, state)| state.has_it() && !view.is_alive(name));
         let dead_have_it = dead().next().is_some();

@@ -68,7 +68,7 @@ pub(crate) enum Message {
     /// A page of another member's catalog. The reply has the records to push to that member.
     TakePage { after: Option<Key>, page: Box<Page>, reply: oneshot::Sender<Vec<Record>> },
     /// A pull ended; `complete` if every record was applied.
-    Pulled { complete: bool },
+    Pulled { from: NodeName, complete: bool },
     /// Retry the pending forgets.
     Tick,
 }
@@ -140,9 +140,10 @@ impl Actor for CatalogKeeper {
             Message::TakePage { after, page, reply } => {
                 let _ = reply.send(state.take_page(after, *page).await);
             }
-            Message::Pulled { complete } => {
+            Message::Pulled { from, complete } => {
                 state.pulling = false;
                 if complete {
+                    state.parts.lifecycle.note_synced(&from);
                     state.heal();
                 }
             }
@@ -399,7 +400,8 @@ impl State {
     async fn digests_seen(&mut self, digests: Vec<(NodeName, u64)>, myself: &ActorRef<Message>) {
         let own = self.catalog.digest();
         let others: BTreeMap<NodeName, u64> = digests.into_iter().collect();
-        if others.values().any(|digest| *digest == own) {
+        for (name, _) in others.iter().filter(|(_, digest)| **digest == own) {
+            self.parts.lifecycle.note_synced(name);
             self.heal();
         }
         self.differing.retain(|name, _| others.get(name).is_some_and(|digest| *digest != own));
@@ -426,7 +428,7 @@ impl State {
             if let Err(error) = &pulled {
                 debug!(member = %name, %error, "cannot pull the member's catalog");
             }
-            let _ = myself.send_message(Message::Pulled { complete: pulled.is_ok() });
+            let _ = myself.send_message(Message::Pulled { from: name, complete: pulled.is_ok() });
         });
     }
 

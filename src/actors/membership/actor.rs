@@ -217,6 +217,7 @@ impl State {
             .members()
             .filter(|member| matches!(member.state, MemberState::Dead | MemberState::Away) && !member.observer)
             .map(|member| member.address)
+            .filter(|address| !address.ip().is_unspecified())
             .collect();
         let alive = view.alive().count();
         if !gone.is_empty()

@@ -33,6 +33,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct DepartedSync {
     under_way: bool,
+    /// Whether the member that was asked knows who has been removed while this node was down.
+    asks_witness: bool,
 }
 
 impl DepartedSync {
@@ -51,6 +53,7 @@ impl DepartedSync {
         let differing = local_view.roster.remembering_others(local_view.parts.context.uptime());
         let Some(name) = differing.choose(rng).cloned() else { return };
         self.under_way = true;
+        self.asks_witness = local_view.roster.is_witness(&name);
         let myself = myself.clone();
         let peers = local_view.parts.peers.clone();
         local_view.parts.context.spawn(async move {
@@ -73,6 +76,9 @@ impl DepartedSync {
         if local_view.parts.context.provider.is_none() {
             // A later death may have come after the reply.
             local_view.roster.forget_unremembered(now, REPLY_TIMEOUT, &gone);
+        }
+        if self.asks_witness {
+            local_view.roster.forget_removed_meanwhile(&gone);
         }
         local_view.roster.learn_gone(now, gone.into_iter().take(GONE_MAX).map(GoneMember::into_departed).collect());
     }
@@ -109,6 +115,7 @@ impl GoneMember {
             origin_problems: Vec::new(),
             degraded: None,
             gone: None,
+            remembers_since: None,
             clock: None,
             load: None,
             serves: None,

@@ -222,6 +222,7 @@ fn pairs(version: u64) -> Vec<(String, String)> {
         origin_problems: Vec::new(),
         degraded: None,
         gone: Some(3),
+        remembers_since: None,
         clock: Some(1_800_000_000_000),
         load: None,
         serves: Some(Serves::everywhere("git")),

@@ -35,8 +35,7 @@ pub(super) struct LocalView {
 
 impl LocalView {
     pub(super) fn new(parts: Parts, incarnation: u64, facts: NodeInfo, mark: Arc<SharedMark>) -> Self {
-        let roster = Roster::of(&parts.context.name, &parts.context.config, parts.context.world.virtual_nodes())
-            .serving(facts.serves.clone());
+        let roster = parts.lifecycle.saved_roster.restore().serving(facts.serves.clone());
         let clocks = Clocks::default();
         let clock_announced = Duration::ZERO;
         Self { parts, incarnation, facts, roster, mark, clocks, clock_announced }
@@ -52,6 +51,7 @@ impl LocalView {
             degraded: self.parts.disk.degraded(),
             hot: self.parts.traffic.extra_replicas(),
             gone: Some(self.roster.gone_digest(self.parts.context.uptime())),
+            remembers_since: self.roster.remembers_since(self.parts.context.uptime()).or(Some(self.incarnation)),
             origin_problems: self.parts.gossip.own_origin_problems.snapshot().to_vec(),
             clock,
             load,
@@ -99,6 +99,7 @@ impl LocalView {
         }
         // Whether this node has joined depends on its clock too, which makes no new view.
         self.parts.lifecycle.note_members(&self.parts.lookup.view.load());
+        self.parts.lifecycle.save_roster(&mut self.roster, &self.parts.lookup.view.load());
         let marks = self.roster.ledger_marks().map(|(name, incarnation, mark)| (name.clone(), incarnation, mark));
         self.parts.ledgers.marks_seen(marks.collect());
         let digests = self.roster.catalog_digests().map(|(name, digest)| (name.clone(), digest)).collect();

@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::{TryFutureExt, future::join_all};
 use ractor::ActorRef;
 use tracing::{info, warn};
 
@@ -45,12 +45,10 @@ impl SeedDiscovery {
         }
         self.resolving = true;
         let myself = myself.clone();
+        let world = parts.context.world.clone();
         parts.context.spawn(async move {
             // Resolve concurrently, so that one slow lookup does not delay the others.
-            let resolved = join_all(seeds.iter().map(|seed| async move {
-                let found = tokio::net::lookup_host(seed).await.map_err(|error| error.to_string())?;
-                Ok(found.collect())
-            }));
+            let resolved = join_all(seeds.iter().map(|seed| world.resolve(seed).map_err(|error| error.to_string())));
             let _ = myself.send_message(Message::SeedsResolved(resolved.await));
         });
     }
@@ -61,10 +59,17 @@ impl SeedDiscovery {
         &mut self,
         parts: &Parts,
         myself: &ActorRef<Message>,
-        resolved: Vec<Result<Vec<SocketAddr>, String>>,
+        mut resolved: Vec<Result<Vec<SocketAddr>, String>>,
     ) -> Vec<SocketAddr> {
         self.resolving = false;
         let own = parts.peers.net.advertise();
+        for addresses in resolved.iter_mut().flatten() {
+            // A name with both families would get two connections.
+            let is_own_family = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
+            if addresses.iter().any(is_own_family) {
+                addresses.retain(is_own_family);
+            }
+        }
         let others = resolved.iter().flatten().flatten().copied().filter(|address| *address != own).collect();
         if self.trying {
             return others;

@@ -17,7 +17,7 @@ pub(super) fn advice(cause: Obstacle) -> &'static str {
             "use the same --cluster on all nodes, and remove any --seed that belongs to another cluster"
         }
         Obstacle::Certificate => "renew the certificate (--tls-cert), or fix the system clock",
-        Obstacle::Dns => "fix the host name in --seed, or its DNS record",
+        Obstacle::Dns => "check the name server; fix the host name in --seed, or its DNS record",
         Obstacle::NameInUse => "choose another name with --name",
         Obstacle::Protocol => "upgrade all nodes, one release at a time",
         Obstacle::Mtu => "raise the MTU of the interfaces and tunnels between the two nodes to at least 1,280 bytes",
@@ -35,7 +35,15 @@ pub(super) fn advice(cause: Obstacle) -> &'static str {
 fn reported(status: &Status) -> impl Iterator<Item = Finding> {
     let findings = status.findings.iter().flatten();
     findings
-        .filter(|one| one.kind != "dead" && (one.kind != "trouble" || one.node.as_ref() != Some(&status.node)))
+        .filter(|one| {
+            let is_own = one.node.as_ref() == Some(&status.node);
+            match &*one.kind {
+                "dead" => false,
+                "trouble" => !is_own,
+                "unready" | "silent_seed" => !is_own || status.waiting_for.is_empty(),
+                _ => true,
+            }
+        })
         .map(|one| Finding { is_note: !one.is_problem(), ..Finding::new(&one.message, &*one.advice) })
 }
 
@@ -58,7 +66,13 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     if let Some(trouble) = &status.trouble {
         note(format!("{}: {trouble}", status.node), advice(status.cause_of(trouble)));
     }
+    let is_cut_off = !status.seeds.is_empty() && status.members <= 1;
+    let lacks_members = is_cut_off || members.iter().any(|member| member.state == "dead");
     for missing in &status.waiting_for {
+        if lacks_members && status.cause_of(missing) == Obstacle::Replicas {
+            // This is only the effect, and fewer replicas would be the wrong remedy.
+            continue;
+        }
         note(format!("{} is waiting for {missing}", status.node), advice(status.cause_of(missing)));
     }
     for problem in other_origin_problems(status) {
@@ -80,8 +94,14 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     let gone: Vec<&str> = names(members, |member| member.state == "dead");
     if !gone.is_empty() {
         let (verb, advice) = match gone.len() {
-            1 => ("is", "restart it, or remove it if it will not return (members --remove NAME)"),
-            _ => ("are", "restart them, or remove those that will not return (members --remove NAME)"),
+            1 => (
+                "is",
+                "restart it, or remove it if it will not return (members --remove NAME); if it runs, allow UDP to and from it",
+            ),
+            _ => (
+                "are",
+                "restart them, or remove those that will not return (members --remove NAME); if they run, allow UDP to and from them",
+            ),
         };
         note(format!("{} of {} members {verb} dead: {}", gone.len(), members.len(), gone.join(", ")), advice);
     }

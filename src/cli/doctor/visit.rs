@@ -41,6 +41,7 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
             return Err(Finding::new(format!("{:#}", anyhow::Error::from(error)), cluster::advice(cause)));
         }
     };
+    plan.monitor_certificates(&node);
     let client = node.client();
     #[cfg(feature = "etcd")]
     let may_meet = plan.etcd.is_some() || !plan.config.seeds.is_empty();
@@ -59,7 +60,13 @@ pub(super) async fn visit(plan: &Plan) -> Result<Option<(Status, Vec<Member>)>, 
         .retain(|missing| !matches!(status.causes.get(missing), Some(Obstacle::NoStorage | Obstacle::Replicas)));
     // `udp_probe` tests the links from this machine, and the node that is to run here may well be down.
     let findings = client.check().await.into_iter();
-    let findings = findings.filter(|one| one.kind != "unresponsive" && one.node.as_ref() != Some(&plan.name));
+    let is_own = |node: &NodeName| *node == plan.name || *node == status.node;
+    let findings = findings.filter(|one| match one.kind {
+        "certificate" => !status.causes.values().any(|cause| *cause == Obstacle::Certificate),
+        // An earlier visit with a wrong name or key leaves these behind.
+        "unresponsive" | "duplicate_name" | "cluster_key" => false,
+        _ => !one.node.as_ref().is_some_and(is_own),
+    });
     status.findings = Some(findings.map(Into::into).collect());
     let mut members: Vec<Member> = client.member_statuses().await.into_iter().map(Member::from).collect();
     node.shutdown().await;

@@ -209,10 +209,11 @@ impl Settings {
             table.into_iter().partition(|(name, _)| of_node.contains(name));
         let is_ipv6 = node.get("advertise").and_then(toml::Value::as_str).is_some_and(|text| text.starts_with('['));
         let wildcard = if is_ipv6 { "[::]" } else { "0.0.0.0" };
+        let dual_stack = !node.contains_key("listen");
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
         let lanes = !node.contains_key("updaters");
         node.entry("updaters").or_insert(BACKGROUND_UPDATERS.into());
-        let mut settings = Self { node: NodeConfig { lanes, ..node.try_into()? }, own: own.try_into()? };
+        let mut settings = Self { node: NodeConfig { dual_stack, lanes, ..node.try_into()? }, own: own.try_into()? };
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();

@@ -5,7 +5,7 @@
 //! `plan` decides about one key, `queue` orders the work, `relay` picks the source among many owners, `readiness`
 //! decides when to act, and `shortages` tracks under-replicated keys. `watermarks` decides
 //! how much to evict, and `eviction` what, by the `reads` that `last_access` collects and `recency` saves;
-//! `promises` protects keys that others rely on, and `absentees` delays copies after a restart.
+//! `promises` protects keys that others rely on.
 //! `hot_keys` adds replicas for popular keys, and `zone_copies` adds copies in the zones that read them.
 //! `planned_action` explains the plan to operators.
 //!
@@ -32,7 +32,6 @@
 //! - **A drain waits for one other holder per key**; the owners do the rest. Its data stays on disk, so a return copies
 //!   nothing.
 
-mod absentees;
 mod eviction;
 mod hot_keys;
 mod last_access;
@@ -50,7 +49,6 @@ mod zone_copies;
 
 pub use self::planned_action::{IntendedAction, PlannedAction};
 pub(crate) use self::{
-    absentees::{Absentees, RingMember},
     eviction::{Candidate, Evicted, EvictionReason, LastCopyInput, LastCopyRule, Value, victims},
     hot_keys::HotKeys,
     last_access::LastAccess,

@@ -18,6 +18,8 @@ pub(crate) enum What {
     Started(String),
     /// This node is about to stop.
     Stopping,
+    /// This node stops with keys that no remaining node holds. `first` is the most valuable one.
+    NotHandedOff { keys: usize, pinned: usize, first: Key },
     /// This node has read its disk and found this many keys.
     Scanned(usize),
     /// This node accepts no new keys, or takes some again, because of its free disk space.
@@ -107,6 +109,7 @@ impl What {
             Self::Member { state: MemberState::Dead, .. }
                 | Self::Settings { difference: Some(_), .. }
                 | Self::Held { back: Some(_), expected: false }
+                | Self::NotHandedOff { .. }
                 | Self::Lost(_, Why::Missing | Why::Damaged)
         )
     }
@@ -121,6 +124,7 @@ impl What {
         match self {
             Self::Started(_) => "started",
             Self::Stopping => "stopping",
+            Self::NotHandedOff { .. } => "handoff_incomplete",
             Self::Scanned(_) => "scanned",
             Self::Full(true) => "disk_full",
             Self::Full(false) => "disk_has_room",
@@ -196,6 +200,9 @@ impl What {
         match self {
             Self::Started(version) => format!("started (version {version})"),
             Self::Stopping => "is stopping".into(),
+            Self::NotHandedOff { keys, pinned, first } => {
+                format!("could not hand off {} ({pinned} pinned), such as {first}", counted(*keys, "key", "keys"))
+            }
             Self::Scanned(keys) => format!("scanned its disk: {}", counted(*keys, "key", "keys")),
             Self::Full(true) => "stopped accepting new keys: its disk is full".into(),
             Self::Full(false) => "accepts new keys again".into(),

@@ -2,7 +2,7 @@
 
 use super::{
     finding::{Finding, Severity, example},
-    report::{Report, Response, Responses},
+    report::{Report, Response, Responses, reports},
 };
 use crate::{
     core::membership::{Member, MemberState, View},
@@ -16,6 +16,12 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
     for member in view.members().filter(|member| !member.observer) {
         let mut about = About { name: &member.name, findings: &mut findings };
         about.state(member);
+        let is_unreachable = reports(responses).any(|(_, report)| report.unreachable.contains(&member.name));
+        let is_loopback = |member: &Member| member.address.ip().is_loopback();
+        if is_unreachable && is_loopback(member) && !view.alive().all(is_loopback) {
+            let predicate = format!("advertises {}, which other machines cannot reach", member.address);
+            about.add(Severity::Warning, "link", &predicate, "set its --advertise, or restart it once DNS works");
+        }
         match responses.get(&member.name) {
             Some(Response::Report(report)) => {
                 about.process(report);
@@ -52,7 +58,10 @@ impl About<'_> {
     fn state(&mut self, member: &Member) {
         let restart = "restart it, or remove it if it will not return (members --remove NAME)";
         match (member.state, &member.degraded) {
-            (MemberState::Dead, _) => self.add(Severity::Error, "dead", "is dead", restart),
+            (MemberState::Dead, _) => {
+                let advice = "restart it, or remove it if it will not return (members --remove NAME); if it runs, allow UDP to and from it";
+                self.add(Severity::Error, "dead", "is dead", advice);
+            }
             (MemberState::Away | MemberState::Leaving, _) => {
                 self.add(Severity::Pending, "stopped", "has stopped", restart)
             }

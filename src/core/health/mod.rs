@@ -4,6 +4,8 @@
 //! **Health is queried, not gossiped.** Only a key's leader knows that the origin lacks it, and only an owner that it
 //! has no space.
 
+mod certificates;
+mod concerns;
 mod finding;
 mod members;
 mod queues;
@@ -12,8 +14,13 @@ mod report;
 mod requests;
 mod zones;
 
-pub use self::finding::{Finding, Severity};
+pub use self::{
+    certificates::CertificateKind,
+    finding::{Finding, Severity},
+};
 pub(crate) use self::{
+    certificates::Expiries,
+    concerns::{Concern, Topic, concern_findings},
     members::ignores_deny_rules,
     queues::queue_finding,
     report::{Report, Response, Responses},

@@ -28,7 +28,9 @@ impl Capability<'static> {
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] = &[
+    pub(super) const OWN: &[Self] = Self::V0_4;
+    /// Those of release 0.4.0.
+    pub(super) const V0_4: &[Self] = &[
         Self::SERVICES,
         Self::BLOCKS,
         Self::RECORDS,

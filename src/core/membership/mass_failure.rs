@@ -31,39 +31,34 @@ pub(crate) struct MassFailure {
 }
 
 impl MassFailurePolicy {
-    /// Returns whether to suspend repairs at `now`, with this number of live members, and others lost at these times,
-    /// in any order.
+    /// Returns whether to suspend repairs at `now`, with this number of live members. `losses` has the end of the pause for
+    /// each lost one, in any order.
     pub(crate) fn judge(
         self,
         now: Duration,
         alive: usize,
         losses: impl Iterator<Item = Duration>,
     ) -> Option<MassFailure> {
-        let mut losses: Vec<Duration> = losses.filter(|lost| self.is_news(now, *lost)).collect();
+        let mut losses: Vec<Duration> = losses.filter(|end| now < *end).collect();
         losses.sort();
         let is_mass = |lost: usize| lost as f64 > self.share * (alive + lost) as f64;
         // The oldest losses expire one by one: after which of them is the rest not a mass failure
         // any more?
         let (_, last) = losses.iter().enumerate().take_while(|(older, _)| is_mass(losses.len() - older)).last()?;
-        Some(MassFailure { lost: losses.len(), members: alive + losses.len(), until: *last + self.pause })
+        Some(MassFailure { lost: losses.len(), members: alive + losses.len(), until: *last })
     }
 
-    /// Returns whether to suspend repairs because a zone is lost. `members` has each member's zone, and the time of its
-    /// loss unless it is alive.
+    /// Returns whether to suspend repairs because a zone is lost. `members` has each member's zone, and the end of its
+    /// pause unless it is alive.
     pub(crate) fn judge_zones(self, now: Duration, members: &[(&Zone, Option<Duration>)]) -> Option<MassFailure> {
         let mut lost_at: BTreeMap<&Zone, Option<Duration>> = BTreeMap::new();
         for &(zone, lost) in members {
             let last = lost_at.entry(zone).or_insert(lost);
             *last = last.zip(lost).map(|(last, lost)| last.max(lost));
         }
-        let last = lost_at.into_values().flatten().max().filter(|last| self.share < 1.0 && self.is_news(now, *last))?;
+        let last = lost_at.into_values().flatten().max().filter(|last| self.share < 1.0 && now < *last)?;
         let lost = members.iter().filter(|(_, lost)| lost.is_some()).count();
-        Some(MassFailure { lost, members: members.len(), until: last + self.pause })
-    }
-
-    /// Returns whether a loss at that time still counts.
-    pub(crate) fn is_news(self, now: Duration, lost: Duration) -> bool {
-        now < lost + self.pause
+        Some(MassFailure { lost, members: members.len(), until: last })
     }
 }
 
@@ -77,7 +72,7 @@ mod tests {
 
     fn judge(now: u64, alive: usize, losses: &[u64]) -> Option<(usize, usize, u64)> {
         let policy = MassFailurePolicy { share: 0.5, pause: at(100) };
-        let judged = policy.judge(at(now), alive, losses.iter().map(|lost| at(*lost)));
+        let judged = policy.judge(at(now), alive, losses.iter().map(|lost| at(*lost) + policy.pause));
         judged.map(|brake| (brake.lost, brake.members, brake.until.as_secs()))
     }
 
@@ -105,6 +100,6 @@ mod tests {
     #[test]
     fn a_share_of_one_never_holds_back() {
         let policy = MassFailurePolicy { share: 1.0, pause: at(100) };
-        assert_eq!(policy.judge(at(20), 1, [at(10); 50].into_iter()), None);
+        assert_eq!(policy.judge(at(20), 1, [at(110); 50].into_iter()), None);
     }
 }

@@ -26,14 +26,15 @@
 //!   hop later.
 //! - **Data moves only after membership has settled**, because plans based on a partial view are undone at once. A
 //!   joining node's wait is capped, since each node that starts serving changes the ring again.
-//! - **Serving and ready differ.** A node without reachable seeds serves, because it may have the last copy, but is not
-//!   ready.
+//! - **Serving and ready differ.** A node without reachable seeds serves, because it may have the last copy. It
+//!   becomes ready only if it has been a member (`readiness`).
 //! - **Stopped and dead nodes stay on the ring** for `repair_delay`, so a restart moves nothing. After a mass failure
 //!   they stay until enough return, which suspends repairs without a rule in the balancer.
 //! - **A node that lost its disk and clock** learns its last incarnation from peers, and takes a later one, as in SWIM.
 //! - **Provider kinds and clocks are gossiped**, which needs no change to the hello. Kinds are by prefix, to allow
 //!   rolling changes.
 
+pub(crate) mod address;
 mod capabilities;
 pub(crate) mod clocks;
 mod gone;
@@ -44,8 +45,10 @@ pub(crate) mod node_info;
 mod observation;
 mod obstacle;
 pub(crate) mod origin_problem;
+mod readiness;
 mod removals;
 mod roster;
+mod saved;
 mod seeds;
 mod serves;
 mod services;
@@ -62,8 +65,10 @@ pub(crate) use self::{
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},
     observation::{Departed, Observation},
     obstacle::Explained,
+    readiness::{Startup, lone_start_delay},
     removals::REMOVALS_MAX,
     roster::{GONE_GRACE, Roster},
+    saved::SavedRoster,
     seeds::Joining,
     serves::Serves,
     services::{ServiceId, Services},

@@ -23,6 +23,8 @@ pub(crate) struct NodeInfo {
     pub(crate) hot: BTreeMap<Key, u8>,
     /// Digest of the dead that it remembers; `None` for a version without it.
     pub(crate) gone: Option<u64>,
+    /// The incarnation since which it has remembered all members; `None` stands for its current one.
+    pub(crate) remembers_since: Option<u64>,
     /// A reading of its wall clock some time ago, in milliseconds since the Unix epoch; `None` for a version without
     /// it.
     pub(crate) clock: Option<u64>,
@@ -100,6 +102,7 @@ impl NodeInfo {
         let zone = self.zone.as_ref().map(|zone| ("zone", zone.to_string()));
         zone.into_iter()
             .chain([("settings", self.settings.to_text())])
+            .chain(self.remembers_since.map(|since| ("since", since.to_string())))
             .chain(pairs)
             .chain(catalog)
             .chain(gone)
@@ -134,6 +137,7 @@ impl NodeInfo {
             ledger: LedgerDigest { version: version.parse().ok()?, digest: u64::from_str_radix(digest, 16).ok()? },
             catalog: read("catalog").and_then(|digest| u64::from_str_radix(digest, 16).ok()),
             gone: read("gone").and_then(|digest| u64::from_str_radix(digest, 16).ok()),
+            remembers_since: read("since").and_then(|since| since.parse().ok()),
             clock: read("clock").and_then(|ms| ms.parse().ok()),
             load: read("load").and_then(Load::parse),
             serves: read("serves").map(Serves::parse),
@@ -171,6 +175,7 @@ pub(crate) mod tests {
             origin_problems: Vec::new(),
             degraded: None,
             gone: Some(3),
+            remembers_since: None,
             clock: Some(1_800_000_000_000),
             load: Some(Load::default()),
             serves: Some(Serves::everywhere("git")),
@@ -183,6 +188,7 @@ pub(crate) mod tests {
     fn facts_survive_gossip() {
         let facts = NodeInfo {
             zone: Zone::new("a").ok(),
+            remembers_since: Some(1),
             degraded: Some("read-only".into()),
             ..facts(AdvertisedState::Draining)
         };

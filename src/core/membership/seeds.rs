@@ -1,8 +1,7 @@
 //! Tracks which seeds are reachable, and what a node needs before it has joined (pure).
 //!
 //! A node that reaches none of its seeds cannot tell whether the cluster is down or its own key,
-//! address or certificate is wrong. It serves what it has, but is not ready, and reports what it
-//! tried.
+//! address or certificate is wrong. It serves what it has, and reports what it tried.
 
 use serde::Serialize;
 
@@ -38,7 +37,11 @@ impl SeedStatus {
 
     /// Returns a seed that was not tried yet.
     pub(crate) fn untried(address: &str) -> Self {
-        Self::failed(address, (Obstacle::Other, "not tried yet".to_owned()))
+        if address.parse::<std::net::SocketAddr>().is_ok() {
+            Self::failed(address, (Obstacle::Other, "not tried yet".to_owned()))
+        } else {
+            Self::failed(address, (Obstacle::Dns, "not tried yet: waiting for DNS".to_owned()))
+        }
     }
 
     /// Returns a seed whose name cannot be resolved.

@@ -117,6 +117,7 @@ pub struct View {
     /// When the set of live members that keep keys last changed.
     alive_since: Duration,
     brake: Option<MassFailure>,
+    overdue: BTreeSet<NodeName>,
     extra_replicas: Arc<BTreeMap<Key, u8>>,
     reported_dead: BTreeSet<NodeName>,
 }
@@ -136,6 +137,7 @@ impl View {
             since,
             alive_since: since,
             brake: None,
+            overdue: BTreeSet::new(),
             extra_replicas: Arc::default(),
             reported_dead: BTreeSet::new(),
         }
@@ -144,6 +146,16 @@ impl View {
     /// Returns the same view, with lost members keeping their place on the ring.
     pub(crate) fn with_brake(self, brake: Option<MassFailure>) -> Self {
         Self { brake, ..self }
+    }
+
+    /// Returns the same view, with these members [overdue](Self::overdue).
+    pub(crate) fn with_overdue(self, overdue: BTreeSet<NodeName>) -> Self {
+        Self { overdue, ..self }
+    }
+
+    /// Returns the members that have been gone for the repair delay, and keep their place only because of a mass failure.
+    pub(crate) fn overdue(&self) -> &BTreeSet<NodeName> {
+        &self.overdue
     }
 
     /// Returns the same view, whose live members have been the same since an earlier time than the ring.

@@ -18,6 +18,8 @@ use crate::{
 /// A ledger that stays behind its mark for more rounds of gossip than this is pulled from another
 /// member.
 const ROUNDS_BEFORE_PULL: u32 = 5;
+/// A joining node stops waiting for a ledger that has made no progress for more rounds than this.
+const ROUNDS_STALLED: u32 = 50;
 /// A joining node that has seeds and sees no other member serves alone after more checks than this.
 const ALONE_LOOKS: u32 = 15;
 
@@ -142,6 +144,14 @@ impl Following {
     /// Returns whether every ledger is known up to its gossiped mark.
     pub(crate) fn is_caught_up(&self, known: impl Fn(&NodeName) -> Known) -> bool {
         self.lag(known) == 0
+    }
+
+    /// Like [`Self::is_caught_up`], but without the ledgers that neither their node nor a relay delivers.
+    pub(crate) fn has_all_available(&self, known: impl Fn(&NodeName) -> Known) -> bool {
+        self.marks.iter().all(|(name, (incarnation, mark))| {
+            let is_stalled = self.behind.get(name).is_some_and(|behind| behind.rounds > ROUNDS_STALLED);
+            is_stalled || known(name).position >= (*incarnation, mark.version)
+        })
     }
 
     /// Returns how many changes of ledgers are announced and not known here.

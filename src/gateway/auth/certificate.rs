@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 
+use crate::syntax::der::elements;
+
 /// The DER-encoded object identifier `id-at-commonName` (X.520).
 const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
 /// The tags of UTF8String, PrintableString and IA5String.
@@ -33,30 +35,6 @@ fn common_name(subject: &[u8]) -> Option<&str> {
         }
     }
     found
-}
-
-/// Yields the tag and content of each DER element, and ends with `None` at a malformed one.
-fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<(u8, &[u8])>> {
-    std::iter::from_fn(move || {
-        if der.is_empty() {
-            return None;
-        }
-        let first = element(der);
-        der = first.map_or(&[], |(_, _, rest)| rest);
-        Some(first.map(|(tag, content, _)| (tag, content)))
-    })
-}
-
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let [tag, length, rest @ ..] = der else { return None };
-    let (length, rest) = match (length, rest) {
-        (0..=0x7f, rest) => (usize::from(*length), rest),
-        (0x81, [length, rest @ ..]) => (usize::from(*length), rest),
-        (0x82, [high, low, rest @ ..]) => (usize::from(u16::from_be_bytes([*high, *low])), rest),
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((*tag, content, rest))
 }
 
 #[cfg(test)]

@@ -72,6 +72,12 @@ const NODE: &[Metric] = &[
     ("converged", "1 if this node has caught up with its peers and has no pending work", |now| {
         one(now.node.status.converged.into())
     }),
+    ("ready", "1 if this node has become ready, and is neither draining nor stopping", |now| {
+        one(now.node.is_ready.into())
+    }),
+    ("certificate_expiry_timestamp_seconds", "When the next certificate of each kind expires, in Unix time", |now| {
+        by("kind", now.node.certificates.iter().map(|(kind, time)| (kind.label(), *time as f64)))
+    }),
     ("registry_lag", "Announced changes to peers' ledgers that this node has not received", |now| {
         exactly(now.node.lag as f64)
     }),
@@ -154,6 +160,9 @@ const NODE: &[Metric] = &[
 const COUNTERS: &[Metric] = &[
     ("events", "Events on this node, by kind, including repeated failures", |now| {
         by("event", now.node.events.iter().map(|(event, count)| (*event, *count as f64)))
+    }),
+    ("keys_not_handed_off", "Keys of which this node's shutdown leaves no copy on a node that stays", |now| {
+        exactly(now.node.keys_not_handed_off as f64)
     }),
     ("attempts", "Attempts to reach a holder, by reason: first, hedge, failover or retry", |now| {
         by("reason", now.node.attempts.iter().map(|(nature, count)| (nature_name(*nature), *count as f64)))

@@ -38,11 +38,13 @@ use tracing::{debug, warn};
 
 use super::listen::{ACCEPT_BACKOFF, Listen, Revoked};
 use crate::{
+    client::Client,
+    core::health::{CertificateKind, Expiries},
     gateway::{
         auth::{access::Peer, certificate::subject_of},
         reloadable::{POLL_INTERVAL, Reloadable, file_error},
     },
-    syntax::read_pem,
+    syntax::{der::expiry_times, read_pem},
 };
 
 /// Concurrent handshakes. A further one evicts the oldest, so that silent clients cannot lock others out.
@@ -58,6 +60,7 @@ struct TlsConfig {
     server: Arc<ServerConfig>,
     /// The verifier inside `server`, to check open connections again after a reload.
     clients: Arc<dyn ClientCertVerifier>,
+    expiries: Vec<Expiries>,
 }
 
 /// The policy for client certificates (mutual TLS).
@@ -100,10 +103,19 @@ impl Certificate {
     pub async fn follow(&self) {
         self.0.follow().await;
     }
+
+    /// Keeps the node informed of when the certificates in use expire.
+    pub(crate) async fn report_expiries(&self, node: &Client) -> Infallible {
+        loop {
+            node.shared().lifecycle.certificates.replace_all(self.0.current.load().expiries.clone());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Result<TlsConfig> {
     let chain = certificates(chain_file)?;
+    let mut expiries = vec![Expiries { kind: CertificateKind::Https, times: expiry_times(&chain) }];
     let pem = read_pem(key).map_err(|error| file_error(key, error))?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| file_error(key, error))?;
     let crypto = Arc::new(crate::util::crypto::provider());
@@ -113,7 +125,9 @@ fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Res
         None => WebPkiClientVerifier::no_client_auth(),
         Some(file) => {
             let mut authorities = RootCertStore::empty();
-            authorities.add_parsable_certificates(certificates(file)?);
+            let certificates = certificates(file)?;
+            expiries.push(Expiries { kind: CertificateKind::ClientCa, times: expiry_times(&certificates) });
+            authorities.add_parsable_certificates(certificates);
             let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), crypto);
             if matches!(clients, ClientCertificate::Accepted(_)) {
                 verifier = verifier.allow_unauthenticated();
@@ -124,7 +138,7 @@ fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Res
     let config = config.with_client_cert_verifier(clients.clone());
     let mut config = config.with_single_cert(chain, key).map_err(|error| file_error(chain_file, error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsConfig { server: Arc::new(config), clients })
+    Ok(TlsConfig { server: Arc::new(config), clients, expiries })
 }
 
 fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {

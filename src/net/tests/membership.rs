@@ -69,7 +69,15 @@ async fn a_name_that_the_certificate_does_not_carry_is_refused() {
     let secret = ClusterKey::generate();
     let identity = Identity::new(&name("honest"), None, &Credentials::ClusterKey(secret.clone())).unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
-    let liar = Net::bind(&Machine::default(), name("b"), identity, listen, None, &Profile::local()).unwrap();
+    let liar = Net::new(
+        &Machine::default(),
+        name("b"),
+        identity,
+        crate::world::World::bind(&Machine::default(), listen).unwrap(),
+        None,
+        &Profile::local(),
+    )
+    .unwrap();
     let a = node("a", &secret, Echo::default());
     let error = liar.peer(a.net.advertise(), None).await.unwrap_err();
     assert!(matches!(&error, DialError::Refused { refusal: HelloRefusal::WrongName { .. }, .. }), "{error}");

@@ -145,7 +145,15 @@ fn node(text: &str, secret: &ClusterKey, inbound: Echo) -> TestNode {
 fn node_of(cluster: Option<&str>, text: &str, secret: &ClusterKey, inbound: Echo) -> TestNode {
     let identity = Identity::new(&name(text), cluster, &Credentials::ClusterKey(secret.clone())).unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
-    let net = Net::bind(&Machine::default(), name(text), identity, listen, None, &Profile::local()).unwrap();
+    let net = Net::new(
+        &Machine::default(),
+        name(text),
+        identity,
+        crate::world::World::bind(&Machine::default(), listen).unwrap(),
+        None,
+        &Profile::local(),
+    )
+    .unwrap();
     let inbound = Arc::new(inbound);
     let serving: Arc<dyn PeerService> = inbound.clone();
     net.serve(&serving);

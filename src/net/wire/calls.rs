@@ -14,13 +14,15 @@ use super::{
     Ensured,
     refusal::Rejection,
     reports::KeyReport,
-    revision::{REVISION_CAUSES, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS},
+    revision::{
+        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS,
+    },
 };
 use crate::{
     core::{
         balancer::ReadReport,
         catalog::{HlcTimestamp, Page, Record, Register},
-        health::Report,
+        health::{Concern, Report},
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
         router::Validated,
@@ -387,6 +389,25 @@ pub(crate) struct Service {
     pub(crate) minutes: u8,
 }
 
+/// Asks whether a node is neither stopping nor draining.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stays;
+
+/// Asks a node about its readiness, seeds and certificates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Concerns {
+    /// The caller's current certificates, which may be newer than those of the connection.
+    pub(crate) chain: Vec<Vec<u8>>,
+}
+
+/// The reply to [`Concerns`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ConcernsReport {
+    pub(crate) concerns: Vec<Concern>,
+    pub(crate) chain: Vec<Vec<u8>>,
+    pub(crate) trusts_caller: bool,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -430,6 +451,8 @@ pub(crate) enum Call {
     Store(Store),
     ValidateScope(ValidateScope),
     Space(Space),
+    Stays(Stays),
+    Concerns(Concerns),
 }
 
 impl Call {
@@ -461,6 +484,7 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::Space(_) => REVISION_CAUSES,
+            Self::Stays(_) | Self::Concerns(_) => REVISION_CONCERNS,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -507,6 +531,8 @@ pub(crate) enum Reply {
     Recalled(Option<Answer>),
     Stored(bool),
     Space(SpacePage),
+    Stays(bool),
+    Concerns(ConcernsReport),
 }
 
 impl Reply {
@@ -588,6 +614,8 @@ requests! {
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
     Call::Space(Space) => Reply::Space(SpacePage),
+    Call::Stays(Stays) => Reply::Stays(bool),
+    Call::Concerns(Concerns) => Reply::Concerns(ConcernsReport),
     Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),
     Call::DrainCounted(DrainCounted) => Reply::DrainCounted((Drained, DrainCounts)),

@@ -276,3 +276,13 @@ fn the_wire_form_of_answers_is_pinned() {
     pinned(&Call::from(DeletedKeys(FailingKeys { prefix: "k".into(), after: None })), "24016b00");
     pinned(&Reply::Recalled(None), "1c00");
 }
+
+#[test]
+fn the_wire_form_of_stops_and_concerns_is_pinned() {
+    use super::calls::{Concerns, ConcernsReport, Stays};
+    pinned(&StreamHeader::Call(Stays.into()), "0128");
+    pinned(&Reply::Stays(true), "1f01");
+    pinned(&StreamHeader::Call(Concerns { chain: vec![vec![7]] }.into()), "0129010107");
+    let concerns = vec![crate::core::health::Concern::new(crate::core::health::Topic::Dns, "a".into())];
+    pinned(&Reply::Concerns(ConcernsReport { concerns, chain: Vec::new(), trusts_caller: true }), "20010201610001");
+}

@@ -18,12 +18,21 @@ pub(crate) struct Entry {
     pub(crate) catalog: Option<u64>,
     pub(crate) hot: BTreeMap<Key, u8>,
     pub(crate) gone: Option<u64>,
+    pub(crate) remembers_since: Option<u64>,
     /// Whether it has a place on the ring, if it may have one at all.
     pub(crate) settled: bool,
     /// When it was found to be gone.
     pub(crate) gone_at: Option<Duration>,
     /// How long it had been gone by then, as others reported.
     pub(crate) gone_before: Duration,
+    /// How much of the mass-failure pause its absence had used before this node's restart.
+    pub(crate) paused_before: Duration,
+    /// Whether this node knows it only from before its restart.
+    pub(crate) is_only_remembered: bool,
+    /// The incarnation that this node knew then.
+    pub(crate) saved_incarnation: Option<u64>,
+    /// Whether the last witness did not list it as gone.
+    pub(crate) was_unlisted: bool,
 }
 
 impl Entry {
@@ -38,6 +47,16 @@ impl Entry {
     /// Returns how long it has been gone, if it is.
     pub(crate) fn gone_for(&self, now: Duration) -> Option<Duration> {
         Some(self.gone_before.saturating_add(now.saturating_sub(self.gone_at?)))
+    }
+
+    /// Returns how much of the mass-failure pause its absence has used, if it is gone.
+    pub(crate) fn paused_for(&self, now: Duration) -> Option<Duration> {
+        Some(self.paused_before.saturating_add(now.saturating_sub(self.gone_at?)))
+    }
+
+    /// Returns when its loss no longer counts for a mass failure, if it is gone.
+    pub(crate) fn pause_end(&self, pause: Duration) -> Option<Duration> {
+        Some(self.gone_at? + pause.saturating_sub(self.paused_before))
     }
 
     /// Returns whether it is gone without having announced that it leaves for good.

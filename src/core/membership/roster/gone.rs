@@ -34,16 +34,27 @@ impl Roster {
                     self.is_stale |= entry.member.state != MemberState::Left;
                     entry.member.state = MemberState::Left;
                     entry.settled = false;
+                    entry.is_only_remembered = false;
                 }
                 Some(entry) if entry.gone_at.is_some() && entry.member.incarnation < seen.incarnation => {
                     let name = seen.name.clone();
                     let age = departed.age;
+                    let paused = if entry.is_only_remembered { age } else { Duration::ZERO };
                     // Reports carry no zone, and a member on the ring without one would disable zones.
                     departed.seen.facts.zone.clone_from(&entry.member.zone);
                     self.take_in(now, departed.seen);
                     if let Some(entry) = self.entries.get_mut(&name).filter(|entry| entry.gone_at.is_some()) {
                         entry.gone_before = age;
+                        entry.paused_before = paused;
                     }
+                }
+                // It may have died while this node was down.
+                Some(entry) if entry.is_only_remembered && entry.member.incarnation == seen.incarnation => {
+                    let unnoticed = departed.age.saturating_sub(entry.gone_for(now).unwrap_or_default());
+                    entry.gone_before = entry.gone_before.saturating_add(unnoticed);
+                    entry.paused_before = entry.paused_before.saturating_add(unnoticed);
+                    entry.is_only_remembered = false;
+                    self.saved_digest = None;
                 }
                 Some(_) => {}
                 // A goodbye of an unknown node has no effect here.
@@ -118,12 +129,14 @@ impl Roster {
     /// Returns the members that are gone, as far as this node remembers or was told, without observers, which had
     /// nothing; and the removals.
     pub(crate) fn departed(&self, now: Duration) -> GoneMembers {
-        let gone = self.entries.values().filter(|entry| !entry.member.observer);
+        let gone = self.entries.values().filter(|entry| !entry.member.observer && !self.withholds(now, entry));
         let gone = gone.filter_map(|entry| {
             let Member { name, incarnation, address, weight, state, .. } = &entry.member;
             let name = name.clone();
             let left = *state == MemberState::Left;
-            let age_s = entry.gone_for(now)?.as_secs();
+            // A restarted peer counts the age against its own pause.
+            let is_paused = entry.settled && !entry.paused_before.is_zero();
+            let age_s = if is_paused { entry.paused_for(now)? } else { entry.gone_for(now)? }.as_secs();
             Some(GoneMember { name, incarnation: *incarnation, address: *address, weight: *weight, left, age_s })
         });
         let told = self.unconfirmed.iter().map(|(name, (heard, Departed { seen, age }))| GoneMember {
@@ -182,6 +195,10 @@ impl Roster {
         let own = self.gone_digest(now);
         let others = self.entries.values().filter(|entry| entry.member.name != self.me && !entry.member.observer);
         let live = others.filter(|entry| entry.member.state.is_alive());
-        live.filter(|entry| entry.gone.is_some_and(|gone| gone != own)).map(|entry| entry.member.name.clone()).collect()
+        // A digest does not say for how long a remembered member has been dead.
+        let is_unsure = self.entries.values().any(|entry| self.withholds(now, entry));
+        live.filter(|entry| entry.gone.is_some_and(|gone| gone != own || is_unsure))
+            .map(|entry| entry.member.name.clone())
+            .collect()
     }
 }

@@ -17,13 +17,19 @@
 //!    [`super::removals`]).
 //! 8. A member that accepts no new keys stays on the ring: it keeps its keys, and the view skips it for others.
 //! 9. Zones are in effect while every member on the ring has one.
+//! 10. A restart forgets no member (see `restart`).
 
 mod entry;
 mod gone;
+mod restart;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use crate::{
     config::NodeConfig,
@@ -60,6 +66,11 @@ pub(crate) struct Roster {
     brake_policy: MassFailurePolicy,
     brake: Option<MassFailure>,
     braked_at: Option<Duration>,
+    /// The members that have been gone for `repair_delay`, and are on the ring only because of a mass failure.
+    overdue: BTreeSet<NodeName>,
+    /// The earlier incarnation with which this list began.
+    remembers_since: Option<u64>,
+    saved_digest: Option<u64>,
     entries: BTreeMap<NodeName, Entry>,
     /// Members that others remember and that never showed a heartbeat here, and since when this node knows them.
     unconfirmed: BTreeMap<NodeName, (Duration, Departed)>,
@@ -93,6 +104,9 @@ impl Roster {
             brake_policy,
             brake: None,
             braked_at: None,
+            overdue: BTreeSet::new(),
+            remembers_since: None,
+            saved_digest: None,
             entries: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
             removals: Removals::default(),
@@ -160,6 +174,7 @@ impl Roster {
         } else if ring_changed {
             self.since = now;
         }
+        self.note_overdue(now);
         let heat_changed = self.note_heat();
         let changed = std::mem::take(&mut self.is_stale)
             || ring_changed
@@ -191,6 +206,7 @@ impl Roster {
         View::new(self.me.clone(), members, self.ring.clone(), self.since)
             .with_alive_since(self.alive_since)
             .with_brake(self.brake)
+            .with_overdue(self.overdue.clone())
             .with_extras(self.extra_replicas.clone())
             .with_reported_dead(self.unconfirmed.keys().cloned().collect())
     }
@@ -242,31 +258,36 @@ impl Roster {
         if now < gone_at + self.repair_delay { MemberState::Away } else { MemberState::Dead }
     }
 
-    fn insert(&mut self, now: Duration, seen: Observation, state: MemberState, settled: bool) {
-        let known = self.entries.get(&seen.name);
+    fn member_of(&self, seen: &Observation, state: MemberState) -> Member {
         let both = self.serves.as_ref().zip(seen.facts.serves.as_ref());
-        let differs = both.is_some_and(|(own, theirs)| !own.agrees(theirs));
-        let member = Member {
+        Member {
             name: seen.name.clone(),
             incarnation: seen.incarnation,
             address: seen.address,
-            http: seen.facts.http,
+            http: seen.facts.http.clone(),
             state,
             weight: seen.facts.weight,
-            zone: seen.facts.zone,
+            zone: seen.facts.zone.clone(),
             accepting: seen.facts.accepting,
-            degraded: seen.facts.degraded,
+            degraded: seen.facts.degraded.clone(),
             observer: seen.facts.role == Role::Observer,
-            serves: seen.facts.serves.unwrap_or_default(),
-            serves_other: differs,
+            serves: seen.facts.serves.clone().unwrap_or_default(),
+            serves_other: both.is_some_and(|(own, theirs)| !own.agrees(theirs)),
             capabilities: seen.facts.settings.capabilities(),
-            version: seen.facts.version,
-        };
+            version: seen.facts.version.clone(),
+        }
+    }
+
+    fn insert(&mut self, now: Duration, seen: Observation, state: MemberState, settled: bool) {
+        let known = self.entries.get(&seen.name);
+        let member = self.member_of(&seen, state);
         // A later start that is gone as well has died since.
         let same = known.filter(|known| known.member.incarnation == seen.incarnation && !state.is_alive());
         let gone_at = (!state.is_alive()).then(|| same.and_then(|known| known.gone_at).unwrap_or(now));
         let gone_before =
             same.filter(|known| known.gone_at.is_some()).map_or(Duration::ZERO, |known| known.gone_before);
+        let paused_before = same.map_or(Duration::ZERO, |known| known.paused_before);
+        let saved_incarnation = known.and_then(|known| known.saved_incarnation);
         self.entries.insert(
             seen.name,
             Entry {
@@ -275,9 +296,14 @@ impl Roster {
                 catalog: seen.facts.catalog,
                 hot: seen.facts.hot,
                 gone: seen.facts.gone,
+                remembers_since: seen.facts.remembers_since,
                 settled,
                 gone_at,
                 gone_before,
+                paused_before,
+                is_only_remembered: false,
+                was_unlisted: false,
+                saved_incarnation,
             },
         );
     }
@@ -299,8 +325,10 @@ impl Roster {
         let keepers = || self.entries.values().filter(|entry| entry.settled && entry.member.is_eligible());
         let alive = keepers().filter(|entry| entry.member.state.is_alive()).count();
         let dead = keepers().filter(|entry| entry.is_missed());
-        let by_share = self.brake_policy.judge(now, alive, dead.filter_map(|entry| entry.gone_at));
-        let zones: Option<Vec<_>> = keepers().map(|entry| Some((entry.member.zone.as_ref()?, entry.gone_at))).collect();
+        let pause_end = |entry: &Entry| entry.pause_end(self.brake_policy.pause);
+        let by_share = self.brake_policy.judge(now, alive, dead.filter_map(pause_end));
+        let zones: Option<Vec<_>> =
+            keepers().map(|entry| Some((entry.member.zone.as_ref()?, pause_end(entry)))).collect();
         // Restarting the only node of a zone is no failure, unless it takes longer than the repair delay.
         let has_dead = keepers().any(|entry| entry.member.state == MemberState::Dead);
         let by_zone = zones.filter(|_| has_dead).and_then(|members| self.brake_policy.judge_zones(now, &members));
@@ -310,10 +338,10 @@ impl Roster {
     fn rebuild_ring(&mut self, now: Duration) -> bool {
         // When enough have returned, the others get the usual time to do so too.
         let braked = self.braked_at.is_some_and(|braked| now < braked + self.repair_delay);
-        let keeps_place =
-            |gone: Duration| now < gone + self.repair_delay || braked && self.brake_policy.is_news(now, gone);
         for entry in self.entries.values_mut().filter(|entry| entry.is_missed()) {
-            entry.settled &= entry.gone_at.is_some_and(keeps_place);
+            let is_recent = entry.gone_at.is_some_and(|gone| now < gone + self.repair_delay);
+            let is_paused = braked && entry.pause_end(self.brake_policy.pause).is_some_and(|end| now < end);
+            entry.settled &= is_recent || is_paused;
         }
         let on_ring: Vec<_> = self
             .entries
@@ -328,6 +356,14 @@ impl Roster {
             self.on_ring = on_ring;
         }
         changed
+    }
+
+    fn note_overdue(&mut self, now: Duration) {
+        let is_overdue = |entry: &&Entry| entry.gone_at.is_some_and(|gone| now >= gone + self.repair_delay);
+        let on_ring = self.entries.values().filter(|entry| entry.is_on_ring());
+        let overdue = on_ring.filter(is_overdue).map(|entry| entry.member.name.clone()).collect();
+        self.is_stale |= overdue != self.overdue;
+        self.overdue = overdue;
     }
 
     /// Updates which keys are hot. Returns whether that has changed.

@@ -375,6 +375,7 @@ fn members_lost_with_too_many_others_keep_their_place_until_enough_return() {
     roster.observe(at(0), members("abc"));
     let view = roster.observe(at(1), members("a")).unwrap();
     assert_eq!(view.brake().map(|brake| (brake.lost, brake.members)), Some((2, 3)));
+    assert_eq!(roster.observe(at(61), members("a")).unwrap().overdue().len(), 2);
     assert!(roster.observe(at(300), members("a")).is_none(), "long after the repair delay");
     let view = roster.observe(at(301), members("ab")).unwrap();
     assert_eq!((ring_of(&view), view.brake()), (vec!["a", "b", "c"], None), "one of three is an ordinary loss");
@@ -391,7 +392,7 @@ fn members_lost_with_too_many_others_lose_their_place_in_the_end() {
     let all = |alive| ["a", "b", "c"].map(|who| seen(who, 1, alive || who == "a", AdvertisedState::Serving)).into();
     roster.observe(at(0), all(true));
     roster.observe(at(1), all(false));
-    assert!(roster.observe(at(600), all(false)).is_none());
+    assert_eq!(ring_of(&roster.observe(at(600), all(false)).unwrap()), ["a", "b", "c"]);
     let view = roster.observe(at(601), all(false)).unwrap();
     assert_eq!((ring_of(&view), view.brake()), (vec!["a"], None));
 }
@@ -530,4 +531,84 @@ fn a_zone_that_stops_is_lost_only_after_the_repair_delay_and_a_drained_one_never
         roster.take_in(at(1), goodbye);
         assert_eq!([2, 61].map(|second| observe_zones(&mut roster, second, "a1 b1").brake().is_some()), expected);
     }
+}
+
+/// Observes these members as serving, in their given incarnation.
+fn serving(roster: &mut Roster, second: u64, members: &[(&str, u64)]) -> View {
+    let all = members.iter().map(|(who, incarnation)| seen(who, *incarnation, true, AdvertisedState::Serving));
+    roster.observe(at(second), all.collect());
+    roster.view()
+}
+
+fn three() -> Roster {
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    serving(&mut roster, 0, &[("a", 1), ("b", 1), ("c", 1)]);
+    roster
+}
+
+/// Stops `a` at `second`, and starts it after `downtime` seconds.
+fn restart(mut roster: Roster, second: u64, downtime: u64) -> Roster {
+    let saved = roster.take_unsaved(at(second), 0, true).unwrap();
+    assert_eq!(roster.take_unsaved(at(second + 1), 1_000, true), None, "time alone causes no write");
+    let mut restarted = Roster::new(name("a"), DELAY, BRAKE);
+    restarted.restore(at(0), downtime * 1_000, &serde_json::from_value(serde_json::json!(saved)).unwrap());
+    restarted
+}
+
+#[test]
+fn members_that_do_not_return_from_a_power_failure_pause_repairs() {
+    let mut roster = restart(three(), 10, 100_000);
+    assert!(serving(&mut roster, 59, &[("a", 2)]).overdue().is_empty());
+    let view = serving(&mut roster, 599, &[("a", 2)]);
+    assert_eq!(ring_of(&view), ["a", "b", "c"]);
+    assert_eq!(view.overdue().len(), 2);
+    assert_eq!(ring_of(&serving(&mut roster, 600, &[("a", 2)])), ["a"]);
+}
+
+#[test]
+fn a_restart_renews_neither_the_pause_nor_the_time_of_death() {
+    let mut roster = three();
+    serving(&mut roster, 100, &[("a", 1)]);
+    let mut roster = restart(roster, 300, 50);
+    assert_eq!(serving(&mut roster, 0, &[("a", 2)]).brake().unwrap().until, at(350));
+    serving(&mut roster, 350, &[("a", 2)]);
+    assert_eq!([600, 601].map(|ttl| roster.dead_for(at(350), at(ttl)).len()), [2, 0]);
+}
+
+#[test]
+fn the_node_that_was_switched_off_last_waits_for_the_others_too() {
+    let mut roster = three();
+    serving(&mut roster, 100, &[("a", 1)]);
+    let mut roster = restart(roster, 105, 100_000);
+    assert_eq!(serving(&mut roster, 0, &[("a", 2)]).brake().unwrap().until, BRAKE.pause - DELAY);
+}
+
+#[test]
+fn a_member_that_was_removed_meanwhile_is_not_reported_and_only_a_witness_can_tell() {
+    let mut roster = restart(three(), 10, 100_000);
+    serving(&mut roster, 1, &[("a", 2), ("b", 2)]);
+    assert!(roster.departed(at(1)).gone.is_empty());
+    assert!(!roster.is_witness(&name("b")), "it may have lost its disk");
+    let mut witness = seen("b", 2, true, AdvertisedState::Serving);
+    witness.facts.remembers_since = Some(1);
+    roster.observe(at(2), vec![seen("a", 2, true, AdvertisedState::Serving), witness]);
+    assert!(roster.is_witness(&name("b")));
+    roster.forget_removed_meanwhile(&[]);
+    assert_eq!(roster.view().members().count(), 3, "it may just have returned");
+    roster.forget_removed_meanwhile(&[]);
+    assert_eq!(serving(&mut roster, 3, &[("a", 2), ("b", 2)]).members().count(), 2);
+}
+
+#[test]
+fn the_ring_that_release_0_4_saved_is_restored() {
+    use crate::core::membership::{Capability, SavedRoster};
+    let ring = || {
+        serde_json::from_str(r#"[{"name":"a","weight":100,"zone":null},{"name":"b","weight":50,"zone":"z"}]"#).unwrap()
+    };
+    assert_eq!(SavedRoster::from_ring(&name("c"), ring()), None);
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    roster.restore(at(0), 1_000_000, &SavedRoster::from_ring(&name("a"), ring()).unwrap());
+    let view = serving(&mut roster, 1, &[("a", 2)]);
+    assert_eq!(ring_of(&view), ["a", "b"]);
+    assert!(view.supports(&name("b"), Capability::DENY));
 }
