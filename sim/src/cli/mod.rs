@@ -174,6 +174,9 @@ struct What {
     /// Generates scripts in which busy key actors move: a mass join of mixed versions, and a rolling restart.
     #[arg(long, conflicts_with_all = ["scenario", "dense", "git"])]
     actors: bool,
+    /// Generates scripts with late DNS, new addresses, nodes that stop together, and partial returns from a power failure.
+    #[arg(long, conflicts_with_all = ["scenario", "dense", "actors"])]
+    power: bool,
     /// Runs QUIC without TLS, to save time and memory.
     #[arg(long)]
     plaintext: bool,
@@ -195,6 +198,7 @@ impl What {
                 script
             }
             (None, None) if self.actors => draw::draw_actors(seed),
+            (None, None) if self.power => draw::draw_power(seed),
             (None, None) => {
                 let shape = self.shape();
                 let is_usual = shape == draw::Shape::default() && self.minutes.is_none() && self.replicas.is_none();
@@ -280,6 +284,9 @@ impl What {
         }
         if self.zones {
             command += " --zones";
+        }
+        if self.power {
+            command += " --power";
         }
         if self.actors {
             command += " --actors";

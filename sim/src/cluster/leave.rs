@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How long a node may take to hand over keys that only it holds.
-const HANDOFF: Duration = Duration::from_secs(20);
+pub(crate) const HANDOFF: Duration = Duration::from_secs(20);
 
 impl Cluster {
     /// Makes a node leave and stop: for good after a drain if `drains`, otherwise for a while, as

@@ -95,6 +95,7 @@ pub(super) struct Running {
     pub(super) drained: Slot<Drained>,
     pub(super) started: Duration,
     pub(super) served: bool,
+    pub(super) has_wrong_address: bool,
     /// The number of keys on its disk when it started.
     pub(super) held_at_start: usize,
 }
@@ -121,6 +122,7 @@ impl Running {
             drained: Slot::default(),
             started,
             served: false,
+            has_wrong_address: false,
             held_at_start,
         }
     }

@@ -19,7 +19,7 @@ use futures::FutureExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::watch;
 
-pub(crate) use self::start::CLIENT_PATIENCE;
+pub(crate) use self::{leave::HANDOFF, start::CLIENT_PATIENCE};
 pub use self::{
     machine::{Front, Machine},
     program::{Equip, Program, Workload},
@@ -73,6 +73,7 @@ pub struct Cluster {
     layout: crate::script::Cluster,
     /// How many others each node knows when it starts; 0: all.
     seeds: usize,
+    uses_dns: bool,
     program: Program,
     /// Whether the time of the workload is over.
     is_over: watch::Sender<bool>,
@@ -143,6 +144,7 @@ impl Cluster {
             started_unix: None,
             told: Told::default(),
         };
+        fabric.with_addresses(|addresses| addresses.names.extend(script.machines().into_iter().zip((0..).map(ip))));
         let machines = script.machines().into_iter().zip(disks).enumerate().map(machine).collect();
         Self {
             fabric,
@@ -160,6 +162,7 @@ impl Cluster {
             lean: script.cluster.lean,
             layout: script.cluster.clone(),
             seeds: script.cluster.seeds,
+            uses_dns: script.uses_dns(),
             program,
             is_over: watch::Sender::new(false),
             value_bytes_max: script.data.value_bytes_max as u64,
@@ -392,6 +395,7 @@ impl Cluster {
     fn tend(&mut self) -> Result<(), Violation> {
         for number in 0..self.machines.len() {
             self.none_ended(number)?;
+            self.note_address(number);
             let now = self.clock.now();
             let machine = &mut self.machines[number];
             let Some(running) = &mut machine.process else {
@@ -428,6 +432,21 @@ impl Cluster {
             self.note_serving(number);
         }
         Ok(())
+    }
+
+    /// Notes that a node with a wrong address is about to take a new incarnation.
+    fn note_address(&mut self, number: usize) {
+        let machine = &mut self.machines[number];
+        let Some(running) = machine.process.as_mut().filter(|_| self.uses_dns) else { return };
+        let actual = self.fabric.with_addresses(|addresses| addresses.current(machine.address));
+        let is_wrong = running.with_node(|node| node.address() != actual).unwrap_or(false);
+        let was_wrong = std::mem::replace(&mut running.has_wrong_address, is_wrong);
+        if was_wrong && !is_wrong {
+            self.begun.push(self.clock.now());
+        }
+        if was_wrong || is_wrong {
+            self.may_fail(number, Actor::Membership);
+        }
     }
 
     fn note_serving(&mut self, number: usize) {

@@ -57,6 +57,12 @@ impl Cluster {
         config.zone.clone_from(&self.machines[number].zone);
         let known = if self.seeds == 0 { usize::MAX } else { self.seeds };
         config.seeds = seeds.take(known).map(|other| self.machines[other].address.to_string()).collect();
+        if self.uses_dns {
+            // As in the manual: one list for all machines, and no address.
+            let nodes = self.machines.iter().filter(|machine| machine.is_node);
+            config.seeds = nodes.take(known).map(|machine| format!("{}:{PORT}", machine.name)).collect();
+            config.listen = ([0, 0, 0, 0], PORT).into();
+        }
         config
     }
 
@@ -108,7 +114,7 @@ impl Cluster {
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
         let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config);
-        builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean)));
+        builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean).with_interface(machine.address.ip())));
         if let Some(etcd) = &self.etcd {
             builder = builder.etcd(etcd.config(machine.address.ip()));
         }

@@ -56,6 +56,9 @@ pub mod s34_refreshes;
 pub mod s35_max_age;
 pub mod s36_cold_keys;
 pub mod s37_zones;
+pub(crate) mod s38_readiness;
+pub(crate) mod s39_stops_compose;
+pub(crate) mod s40_members_kept;
 
 use std::time::Duration;
 
@@ -64,7 +67,7 @@ use std::time::Duration;
 pub const CALM: Duration = Duration::from_secs(12);
 
 /// The properties with their statements.
-pub const ALL: [(u8, &str); 36] = [
+pub const ALL: [(u8, &str); 39] = [
     (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
     (2, "a key is claimed as ready only while it is durably there"),
     (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
@@ -133,4 +136,13 @@ pub const ALL: [(u8, &str); 36] = [
     (35, "a response is no older than its maximum age, or is marked as stale because its validation failed"),
     (36, "a request for a cold key succeeds while one of its first three nodes can reach the upstream and store it"),
     (37, "the replicas of a key are in distinct zones, as far as zones with space exist"),
+    (
+        38,
+        "a node is ready only with the pins of the members that it reaches, a former member also alone, and it stays ready",
+    ),
+    (
+        39,
+        "nodes that stop together hand off their keys, and a lost pinned key is fetched even while repairs are paused",
+    ),
+    (40, "a restart forgets no member, and does not renew the pause after a mass failure"),
 ];

@@ -1,6 +1,6 @@
-//! 10: every node that a node lists as a member is one, at that member's address.
+//! 10: every node that a node lists as a member is one, at an address that this member has or had.
 
-use crate::model::{Snapshot, Violation};
+use crate::model::{Snapshot, Violation, address::first_address};
 
 /// Looks for listed members that are not.
 ///
@@ -10,7 +10,8 @@ pub fn check(seen: &Snapshot) -> Result<(), Violation> {
     for node in &seen.nodes {
         for member in node.view.members() {
             let known = seen.machines.iter().find(|known| known.name == member.name);
-            if known.is_none_or(|known| known.address != member.address) {
+            let is_provisional = member.name == node.name && member.address.ip().is_loopback();
+            if !is_provisional && known.is_none_or(|known| known.address != first_address(member.address)) {
                 let detail = format!("{} takes {} at {} for a member", node.name, member.name, member.address);
                 return Err(Violation::safety(10, detail));
             }

@@ -76,7 +76,7 @@ impl InPlace {
         }
     }
 
-    /// Checks an update that has begun on a machine whose process began at `started`.
+    /// Checks an update that has begun on a machine whose node remembers the members since `started`.
     ///
     /// # Errors
     /// It is a copy that only an absence can have caused, which is too short or too many nodes'.
@@ -100,7 +100,7 @@ impl InPlace {
         let forgotten = others().filter(|since| !is_listed(since)).count();
         let is_mass = lost as f64 > config.mass_failure_share * (absences.nodes - forgotten) as f64
             && others().all(|since| *at >= since + NEWS && *at < since + config.mass_failure_pause);
-        // A node may not know who was there before it started: it can be new, or have lost its saved ring.
+        // A node may not know who was there before that.
         let came_later = others().any(|since| started > since);
         if came_later || (is_overdue && !is_mass) {
             self.touch(key);

@@ -1,4 +1,5 @@
-//! 26: a dead member leaves the list of members by itself only when others have all of its keys.
+//! 26: a dead member leaves the list of members by itself only when others have all of its keys, except for
+//! unpinned disposable ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -23,6 +23,7 @@ use std::{
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
+use super::addresses::Addresses;
 pub use crate::model::Link;
 use crate::{model::Clock, trace::Trace};
 
@@ -77,6 +78,7 @@ struct State {
     /// Until when a slow link is busy.
     busy: BTreeMap<(IpAddr, IpAddr), Duration>,
     sockets: BTreeMap<SocketAddr, Inbox>,
+    addresses: Addresses,
     sequence: u64,
     bindings: u64,
     counts: Counts,
@@ -136,11 +138,17 @@ impl Fabric {
             links: BTreeMap::new(),
             busy: BTreeMap::new(),
             sockets: BTreeMap::new(),
+            addresses: Addresses::default(),
             sequence: 0,
             bindings: 0,
             counts: Counts::default(),
         };
         Self { shared: Arc::new(Shared { state: Mutex::new(state), trace, clock }) }
+    }
+
+    /// Reads or changes the machines' addresses and names.
+    pub(crate) fn with_addresses<T>(&self, work: impl FnOnce(&mut Addresses) -> T) -> T {
+        work(&mut self.state().addresses)
     }
 
     pub(super) fn bind(&self, address: SocketAddr) -> u64 {
@@ -228,12 +236,16 @@ impl Fabric {
         let mut state = self.state();
         state.counts.sent += 1;
         state.counts.bytes += bytes.len() as u64;
+        let Some((to, sender)) = state.addresses.route(from, to) else {
+            state.counts.lost += 1;
+            return;
+        };
         let Some(flights) = state.flights(now, from.ip(), to.ip(), bytes) else {
             state.counts.lost += 1;
             return;
         };
         for (at, bytes) in flights {
-            if let Some(waker) = state.arrive(at, from, to, bytes) {
+            if let Some(waker) = state.arrive(at, sender, to, bytes) {
                 waker.wake();
             }
         }

@@ -1,5 +1,6 @@
 //! The layer below a simulated node: a runtime, a clock, a disk, a socket.
 
+mod addresses;
 pub mod decisions;
 pub mod disk;
 pub mod entropy;

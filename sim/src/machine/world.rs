@@ -3,11 +3,12 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex,
         atomic::{AtomicI64, Ordering},
     },
+    time::Duration,
 };
 
 use datad_gossip::{
@@ -15,6 +16,7 @@ use datad_gossip::{
     limits::Limits,
     world::{self, Disk, Sessions, Socket, World},
 };
+use futures::future::BoxFuture;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
@@ -29,6 +31,8 @@ use crate::model::{BEGAN_UNIX_MS, Clock};
 const RECORDS: &str = "/node";
 /// Streams of a connection of a lean node: more than an idle pair of nodes uses. quinn reserves memory for each.
 const LEAN_STREAMS: u32 = 16;
+/// How long a resolver waits for a name server that is down.
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error of a wall clock, in milliseconds. A handle; clones belong to the same clock.
 pub type Skew = Arc<AtomicI64>;
@@ -45,6 +49,8 @@ pub struct SimWorld {
     is_behind: bool,
     is_plaintext: bool,
     is_lean: bool,
+    /// The machine's first address, for a node that listens on all interfaces.
+    interface: IpAddr,
 }
 
 impl SimWorld {
@@ -62,7 +68,12 @@ impl SimWorld {
             is_behind: false,
             is_plaintext: false,
             is_lean: false,
+            interface: Ipv4Addr::UNSPECIFIED.into(),
         }
+    }
+
+    pub(crate) fn with_interface(self, interface: IpAddr) -> Self {
+        Self { interface, ..self }
     }
 
     /// The same; the node may have the version before this one.
@@ -80,7 +91,26 @@ impl SimWorld {
 
 impl World for SimWorld {
     fn bind(&self, listen: SocketAddr) -> io::Result<Socket> {
+        let listen = if listen.ip().is_unspecified() { SocketAddr::new(self.interface, listen.port()) } else { listen };
         Ok((FabricSocket::bind(&self.fabric, listen), Arc::new(VirtualRuntime)))
+    }
+
+    fn source_for(&self, target: SocketAddr) -> io::Result<IpAddr> {
+        if target.ip().is_loopback() {
+            return Ok(Ipv4Addr::LOCALHOST.into());
+        }
+        Ok(self.fabric.with_addresses(|addresses| addresses.current((self.interface, 0).into())).ip())
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move {
+            let look_up = || self.fabric.with_addresses(|addresses| addresses.resolve(self.interface, address));
+            if let Some(found) = address.parse().ok().or_else(look_up) {
+                return Ok(vec![found]);
+            }
+            tokio::time::sleep(DNS_TIMEOUT).await;
+            Err(io::ErrorKind::TimedOut.into())
+        })
     }
 
     fn disk(&self) -> Option<Arc<dyn Disk>> {

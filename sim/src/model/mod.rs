@@ -1,6 +1,7 @@
 //! The common types of the simulator: events, observations, violations. It imports nothing else of
 //! the simulator.
 
+pub(crate) mod address;
 mod answer;
 mod clock;
 mod decision;

@@ -263,7 +263,7 @@ impl Faults {
         self.changed = now;
         self.harmed = now;
         self.disturbed = true;
-        self.has_harmed_disks = true;
+        self.has_harmed_disks |= !sickness.kind.is_of_addresses();
         if self.active.remove(&number).is_some() {
             return cluster.trace.tell(What::Over { number });
         }

@@ -38,6 +38,8 @@ pub mod pushes;
 mod recovery;
 pub mod report;
 pub mod requests;
+mod restart_history;
+mod restarts;
 mod safety;
 pub mod scale;
 mod sickness;
@@ -69,6 +71,7 @@ use self::{
     own::Own,
     report::Reporter,
     requests::Requests,
+    restart_history::Restarts,
     states::States,
     thread::{on_fresh_thread, patience},
 };
@@ -251,6 +254,7 @@ struct Checks {
     departures: Departures,
     remembered: Remembered,
     spread: Spread,
+    restarts: Restarts,
     /// Whether a node may have missed forgets for good. Others copy what it brings back.
     has_outdated: bool,
 }
@@ -294,6 +298,7 @@ impl Run {
         if let Some(anew) = &options.anew {
             script.plan_until(anew.at, anew.heals);
         }
+        let is_own = options.own.data.is_some() || options.own.program.workload.is_some();
         let keys = data.keys();
         // The address after the machines' is a stranger's.
         let members = (1..=ETCD_MEMBERS.len()).map(|number| cluster::ip(names.len() + number));
@@ -315,7 +320,7 @@ impl Run {
             allows_punctual_refreshes: options.own.data.is_none()
                 && options.own.program.workload.is_none()
                 && script.allows_punctual_refreshes(),
-            checks: Checks::default(),
+            checks: Checks { restarts: Restarts::new(&script, is_own), ..Checks::default() },
             own: options.own.clone(),
             reached: BTreeSet::new(),
             reporter: options.report.then(|| Reporter::new(&cluster, script.data.scale)),
@@ -338,6 +343,7 @@ impl Run {
     }
 
     fn whole(&mut self) -> Result<(), Violation> {
+        sickness::apply(&self.script, &mut self.faults, &mut self.cluster);
         for number in 0..self.cluster.machines.len() {
             if !self.script.is_later(self.cluster.machines[number].name.as_str()) {
                 self.cluster.join(number);

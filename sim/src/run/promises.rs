@@ -107,7 +107,8 @@ impl Run {
             if has_zone_copies && truth.wanted.contains_key(&begun.key) {
                 in_place.touch(&begun.key);
             }
-            in_place.check(&begun, started, absences, paused.as_ref().unwrap_or(&self.cluster.config))?;
+            // Keys are in place only in a calm cluster, where every node has saved its list of members.
+            in_place.check(&begun, Duration::ZERO, absences, paused.as_ref().unwrap_or(&self.cluster.config))?;
         }
         drop(truth);
         self.note_in_place(seen, joined);
@@ -178,7 +179,10 @@ impl Run {
             let has_another = |key: &&Key| {
                 machines.iter().enumerate().any(|(number, machine)| seems_here(machine) && is_there(number, key))
             };
-            let matters = |key: &&Key| truth.is_believed(gone, key) && !truth.forgotten.contains_key(*key);
+            // Nobody fetches a lost file of a package mirror again, so it would keep its member listed for ever.
+            let is_disposable = |key: &Key| truth.is_disposable(key) && !truth.pinned.contains_key(key);
+            let matters =
+                |key: &&Key| truth.is_believed(gone, key) && !truth.forgotten.contains_key(*key) && !is_disposable(key);
             let alone = self.keys.iter().filter(matters).find(|key| !has_another(key));
             alone.filter(|_| !was_removed && !is_back).cloned()
         })

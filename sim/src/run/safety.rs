@@ -52,6 +52,7 @@ impl Run {
         self.repairs_go_on(&seen)?;
         self.policies(&seen)?;
         self.departures(&seen)?;
+        self.restarts()?;
         self.note_outdated(&seen);
         self.remembered(&seen)?;
         self.checks.same_owners.check(&seen, &self.keys)?;

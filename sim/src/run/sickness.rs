@@ -25,6 +25,19 @@ pub(super) fn apply(script: &Script, faults: &mut Faults, cluster: &mut Cluster)
     for sickness in script.sicknesses.iter().filter(|sickness| is_present(sickness)) {
         set(cluster, sickness, true);
     }
+    if script.uses_dns() {
+        let ip = |sickness: &Sickness| cluster.ip(&sickness.node);
+        let of_kind = |kind| script.sicknesses.iter().filter(move |sickness| sickness.kind == kind);
+        cluster.fabric.with_addresses(|addresses| {
+            addresses.without_dns =
+                of_kind(SicknessKind::NoDns {}).filter(|sickness| is_present(sickness)).map(ip).collect();
+            addresses.changes.clear();
+            for change in of_kind(SicknessKind::NewAddress {}).filter(|sickness| sickness.at <= now.min(script.lasts)) {
+                let changes = addresses.changes.entry(ip(change)).or_default();
+                *changes = changes.wrapping_add(1);
+            }
+        });
+    }
 }
 
 fn set(cluster: &mut Cluster, sickness: &Sickness, is_present: bool) {
@@ -38,6 +51,7 @@ fn set(cluster: &mut Cluster, sickness: &Sickness, is_present: bool) {
             cluster.oracle.truth().without_origin.remove(&machine);
         }
         SicknessKind::SmallDisk { bytes } => cluster.data.resize(machine, is_present.then_some(bytes)),
+        SicknessKind::NoDns {} | SicknessKind::NewAddress {} => {}
     }
 }
 
@@ -51,7 +65,11 @@ pub(super) fn judged(script: &Script) -> Vec<Sickness> {
         || cluster.client_new_keys > 0
         || node.update_queue < data.keys;
     let is_quick = (data.fetch_max + data.fetch_long + data.write_pause) * FETCH_SHARE <= node.request_patience;
-    if are_harmless && is_quick && !has_limits && !cluster.upgrade { script.sicknesses.clone() } else { Vec::new() }
+    if are_harmless && is_quick && !has_limits && !cluster.upgrade && !script.uses_dns() {
+        script.sicknesses.clone()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Checks the response to a request for a key that exists.

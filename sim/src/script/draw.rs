@@ -13,6 +13,7 @@ mod gaps;
 mod lasting;
 mod loads;
 mod parts;
+mod power;
 mod sick;
 mod situations;
 pub(super) mod staged;
@@ -30,6 +31,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 pub use self::{
     actors::draw_actors,
     parts::{Shape, expand, value, value_of},
+    power::draw_power,
     zones::add_zones,
 };
 use self::{

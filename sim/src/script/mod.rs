@@ -373,6 +373,11 @@ impl Script {
             && kinds().any(|kind| matches!(kind, FaultKind::Cut { .. } | FaultKind::Flap { .. }))
     }
 
+    /// Whether seeds are names, and nodes derive their addresses.
+    pub(crate) fn uses_dns(&self) -> bool {
+        self.sicknesses.iter().any(|sickness| sickness.kind.is_of_addresses())
+    }
+
     /// Whether the only faults are that up to three nodes crash.
     pub(crate) fn has_few_crashes_only(&self) -> bool {
         let is_one = |fault: &Fault| matches!(&fault.kind, FaultKind::Crash { nodes, .. } if nodes.len() == 1);

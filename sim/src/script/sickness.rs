@@ -1,4 +1,4 @@
-//! Faults that leave a node alive, but unable to fetch or store some keys.
+//! Faults that leave a node alive, but unable to fetch or store some keys, or to find the others.
 
 use std::time::Duration;
 
@@ -37,6 +37,10 @@ pub enum SicknessKind {
         /// The space for values.
         bytes: u64,
     },
+    /// The name server does not answer this machine.
+    NoDns {},
+    /// The machine gets another address, and keeps it. The duration is the time that the cluster has to adapt.
+    NewAddress {},
 }
 
 impl Sickness {
@@ -47,11 +51,18 @@ impl Sickness {
 }
 
 impl SicknessKind {
+    /// Returns whether it concerns names or addresses. In such a script, seeds are names and nodes derive their addresses.
+    pub(crate) fn is_of_addresses(self) -> bool {
+        matches!(self, Self::NoDns {} | Self::NewAddress {})
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ReadOnly {} => "disk read-only",
             Self::NoOrigin {} => "no origin",
             Self::SmallDisk { .. } => "disk small",
+            Self::NoDns {} => "no DNS",
+            Self::NewAddress {} => "new address",
         }
     }
 }
