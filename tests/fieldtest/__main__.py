@@ -11,7 +11,8 @@ from functools import partial
 from pathlib import Path
 
 from . import __doc__ as description
-from . import bulk, burst, busy, control, guides, offline, overhead, references, situations, soak, speed, upgrade
+from . import bulk, burst, busy, control, drills, guides, memory, offline, overhead, references, situations, soak
+from . import speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -35,6 +36,8 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "verification": (overhead.verification, "the cost of verifying a layer in blocks"),
     "refreshes": (overhead.refreshes, "the CPU time for refreshing idle repositories"),
     "burst": (burst.burst, "memory and descriptors for 2,000 concurrent cold requests"),
+    "memory": (memory.memory, "four busy mirrors on a node with 256 MiB; needs root"),
+    "drills": (drills.drills, "late DNS, power failures, simultaneous stops and expired certificates; needs root"),
     "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
     "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),
     "upgrade": (upgrade.upgrade, "an upgrade from --previous, node by node, under traffic"),
