@@ -57,6 +57,7 @@ build_release() { # build_release COMMIT
 install_clients() {
   need containerd containerd
   need debootstrap debootstrap
+  [ -x /usr/sbin/dnsmasq ] || missing+=(dnsmasq-base)
   need mvn maven
   need wrk wrk
   need zip zip

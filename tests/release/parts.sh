@@ -11,7 +11,7 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors; do
+  for kind in --etcd --git --files --zones --actors --power; do
     sweep --seeds "$2" "$kind"
   done
   sweep --seeds "$2" --guided --check-determinism-every 20
@@ -35,20 +35,22 @@ check_histories() { # check_histories COUNT
 binaries() {
   build_program &
   local shipped=$!
+  build_tests
   install_clients
   build_release "$last_release"
   build_planted_simulator
+  # This puts the programs back.
   build_tests
   wait "$shipped"
 }
 
-# Licences and advisories; lints of everything, including benchmarks; docs; each feature alone; and the crates as others build them:
+# Licences and advisories; lints of the benchmarks; docs; each feature alone; and the crates as others build them:
 # without the flag that only the simulator needs, with the oldest toolchain that we promise, and as they are published.
 builds() {
   install_clients
   cargo deny --all-features --log-level error check bans licenses sources
   # The list of advisories comes from the network, which not every machine has.
-  cargo deny fetch db || echo "skipped: the list of advisories cannot be updated"
+  { [ -z "${LONG_OFFLINE:-}" ] && cargo deny fetch db; } || echo "skipped: the list of advisories cannot be updated"
   if compgen -G "${CARGO_HOME:-$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then
     cargo deny --all-features check --disable-fetch advisories
   else
@@ -57,7 +59,8 @@ builds() {
 
   # In the folder of the tests, these would hold cargo's lock against other parts.
   export CARGO_TARGET_DIR=$PWD/target/check
-  cargo clippy --quiet "${all[@]}" --all-targets -- -D warnings
+  # tests/run lints the tests and examples.
+  cargo clippy --quiet "${all[@]}" --lib --bench '*' -- -D warnings
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
   # The first is a node alone, as programs embed it.
   for feature in '' gateway metrics git files exec cli otlp etcd cli,exec,files,gateway,git; do
@@ -71,7 +74,7 @@ builds() {
   CARGO_PROFILE_DEV_DEBUG=false cargo package --quiet -p datad-gossip -p datad-sim
 }
 
-# The public API, compared with every release.
+# The public API, compared with the last release.
 semver() {
   tests/semver/run
 }
@@ -257,7 +260,7 @@ archives() {
   ignored_tests 'test(/^mirrors::browse::/)'
 }
 
-untimed_field_parts=(control offline guides soak)
+untimed_field_parts=(control offline guides drills memory soak)
 
 # The parts of the field test that judge no speed. Needs root.
 soak() {
