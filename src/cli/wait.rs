@@ -59,7 +59,8 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
         }
     }
     if !reasons.is_empty() {
-        let causes = findings.filter(|finding| CAUSES.contains(&&*finding.kind));
+        // A node that is alone has named the failures of its seeds already.
+        let causes = findings.filter(|finding| status.members > 1 && CAUSES.contains(&&*finding.kind));
         reasons.extend(causes.map(|finding| finding.message.clone()));
         reasons.extend(status.repairs_paused.clone());
         return Some(reasons.join("; "));

@@ -84,7 +84,7 @@ impl Net {
         }
         if self.address.postpones(address) {
             let reason = "this machine has no route to it yet".into();
-            return Err(DialError::Unreachable { address, cause: Obstacle::Other, reason });
+            return Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason });
         }
         let mut slots = self.slots.lock().expect("no panic under this lock");
         let failures = match slots.get(&address) {

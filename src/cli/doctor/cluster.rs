@@ -40,6 +40,7 @@ fn reported(status: &Status) -> impl Iterator<Item = Finding> {
             match &*one.kind {
                 "dead" => false,
                 "trouble" => !is_own,
+                "dns" => !is_own || status.members > 1,
                 "unready" | "silent_seed" => !is_own || status.waiting_for.is_empty(),
                 _ => true,
             }
