@@ -58,7 +58,7 @@ class Lab(contextlib.ExitStack):
         self.tls = ssl.create_default_context(cafile=self.ca)
 
     def _issue_certificates(self) -> None:
-        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90"
         self.run(f"{request} -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign".split())
         self.run(
             f"{request} -subj /CN=127.0.0.1 -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key"
