@@ -97,7 +97,8 @@ async fn after_a_power_failure_the_first_nodes_wait_for_the_last_until_the_repai
 
     cluster.nodes.iter_mut().for_each(Serve::kill9);
     cluster.nodes[..2].iter_mut().for_each(Serve::start);
-    let (first, reason) = (&cluster.nodes[0], "keeps its place until the repair delay ends");
+    let first = &cluster.nodes[0];
+    let reason = "keeps its place until the repair delay ends";
     eventually("both have checked all keys", async || {
         let statuses = join_all(cluster.nodes[..2].iter().map(Serve::status)).await;
         statuses.into_iter().all(|it| it.is_some_and(|it| it["under_replicated"] == keys_of_last.len()))

@@ -6,8 +6,8 @@
 //!   nor `dead_kept`.
 //! - A member that was lost just before this node stopped has probably stopped with it. The downtime then does not use
 //!   up the pause.
-//! - A remembered member may have been drained or removed meanwhile. So this node first compares its list with those
-//!   of the others, and reports the member to them only later.
+//! - A remembered member may have been drained or removed while this node was down. So this node first compares its
+//!   list with those of the others, and reports the member to them only later.
 
 use std::{collections::BTreeMap, time::Duration};
 
