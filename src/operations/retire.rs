@@ -30,20 +30,18 @@ use super::{
 };
 use crate::{
     core::{
-        balancer::LastCopyRule,
+        balancer::{KeyAtRisk, plan_last_copies},
         events::What,
         membership::{AdvertisedState, MemberState},
         registry::HolderState,
     },
     key::{Key, NodeName},
-    net::wire::calls::Stays,
+    net::{CallError, wire::calls::Stays},
     runtime::{Shared, free_space::members_with_space},
 };
 
 /// The time between two passes while the disk scan still finds keys.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
-/// The most nodes that stay and are asked to copy one key.
-const ATTEMPTS_MAX: usize = 3;
 
 /// Announces a temporary shutdown, and spends up to `time_limit` handing off the keys that no remaining node holds.
 pub(crate) fn retire(shared: &Shared, time_limit: Duration) -> BoxFuture<'_, ()> {
@@ -58,10 +56,13 @@ pub(crate) fn retire(shared: &Shared, time_limit: Duration) -> BoxFuture<'_, ()>
         if time_limit.is_zero() {
             return;
         }
-        let peers = Peers { shared, stopping: BTreeSet::new(), time_limit };
+        let peers = Peers { shared, stopping: BTreeSet::new(), silent: BTreeSet::new(), time_limit };
         let mut handoff = LastCopies { peers, at_risk: Vec::new(), asked: BTreeMap::new() };
         if timeout(time_limit, handoff.run()).await.is_err() {
             warn!(node = %shared.context.name, "timed out handing over keys that only this node holds");
+            if !shared.disk.scanned.load(Ordering::Acquire) {
+                warn!("the disk scan has not ended; keys that it has not found are neither handed over nor counted");
+            }
         }
         handoff.report();
     })
@@ -72,6 +73,8 @@ struct Peers<'a> {
     shared: &'a Shared,
     /// Those that have replied that they stop too.
     stopping: BTreeSet<NodeName>,
+    /// Those that have not replied in the latest pass. They may take keys, but their claims do not count.
+    silent: BTreeSet<NodeName>,
     time_limit: Duration,
 }
 
@@ -90,20 +93,35 @@ impl Peers<'_> {
             .collect()
     }
 
-    /// Asks who stops too. For members that cannot reply, such as those of release 0.4.0, it waits for gossip instead.
+    /// Asks who stops too. Members of release 0.4.0 lack the call, so it waits for their gossip instead.
     async fn ask_who_stays(&mut self) {
         let shared = self.shared;
         let wait = shared.context.config.profile.settle().min(self.time_limit / 8);
         let deadline = Instant::now() + wait;
         let calls = self.staying().into_iter().map(|name| async move {
             let call = async { shared.peers.peer(&name).await?.call(Stays, wait).await };
-            let Ok(Ok(stays)) = timeout_at(deadline, call).await else {
+            let reply = timeout_at(deadline, call).await;
+            if !matches!(reply, Ok(Ok(_))) {
                 sleep_until(deadline).await;
-                return None;
-            };
-            (!stays).then_some(name)
+            }
+            (name, reply)
         });
-        self.stopping.extend(join_all(calls).await.into_iter().flatten());
+        self.silent.clear();
+        for (name, reply) in join_all(calls).await {
+            match reply {
+                Ok(Ok(true) | Err(CallError::Unknown)) => {}
+                Ok(Ok(false)) => {
+                    self.stopping.insert(name);
+                }
+                Ok(Err(_)) | Err(_) => {
+                    self.silent.insert(name);
+                }
+            }
+        }
+    }
+
+    fn is_known_to_stay(&self, name: &NodeName) -> bool {
+        self.stays(name) && !self.silent.contains(name)
     }
 
     /// Asks `node` to copy `key`, and returns whether it has. Gives up when that node stops.
@@ -161,31 +179,22 @@ impl LastCopies<'_> {
     fn is_at_risk(&self, key: &Key) -> bool {
         let lookup = &self.peers.shared.lookup;
         lookup.own_claim(key).is_some_and(HolderState::is_there)
-            && !lookup.ready_holders(key).iter().any(|holder| self.peers.stays(holder))
+            && !lookup.ready_holders(key).iter().any(|holder| self.peers.is_known_to_stay(holder))
             && !self.attempts(key).any(|attempt| attempt.is_copied)
     }
 
-    /// Chooses the next node on the ring for each key. One that may be evicted goes only to a node with space, or each
-    /// restart in a full cache would displace as many keys as it hands off. While pins are left, other keys wait.
     fn plan(&self) -> Vec<(Key, NodeName)> {
         let shared = self.peers.shared;
         let view = shared.lookup.view.load();
         let spacious = members_with_space(&shared.context, &shared.lookup, &shared.gossip);
-        let mut copies = Vec::new();
-        for key in self.at_risk.iter().filter(|key| self.attempts(key).count() < ATTEMPTS_MAX) {
-            let is_protected = LastCopyGuard::of(shared).rule(key) == LastCopyRule::Keep;
-            let may_take = |name: &&NodeName| {
-                let has_space = view.has_space(name) && (is_protected || spacious.contains(*name));
-                has_space && self.peers.stays(name) && self.attempts(key).all(|attempt| attempt.node != **name)
-            };
-            if let Some(node) = view.ring().walk(key).find(may_take) {
-                copies.push((key.clone(), node.clone()));
-            }
-        }
-        if copies.iter().any(|(key, _)| self.is_pinned(key)) {
-            copies.retain(|(key, _)| self.is_pinned(key));
-        }
-        copies
+        let keys = self.at_risk.iter().map(|key| KeyAtRisk {
+            key,
+            is_pinned: self.is_pinned(key),
+            rule: LastCopyGuard::of(shared).rule(key),
+            candidates: view.ring().walk(key).filter(|name| view.has_space(name) && self.peers.stays(name)).collect(),
+            asked: self.attempts(key).map(|attempt| &attempt.node).collect(),
+        });
+        plan_last_copies(keys, &spacious)
     }
 
     /// Makes the copies. It returns early when another member stops, because more valuable keys may be at risk then.

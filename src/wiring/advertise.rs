@@ -28,8 +28,8 @@ const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time between two checks of the routes, and between two lookups while the node is alone or on loopback.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The most seeds, and the most members, whose routes are checked.
-const TARGETS_MAX: usize = 16;
+/// The most members whose routes are checked.
+const MEMBERS_MAX: usize = 16;
 
 /// Why the address to advertise is not known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +82,7 @@ impl Addresses {
             SocketAddr::V4(_) => Families::Ipv4,
         };
         let seeds = resolve(world, &config.seeds, FIRST_LOOKUP_TIMEOUT).await;
-        let members = remembered.iter().filter(|_| may_be_remote).take(TARGETS_MAX);
+        let members = remembered.iter().filter(|_| may_be_remote).take(MEMBERS_MAX);
         let sources = sources_for(world, seeds.iter().chain(members).copied());
         let own = choose(is_own_name.then_some(OWN_NAME), &sources, families).unwrap_or(Ipv4Addr::LOCALHOST.into());
         if own.is_loopback() && may_be_remote {
@@ -145,7 +145,7 @@ impl Routes {
     fn sources(&self, shared: &Shared) -> Vec<IpAddr> {
         let view = shared.lookup.view.load();
         let others = view.members().filter(|member| member.name != *view.me());
-        let members = others.map(|member| member.address).take(TARGETS_MAX);
+        let members = others.map(|member| member.address).take(MEMBERS_MAX);
         let seeds = self.seeds.load();
         let targets = seeds.iter().copied().chain(members).chain(shared.peers.net.address.postponed_peer());
         sources_for(&*shared.context.world, targets)
@@ -153,7 +153,7 @@ impl Routes {
 }
 
 async fn resolve(world: &dyn World, seeds: &[String], time_limit: Duration) -> Vec<SocketAddr> {
-    let lookups = seeds.iter().take(TARGETS_MAX).map(|seed| timeout(time_limit, world.resolve(seed)));
+    let lookups = seeds.iter().map(|seed| timeout(time_limit, world.resolve(seed)));
     let mut found = Vec::new();
     for addresses in join_all(lookups).await.into_iter().flatten().flatten() {
         // One name may stand for all members. Its first and last address cover both families.

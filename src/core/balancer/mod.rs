@@ -5,7 +5,7 @@
 //! `plan` decides about one key, `queue` orders the work, `relay` picks the source among many owners, `readiness`
 //! decides when to act, and `shortages` tracks under-replicated keys. `watermarks` decides
 //! how much to evict, and `eviction` what, by the `reads` that `last_access` collects and `recency` saves;
-//! `promises` protects keys that others rely on.
+//! `promises` protects keys that others rely on, and `last_copies` those of a stopping node.
 //! `hot_keys` adds replicas for popular keys, and `zone_copies` adds copies in the zones that read them.
 //! `planned_action` explains the plan to operators.
 //!
@@ -35,6 +35,7 @@
 mod eviction;
 mod hot_keys;
 mod last_access;
+mod last_copies;
 mod plan;
 pub(crate) mod planned_action;
 mod promises;
@@ -52,6 +53,7 @@ pub(crate) use self::{
     eviction::{Candidate, Evicted, EvictionReason, LastCopyInput, LastCopyRule, Value, victims},
     hot_keys::HotKeys,
     last_access::LastAccess,
+    last_copies::{KeyAtRisk, plan_last_copies},
     plan::{Action, Backoff, PlanInput},
     planned_action::Blockers,
     promises::{PromisedTo, Promises},
