@@ -96,7 +96,7 @@
 //!   mounts it in your own server; see `examples/service.rs`.
 //! - [`placement`] and [`registry`]: which nodes should hold a key, and which ones do.
 //! - [`world`]: a node's interface to sockets, disk, clock and randomness.
-//! - `Simulation` in the `datad-sim` crate: runs your provider in a simulated cluster with faults.
+//! - `App` in the `datad-sim` crate: runs your application in a simulated cluster with faults.
 //! - `docs/`: guarantees and operations. `ARCHITECTURE.md`: the structure of the code.
 //!
 //! # Features

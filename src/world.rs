@@ -81,6 +81,12 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         false
     }
 
+    /// Returns whether the calling code runs on this machine. In a simulator, many machines share a process, and a
+    /// [`Cache`](crate::Cache) must not use the node of another one.
+    fn is_current(&self) -> bool {
+        true
+    }
+
     /// Returns a replacement for mutual TLS, or `None` to keep it. For simulated networks only: the node ignores its
     /// credentials and trusts the [`NodeName`] that a session reports for the peer.
     fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {

@@ -1,7 +1,7 @@
 //! For programs that embed nodes: your own provider, workload and properties under the faults of a
 //! seed, from an ordinary test.
 
-use std::{collections::BTreeSet, env, fs, future::Future, ops::Range, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeSet, future::Future, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use datad_gossip::{Client, NodeBuilder, key::Key, provider::Provider};
@@ -9,20 +9,14 @@ use datad_gossip::{Client, NodeBuilder, key::Key, provider::Provider};
 pub use crate::data::custom::Place;
 use crate::{
     data::custom,
-    model::{Snapshot, Violation},
-    run::{Options, Outcome, own::Own, run, smallest::smallest},
+    explain,
+    model::Snapshot,
+    run::{Options, Outcome, own::Own, run},
     script::{
         Script,
         draw::{Shape, draw},
     },
-    timeline,
-    trace::Keep,
 };
-
-/// Runs only this seed.
-const SEED: &str = "DATAD_SIM_SEED";
-/// If it is set, the script of a failing run is made as small as possible, which takes hundreds of runs.
-const SHRINK: &str = "DATAD_SIM_SHRINK";
 
 /// Checks the simulation of every seed in this range, and that each condition of
 /// [`Simulation::sometimes`] is reached in at least one of them.
@@ -33,8 +27,7 @@ const SHRINK: &str = "DATAD_SIM_SHRINK";
 /// A property does not hold, with everything that is needed to see it again, or a condition is never
 /// reached.
 pub fn sweep(seeds: Range<u64>, simulation: impl Fn(u64) -> Simulation) {
-    if let Some(seed) = variable(SEED) {
-        let seed = seed.parse().unwrap_or_else(|_| panic!("{SEED} is a number, not {seed:?}"));
+    if let Some(seed) = explain::chosen_seed() {
         simulation(seed).check();
         return;
     }
@@ -161,7 +154,7 @@ impl Simulation {
     pub fn check(&self) -> Outcome {
         let outcome = self.run();
         if let Some(violation) = &outcome.violation {
-            panic!("{}\n{}", outcome.line(), self.show(violation));
+            panic!("{}\n{}", outcome.line(), explain::failure(self.options(), None, violation));
         }
         outcome
     }
@@ -184,35 +177,4 @@ impl Simulation {
         options.own = Own { data: Some(self.data.clone()), ..self.own.clone() };
         options
     }
-
-    /// Writes what explains a violation, and says where it is.
-    fn show(&self, violation: &Violation) -> String {
-        let mut options = self.options();
-        if variable(SHRINK).is_some() {
-            options.script = Arc::new(smallest(&options, violation, &mut |_| {}));
-        }
-        options.keep = Keep::Story;
-        let outcome = run(&options);
-        let test = thread::current().name().unwrap_or("test").to_owned();
-        let folder = env::temp_dir().join("datad-sim");
-        let write = |ending: &str, text: String| {
-            let path = folder.join(format!("{}-{}.{ending}", test.replace("::", "-"), self.seed));
-            let written = fs::create_dir_all(&folder).and_then(|()| fs::write(&path, text));
-            match written {
-                Ok(()) => path.display().to_string(),
-                Err(error) => format!("{}, which cannot be written: {error}", path.display()),
-            }
-        };
-        format!(
-            "the run as a page: {}\nits script: {} ({SHRINK}=1 makes it small)\nto see it again: {SEED}={} cargo test {test}",
-            write("html", timeline::page(&options.script, &outcome, &outcome.events)),
-            write("toml", options.script.to_toml()),
-            self.seed,
-        )
-    }
-}
-
-/// The value of a variable of the environment that is not empty.
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -1,5 +1,5 @@
 //! Clusters of production nodes on a simulated network, disk and clock: one seed, one run,
-//! repeatable.
+//! repeatable. To test your own application, start with [`App`] and the [guide].
 //!
 //! ```text
 //!   model/       the common types: events, observations, violations
@@ -9,9 +9,13 @@
 //!   machine/     below a node: process, disk, network; randomness of the operating system
 //!   data/        the data of the nodes
 //!   oracle/      the truth, independent of the nodes
+//!   env/         what surrounds an application: its database, randomness and records
+//!   apps/        built-in applications that check the guarantees of the library
 //!   cluster/     the machines and their power
 //!   run/         executes a script: faults, requests, healing, verdict
 //!   timeline/    a run as a web page
+//!   explain.rs   the message of a failed test
+//!   app.rs       runs with your own application
 //!   custom.rs    runs with your own provider, workload and properties
 //! ```
 //!
@@ -27,9 +31,15 @@ compile_error!(
      An own [target] section or RUSTFLAGS variable replaces these flags: add it there, too."
 );
 
+mod app;
+mod apps;
 pub mod cluster;
 pub mod custom;
 pub mod data;
+mod env;
+mod explain;
+#[doc = include_str!("../GUIDE.md")]
+pub mod guide {}
 pub mod invariants;
 pub mod machine;
 pub mod model;
@@ -39,9 +49,11 @@ pub mod script;
 pub mod timeline;
 pub mod trace;
 
+pub use app::App;
 pub use custom::{Simulation, sweep};
+pub use env::{Env, Row, Store, StoreError};
 pub use run::{Options, Outcome, run, warm_up};
-pub use script::Script;
+pub use script::{Script, draw::Faults};
 
 /// Former paths of items in [`crate::invariants`].
 pub mod checks {

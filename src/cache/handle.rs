@@ -1,6 +1,7 @@
 //! The application's handle to a cache.
 
 use std::{
+    any::type_name,
     fmt, io,
     marker::PhantomData,
     sync::{Arc, Weak},
@@ -53,6 +54,21 @@ pub struct CacheUsage {
     pub bytes: u64,
 }
 
+impl Client {
+    /// Returns this node's cache of that name, for code that has no handle, such as an actor. Of several versions with these types,
+    /// it returns the highest.
+    ///
+    /// # Errors
+    /// The node has no cache with this name and these types.
+    pub fn cache<K: Cacheable, V: Cacheable>(&self, name: &str) -> Result<Cache<K, V>, CacheError> {
+        let caches = self.shared().context.services.caches();
+        let mut named = caches.iter().rev().filter(|(id, _)| id.name.strip_prefix("cache/") == Some(name));
+        let found = named.find_map(|(_, cache)| cache.handle.downcast_ref::<Cache<K, V>>());
+        let missing = || CacheError::NotRunning(format!("{name} of {} to {}", type_name::<K>(), type_name::<V>()));
+        Ok(found.ok_or_else(missing)?.at(self))
+    }
+}
+
 impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     pub(super) fn new(settings: Settings, loader: Loader<V>) -> Self {
         Self { definition: Arc::new(Definition::new(settings, loader)), node: None, key: PhantomData }
@@ -86,7 +102,7 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     }
 
     /// Returns a handle that uses the node of `client`. This matters only if a process gives one cache to several
-    /// nodes, as tests do. Other handles use the first of them that is running.
+    /// nodes, as tests do. Other handles use the first of them that is running, or in the simulator that of the calling machine.
     #[must_use]
     pub fn at(&self, client: &Client) -> Self {
         Self { node: Some(Arc::downgrade(client.shared())), ..self.clone() }
@@ -100,13 +116,14 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     }
 
     pub(crate) fn service(&self) -> Box<dyn Service> {
-        Box::new(Registration::new(self.definition.clone()))
+        Box::new(Registration::new(self.definition.clone(), Arc::new(self.clone())))
     }
 
     fn with_local<T>(&self, read: impl FnOnce(&Arc<Local<V>>) -> T) -> Result<T, CacheError> {
-        let is_chosen = |local: &&Arc<Local<V>>| {
-            local.shared().context.is_running()
-                && self.node.as_ref().is_none_or(|node| node.as_ptr() == Arc::as_ptr(local.shared()))
+        let is_chosen = |local: &&Arc<Local<V>>| match &self.node {
+            _ if !local.shared().context.is_running() => false,
+            Some(node) => node.as_ptr() == Arc::as_ptr(local.shared()),
+            None => local.shared().context.world.is_current(),
         };
         let found = self.definition.nodes.load().iter().find(is_chosen).map(read);
         found.ok_or_else(|| CacheError::NotRunning(self.definition.settings.name.clone()))

@@ -1,6 +1,6 @@
 //! Registers a cache with a node, and runs its background work.
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
 use arc_swap::ArcSwap;
 
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     core::membership::ServiceId,
     provider::Handlers,
+    runtime::context::RunningCache,
     services::{
         Home, Service,
         calls::{Link, serve},
@@ -35,11 +36,12 @@ impl<V> Definition<V> {
 pub(super) struct Registration<V> {
     definition: Arc<Definition<V>>,
     link: Link<Local<V>>,
+    handle: Arc<dyn Any + Send + Sync>,
 }
 
 impl<V> Registration<V> {
-    pub(super) fn new(definition: Arc<Definition<V>>) -> Self {
-        Self { definition, link: Link::default() }
+    pub(super) fn new(definition: Arc<Definition<V>>, handle: Arc<dyn Any + Send + Sync>) -> Self {
+        Self { definition, handle, link: Link::default() }
     }
 }
 
@@ -63,6 +65,7 @@ impl<V: Cacheable> Service for Registration<V> {
         let local = Arc::new(Local::new(home, self.definition.settings.clone(), self.definition.loader.clone()));
         let _ = self.link.set(Arc::downgrade(&local));
         self.definition.nodes.rcu(|nodes| nodes.iter().chain([&local]).cloned().collect::<Vec<_>>());
+        context.services.caches().insert(self.id(), RunningCache { handle: self.handle.clone() });
         let holder = local.clone();
         context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
         context.spawn(async move {
@@ -75,6 +78,9 @@ impl<V: Cacheable> Service for Registration<V> {
 impl<V> Drop for Registration<V> {
     fn drop(&mut self) {
         let Some(own) = self.link.get() else { return };
+        if let Some(local) = own.upgrade() {
+            local.home.shared.context.services.caches().remove(&local.settings.id());
+        }
         let is_other = |local: &&Arc<Local<V>>| Arc::as_ptr(local) != own.as_ptr();
         self.definition.nodes.rcu(|nodes| nodes.iter().filter(is_other).cloned().collect::<Vec<_>>());
     }

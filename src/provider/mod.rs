@@ -169,6 +169,7 @@ pub trait Provider: Send + Sync + 'static {
     /// These methods would give clients data without a call of the wrapper's [`serve`](Self::serve), so they are not delegated:
     /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part), [`cached`](Self::cached),
     /// [`begin_response`](Self::begin_response) and [`is_cacheable`](Self::is_cacheable). Forward them to opt in.
+    /// The same holds for [`scoped`](Self::scoped), which bypasses the wrapper's [`update`](Self::update).
     fn inner(&self) -> Option<&dyn Provider> {
         None
     }

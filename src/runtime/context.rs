@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use self::services::RunningCache;
 use self::services::ServiceState;
 use crate::{
     config::{Changeable, NodeConfig},

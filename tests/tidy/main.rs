@@ -8,6 +8,7 @@ mod imports;
 mod plain;
 mod sizes;
 mod values;
+mod wrappers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +70,7 @@ const CORE: [&str; 12] = [
 ];
 
 /// The rooms of the simulator: each may import only from rooms above it.
-const SIMULATOR: [&str; 13] = [
+const SIMULATOR: [&str; 17] = [
     "model",
     "invariants",
     "trace",
@@ -77,9 +78,13 @@ const SIMULATOR: [&str; 13] = [
     "machine",
     "data",
     "oracle",
+    "env",
+    "apps",
     "cluster",
     "run",
     "timeline",
+    "explain",
+    "app",
     "custom",
     "lib",
     "cli",

@@ -9,7 +9,7 @@ pub(crate) fn list() -> u8 {
         println!("  {name:<22} {about}");
     }
     println!("\nProperties:");
-    for (number, property) in invariants::ALL {
+    for (number, property) in invariants::PROPERTIES {
         println!("  {number:>2} {property}");
     }
     println!("\nWhat has to happen sometimes:");

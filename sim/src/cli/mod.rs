@@ -26,7 +26,7 @@ use datad_sim::{
     machine::running::MachineTime,
     model::Class,
     script::{
-        draw,
+        BuiltinApp, draw,
         recorded::{Recording, WhatIf},
         scenarios,
     },
@@ -177,6 +177,9 @@ struct What {
     /// Generates scripts with late DNS, new addresses, nodes that stop together, and partial returns from a power failure.
     #[arg(long, conflicts_with_all = ["scenario", "dense", "actors"])]
     power: bool,
+    /// Runs a built-in application beside a failing database. Without options that shape the script, every tenth seed does that.
+    #[arg(long, conflicts_with_all = ["scenario", "dense", "actors", "power", "git", "files", "zones", "nodes", "minutes", "replicas"])]
+    app: Option<BuiltinApp>,
     /// Runs QUIC without TLS, to save time and memory.
     #[arg(long)]
     plaintext: bool,
@@ -199,10 +202,15 @@ impl What {
             }
             (None, None) if self.actors => draw::draw_actors(seed),
             (None, None) if self.power => draw::draw_power(seed),
+
             (None, None) => {
                 let shape = self.shape();
                 let is_usual = shape == draw::Shape::default() && self.minutes.is_none() && self.replicas.is_none();
-                scenarios::revisited(seed).filter(|_| is_usual).unwrap_or_else(|| draw::draw(seed, &shape))
+                let may_be_app = shape == draw::Shape::default() && self.replicas.is_none() && !self.zones;
+                match self.app.or(BuiltinApp::of_seed(seed).filter(|_| may_be_app)) {
+                    Some(app) => draw::draw_builtin(app, seed),
+                    None => scenarios::revisited(seed).filter(|_| is_usual).unwrap_or_else(|| draw::draw(seed, &shape)),
+                }
             }
         };
         if self.zones {
@@ -284,6 +292,9 @@ impl What {
         }
         if self.zones {
             command += " --zones";
+        }
+        if let Some(app) = self.app {
+            command += &format!(" --app {app:?}").to_lowercase();
         }
         if self.power {
             command += " --power";

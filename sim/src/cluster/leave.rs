@@ -6,6 +6,7 @@ use datad_gossip::{Drained, config::LastCopies, key::Key};
 
 use super::{
     Cluster,
+    app::Instance,
     machine::{Machine, Slot},
 };
 use crate::{
@@ -43,7 +44,11 @@ impl Cluster {
         let client = node.client();
         let name = machine.name.clone();
         let drained = running.drained.clone();
+        let finished = running.app.as_ref().map(Instance::finish);
         running.process.spawn(async move {
+            if let Some(finished) = finished {
+                finished.await;
+            }
             if !drains {
                 node.retire(HANDOFF).await;
             } else if let Ok(outcome) = client.drain(&name, false, Some(HANDOFF)).await {

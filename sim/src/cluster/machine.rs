@@ -12,8 +12,9 @@ use datad_gossip::{
 };
 use tokio::{io::DuplexStream, sync::mpsc};
 
-use super::{reader::Reader, told::Told};
+use super::{app::Instance, reader::Reader, told::Told};
 use crate::{
+    env::Env,
     machine::{disk::SimDisk, process::Process, world::Skew},
     model::{Read, Said},
 };
@@ -82,6 +83,7 @@ pub(super) struct Running {
     pub(super) node: Slot<Result<Node, StartError>>,
     pub(super) client: Option<Client>,
     pub(super) reader: Option<Reader>,
+    pub(super) app: Option<Instance>,
     /// The keys that the node has listed last, and when they were requested.
     pub(super) listed: Slot<(Duration, Vec<Key>)>,
     pub(super) front: Front,
@@ -114,6 +116,7 @@ impl Running {
             node,
             client: None,
             reader: None,
+            app: None,
             listed: Slot::default(),
             front,
             status: Slot::default(),
@@ -135,6 +138,16 @@ impl Running {
 }
 
 impl Machine {
+    /// Returns the environment of its application, while that runs.
+    pub(crate) fn env(&self) -> Option<&Env> {
+        Some(&self.process.as_ref()?.app.as_ref()?.env)
+    }
+
+    /// Returns whether a workload of its application runs.
+    pub(crate) fn is_working(&self) -> bool {
+        self.process.as_ref().and_then(|running| running.app.as_ref()).is_some_and(Instance::is_working)
+    }
+
     /// The handle of its node, while the node runs.
     #[must_use]
     pub fn client(&self) -> Option<&Client> {

@@ -1,6 +1,7 @@
 //! The machines of one run, each with its address, its disk, its clock, and a process while it has
 //! power.
 
+mod app;
 mod leave;
 mod machine;
 mod observe;
@@ -19,7 +20,7 @@ use futures::FutureExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::watch;
 
-pub(crate) use self::{leave::HANDOFF, start::CLIENT_PATIENCE};
+pub(crate) use self::{app::Deployment, leave::HANDOFF, start::CLIENT_PATIENCE};
 pub use self::{
     machine::{Front, Machine},
     program::{Equip, Program, Workload},
@@ -75,6 +76,8 @@ pub struct Cluster {
     seeds: usize,
     uses_dns: bool,
     program: Program,
+    /// The application that the nodes run instead of a provider.
+    pub(crate) deployment: Option<Deployment>,
     /// Whether the time of the workload is over.
     is_over: watch::Sender<bool>,
     /// Bytes of the largest value.
@@ -164,6 +167,7 @@ impl Cluster {
             seeds: script.cluster.seeds,
             uses_dns: script.uses_dns(),
             program,
+            deployment: None,
             is_over: watch::Sender::new(false),
             value_bytes_max: script.data.value_bytes_max as u64,
             trace,
@@ -256,6 +260,9 @@ impl Cluster {
         self.stop(number);
         self.machines[number].disk.crash(left);
         self.data.crash(number, left);
+        if let Some(deployment) = &mut self.deployment {
+            deployment.left.insert(number, left);
+        }
         self.oracle.look_again(number, &*self.data);
     }
 
@@ -364,6 +371,9 @@ impl Cluster {
     /// Ends the workload on all machines, and does not begin it again.
     pub fn end_workload(&self) {
         self.is_over.send_replace(true);
+        for env in self.machines.iter().filter_map(Machine::env) {
+            env.stop_workloads();
+        }
     }
 
     /// Machines whose node runs, with their numbers.
@@ -385,8 +395,13 @@ impl Cluster {
         let Some(running) = machine.process.take() else { return };
         // The handle is dropped first, and inside the runtime: it sends messages to actors that do
         // not run any more.
-        let Running { process, node, client, reader, .. } = running;
-        process.within(move || drop((node, client, reader)));
+        let Running { process, node, client, reader, app, .. } = running;
+        process.within(|| {
+            drop((node, client, reader));
+            if let Some(app) = &app {
+                app.env.clear();
+            }
+        });
         drop(process);
         self.trace.tell(What::Node { machine: machine.name.to_string(), now: "is off" });
     }

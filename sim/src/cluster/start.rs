@@ -10,6 +10,7 @@ use std::{
 use datad_gossip::{
     Client, Credentials, Node, StartError, config::NodeConfig, gateway::Gateway, key::NodeName, provider::Provider,
 };
+use futures::FutureExt;
 use rand::Rng;
 use tokio::sync::mpsc;
 
@@ -68,7 +69,7 @@ impl Cluster {
 
     /// The provider for the next start of a machine, if it has one.
     fn provider(&mut self, number: usize) -> io::Result<Option<Arc<dyn Provider>>> {
-        if !self.machines[number].is_node {
+        if !self.machines[number].is_node || self.deployment.is_some() {
             return Ok(None);
         }
         let trap = self.machines[number].disk.trap.clone();
@@ -102,7 +103,8 @@ impl Cluster {
         }
         machine.started_unix = Some(unix);
         machine.replicas = config.replicas;
-        let mut process = Process::start(machine.name.as_str(), self.rng.next_u64(), self.clock.clone(), now);
+        let mut process = Process::start(machine.name.as_str(), self.rng.next_u64(), self.clock.clone(), now)
+            .with_skew(machine.skew.clone());
         for _ in 0..machine.stops {
             process.stop();
         }
@@ -113,7 +115,7 @@ impl Cluster {
         let seed = self.rng.next_u64();
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
-        let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config);
+        let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config.clone());
         builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean).with_interface(machine.address.ip())));
         if let Some(etcd) = &self.etcd {
             builder = builder.etcd(etcd.config(machine.address.ip()));
@@ -127,8 +129,19 @@ impl Cluster {
         let started = node.clone();
         let (front, connections) = mpsc::channel(1);
         let new_keys = self.client_new_keys;
+        let (app, launch) = match self.deployment.as_mut().filter(|_| machine.is_node) {
+            Some(deployment) => {
+                let env = deployment.env(number, machine.name.to_string(), &machine.disk);
+                if *is_over.borrow() {
+                    env.stop_workloads();
+                }
+                let (app, launch) = deployment.start(env, builder, config);
+                (Some(app), launch.boxed())
+            }
+            None => (None, builder.launch().boxed()),
+        };
         process.spawn(async move {
-            let node = Box::pin(builder.launch()).await;
+            let node = launch.await;
             if let Ok(node) = &node {
                 let gateway = gateway(node.client());
                 gateway.limit_clients(None, Some(new_keys).filter(|new_keys| *new_keys > 0));
@@ -141,7 +154,7 @@ impl Cluster {
         });
         self.oracle.starts(number, &*self.data);
         let held_at_start = self.oracle.truth().held_by(number);
-        machine.process = Some(Running::new(process, node, front, now, held_at_start));
+        machine.process = Some(Running { app, ..Running::new(process, node, front, now, held_at_start) });
         machine.begun = now;
         machine.drains_since = None;
         machine.met = false;

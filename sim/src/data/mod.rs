@@ -38,6 +38,12 @@ pub trait Data: Send {
         Request::get(format!("/{key}")).body(Bytes::new()).expect("a valid request")
     }
 
+    /// Returns a request that reads the newest data by naming a part of the key, if the provider checks parts.
+    fn scoped_request(&self, key: &Key) -> Option<Request<Bytes>> {
+        let _ = key;
+        None
+    }
+
     /// The name of what the upstream has now of the key, if this data has parts with names.
     fn newest_part(&self, key: &Key) -> Option<String> {
         let _ = key;

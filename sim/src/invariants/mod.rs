@@ -59,6 +59,7 @@ pub mod s37_zones;
 pub(crate) mod s38_readiness;
 pub(crate) mod s39_stops_compose;
 pub(crate) mod s40_members_kept;
+pub(crate) mod s41_cache;
 
 use std::time::Duration;
 
@@ -66,83 +67,53 @@ use std::time::Duration;
 /// know each other, connections are up.
 pub const CALM: Duration = Duration::from_secs(12);
 
-/// The properties with their statements.
-pub const ALL: [(u8, &str); 39] = [
-    (1, "a view of a node's ledger contains only what that node wrote, and never goes back"),
-    (2, "a key is claimed as ready only while it is durably there"),
-    (3, "nodes with the same members compute the same owners, distinct, as many as there should be"),
-    (4, "when one node joins or leaves, no key moves between two that stayed"),
-    (
-        5,
-        "updates stay within their number, and at most one runs for a key; copies leave an updater to requests, \
-         and keep to their rate; a fetch that hangs ends when no request waits for it",
-    ),
-    (
-        6,
-        "at most one fetch of a key from the upstream is in flight among nodes that can talk, none begins before the \
-         time that the upstream has set or beyond the limits that its operator has set, further replicas are copies, \
-         and a crash causes no fetch within the repair delay, and none of a disposable key",
-    ),
-    (
-        7,
-        "dropping a replica leaves enough others, and on a full disk at least one unless the key may be evicted; \
-         unused copies go first, and no surplus one while nodes disagree about their number",
-    ),
-    (
-        8,
-        "a node that is full or drains gets no new keys, and one that drains does not leave as the last live holder of a key \
-         that may not be evicted; a node that stops hands over such keys",
-    ),
-    (9, "a request ends in time, with what was published or with a typed error"),
-    (10, "only a node that can prove it is a member"),
-    (11, "nodes neither end nor fail by themselves, and tasks and connections stay within bounds"),
-    (12, "members, ledgers and pins become identical again, and acknowledged intents hold; forgotten keys stay away"),
-    (13, "every key is on its owners again, and nowhere else, unless their disks are full; until then, copies go on"),
-    (14, "a new request for any key succeeds at any node"),
-    (15, "backlogs drain, and traffic and tasks return to their idle level"),
-    (17, "gossip carries the live members, and those that ended a moment ago; no message exceeds its limit"),
-    (18, "the answer to an intent names every member, and that to an update every holder"),
-    (
-        19,
-        "a short absence causes no copies, and neither does a mass failure until its pause is over; after a restart, the \
-         others still know which copies a node has",
-    ),
-    (
-        20,
-        "after an update, nodes have the version that the upstream had when it was requested, and soon all holders \
-         have the same; refreshes go on",
-    ),
-    (21, "a request that a reachable holder can answer is answered within a second of that becoming true"),
-    (
-        22,
-        "a node says neither that it has joined, nor that it is ready, nor that no key lacks replicas while that is not true",
-    ),
-    (23, "clients of a node get no older version than before while a node with the newer one can answer"),
-    (24, "nodes find damaged and lost copies, and have them made anew"),
-    (25, "replaying the events of a node leads to the copies that it has, and it still knows them when it was killed"),
-    (26, "a dead member leaves the list of members by itself only when others have all of its keys"),
-    (27, "a request or message that must not be repeated reaches one provider or handler, once"),
-    (28, "who reads what changes ends with the present state, however slow it was"),
-    (29, "the pages of a listing have each key that there is once, in order"),
-    (
-        30,
-        "an actor of a key has a number of its own, above that of the one before; while nodes only come and go as they \
-         should, it is alone, and knows what that one handed over",
-    ),
-    (31, "also while faults last, a node soon knows what the nodes have that it reaches, directly or through others"),
-    (32, "a key that is requested very often gets more replicas, within their limit"),
-    (33, "nodes soon notice that a member has died, and take no healthy one for dead"),
-    (34, "keys are refreshed as often as their policy says, and those that the upstream has deleted go when it says"),
-    (35, "a response is no older than its maximum age, or is marked as stale because its validation failed"),
-    (36, "a request for a cold key succeeds while one of its first three nodes can reach the upstream and store it"),
-    (37, "the replicas of a key are in distinct zones, as far as zones with space exist"),
-    (
-        38,
-        "a node is ready only with the pins of the members that it reaches, a former member also alone, and it stays ready",
-    ),
-    (
-        39,
-        "nodes that stop together hand off their keys, and a lost pinned key is fetched even while repairs are paused",
-    ),
-    (40, "a restart forgets no member, and does not renew the pause after a mass failure"),
+/// The first 36 of the [`PROPERTIES`]. Its length is part of its type, so it does not grow.
+pub const ALL: [(u8, &str); 36] = *PROPERTIES.first_chunk().expect("properties are never removed");
+
+/// The number and the statement of each property.
+pub const PROPERTIES: &[(u8, &str)] = &[
+    (1, "ledgers: a replica has only what its node wrote, and its version never decreases"),
+    (2, "durability: a key is claimed as ready only while it is on disk"),
+    (3, "placement: nodes with the same members compute the same distinct owners"),
+    (4, "rebalancing: when one node joins or leaves, no key moves between the others"),
+    (5, "update limits: concurrency and copy rates hold, and a stalled fetch without waiters is cancelled"),
+    (6, "origin load: one fetch of a key at a time, within rate limits; replicas are copied from peers"),
+    (7, "eviction: enough replicas remain, and unused copies go first"),
+    (8, "drains: full or draining nodes get no new keys, and a leaving node hands off its last copies"),
+    (9, "responses: a request ends by its deadline, with the origin's data or a typed error"),
+    (10, "authentication: only a node with a valid certificate becomes a member"),
+    (11, "resources: no node exits or hangs by itself, and tasks and connections stay bounded"),
+    (12, "convergence: members, ledgers and pins agree again, and acknowledged pins and forgets hold"),
+    (13, "repair: every key ends up on exactly its owners, unless their disks are full"),
+    (14, "recovery: after the faults, a request for any key succeeds at any node"),
+    (15, "quiescence: backlogs drain, and traffic and tasks return to their idle level"),
+    (17, "gossip size: messages stay within their limit, and omit members that are long dead"),
+    (18, "acknowledgements: a pin or forget reports on every member, and an update on every holder"),
+    (19, "restarts: a short absence causes no copies, nor does a mass failure while repairs are paused"),
+    (20, "updates: holders get at least the version that the origin had when the update was requested"),
+    (21, "failover: a request is answered within a second after a holder has become reachable"),
+    (22, "status: a node never falsely reports that it has joined, is ready or has all replicas"),
+    (23, "monotonic reads: a node serves no older version than before while it can reach the newer one"),
+    (24, "scrubbing: damaged and lost copies are found and replaced"),
+    (25, "event log: a node's events explain the copies that it has, and survive a kill"),
+    (26, "member expiry: a dead member stays listed while it has the only copy of a key"),
+    (27, "at most once: a request or message that is not idempotent is never executed twice"),
+    (28, "watches: even a slow subscriber ends with the current state"),
+    (29, "pagination: a listing has each key once, in order"),
+    (30, "actors: fencing tokens increase; during deployments, a key has one instance and keeps its state"),
+    (31, "claim propagation: a node learns the keys of all nodes that it reaches, also through others"),
+    (32, "hot keys: a popular key gets extra replicas, up to the limit"),
+    (33, "failure detection: a crash is noticed soon, and no healthy member is declared dead"),
+    (34, "refreshes: keys are refreshed, and deleted ones are dropped, on their configured schedule"),
+    (35, "freshness: a response is within its maximum age, or is marked as stale after a failed validation"),
+    (36, "sick nodes: a cold key is served while one of its first three nodes can fetch and store it"),
+    (37, "zones: the replicas of a key are in distinct zones, as far as those have space"),
+    (38, "readiness: a node first gets the pins of reachable members, and then stays ready"),
+    (39, "scale-down: nodes that stop together hand off their keys, and a lost pinned key is fetched again"),
+    (40, "power failures: a restart forgets no member, and does not renew the pause of repairs"),
+    (41, "cache invalidation: no later read returns the old value, also after a pause or a healed partition"),
+    (42, "cache loads: concurrent reads of a key share one load"),
+    (43, "cache replicas: deployments and a single crash cause no further load"),
+    (44, "cache availability: a read fails only if it has to, and a full cache stays within its capacity"),
+    (45, "cache expiry: an expired value is served only while the database or the cluster fails"),
 ];

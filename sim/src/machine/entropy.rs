@@ -6,7 +6,7 @@
 //! precedence over the C library's: `getrandom`, `syscall` (some libraries make the raw call, which
 //! the C library exports under this name) and `clock_gettime`. On a thread that called [`enter`],
 //! the first two answer from a generator and the third returns a fixed time; tokio's paused clock
-//! counts from there. On every other thread they behave as usual.
+//! counts from there. Only the wall clock moves, with the machine that runs. On every other thread they behave as usual.
 //!
 //! Only on Linux for x86-64. Elsewhere nothing is replaced, and runs of one seed differ.
 #![allow(
@@ -44,6 +44,7 @@ mod interpose {
     };
 
     use super::{FIXED_CLOCK_S, STATE};
+    use crate::machine::wall_clock;
 
     /// Fills `length` bytes from this thread's generator (splitmix64, Steele et al., 2014); `false`
     /// if it has none.
@@ -140,7 +141,10 @@ mod interpose {
         // SAFETY: passed on from the caller.
         unsafe {
             if STATE.get().is_some() {
-                time.write(libc::timespec { tv_sec: FIXED_CLOCK_S, tv_nsec: 0 });
+                let is_wall_clock = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
+                let of_machine = if is_wall_clock { wall_clock::unix_ms() } else { None };
+                let ms = of_machine.map_or(FIXED_CLOCK_S * 1_000, u64::cast_signed);
+                time.write(libc::timespec { tv_sec: ms / 1_000, tv_nsec: ms % 1_000 * 1_000_000 });
                 return 0;
             }
             checked(raw(libc::SYS_clock_gettime, [c_long::from(clock), time as c_long, 0, 0, 0, 0])) as c_int

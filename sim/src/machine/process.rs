@@ -8,7 +8,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::running::run_as;
+use super::{running::run_as, wall_clock::WallClock, world::Skew};
 use crate::model::Clock;
 
 /// One process of one machine.
@@ -18,6 +18,7 @@ pub struct Process {
     /// The machine that it runs on.
     machine: Arc<str>,
     clock: Clock,
+    wall_clock: WallClock,
     /// How far it has run.
     at: Duration,
     /// The number of faults that stop it.
@@ -33,9 +34,21 @@ impl Process {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true).rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()));
         let runtime = builder.build().expect("a runtime without I/O needs nothing");
-        let mut process = Self { runtime, machine: machine.into(), clock, at: Duration::ZERO, stops: 0, every: None };
+        let wall_clock = WallClock { clock: clock.clone(), skew_ms: Skew::default() };
+        let mut process =
+            Self { runtime, wall_clock, machine: machine.into(), clock, at: Duration::ZERO, stops: 0, every: None };
         process.jump(now);
         process
+    }
+
+    /// Gives it the wall clock of its machine.
+    pub(crate) fn with_skew(mut self, skew: Skew) -> Self {
+        self.wall_clock.skew_ms = skew;
+        self
+    }
+
+    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.wall_clock.during(|| self.runtime.block_on(future))
     }
 
     /// Runs everything that is due up to `at`, or nothing if the process stands still.
@@ -48,7 +61,7 @@ impl Process {
         }
         let until = self.clock.instant(at);
         run_as(&self.machine, &self.clock, || {
-            self.runtime.block_on(async move { tokio::time::sleep_until(until).await });
+            self.block_on(async move { tokio::time::sleep_until(until).await });
         });
         self.at = at;
     }
@@ -57,7 +70,7 @@ impl Process {
     /// are late.
     fn jump(&mut self, at: Duration) {
         let passed = at.saturating_sub(self.at);
-        self.runtime.block_on(tokio::time::advance(passed));
+        self.block_on(tokio::time::advance(passed));
         self.at = at;
     }
 
@@ -96,7 +109,7 @@ impl Process {
     /// Calls `what` at once, with the process's clock, timers and randomness, but without letting
     /// any time pass.
     pub fn within<T>(&self, what: impl FnOnce() -> T) -> T {
-        self.runtime.block_on(async { what() })
+        self.block_on(async { what() })
     }
 
     /// The number of tasks that have not ended.

@@ -4,10 +4,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicI64, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicI64},
     time::Duration,
 };
 
@@ -18,14 +15,16 @@ use datad_gossip::{
 };
 use futures::future::BoxFuture;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::runtime::{self, Handle};
 
 use super::{
     disk::SimDisk,
     fabric::Fabric,
     plaintext,
     socket::{FabricSocket, VirtualRuntime},
+    wall_clock::WallClock,
 };
-use crate::model::{BEGAN_UNIX_MS, Clock};
+use crate::model::Clock;
 
 /// The folder of a node's records.
 const RECORDS: &str = "/node";
@@ -43,8 +42,9 @@ pub struct SimWorld {
     fabric: Fabric,
     disk: Arc<dyn Disk>,
     rng: Mutex<StdRng>,
-    clock: Clock,
-    skew: Skew,
+    wall_clock: WallClock,
+    /// The process of its node.
+    runtime: OnceLock<runtime::Id>,
     limits: Limits,
     is_behind: bool,
     is_plaintext: bool,
@@ -62,8 +62,8 @@ impl SimWorld {
             fabric,
             disk,
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
-            clock,
-            skew,
+            wall_clock: WallClock { clock, skew_ms: skew },
+            runtime: OnceLock::new(),
             limits,
             is_behind: false,
             is_plaintext: false,
@@ -91,6 +91,9 @@ impl SimWorld {
 
 impl World for SimWorld {
     fn bind(&self, listen: SocketAddr) -> io::Result<Socket> {
+        if let Ok(runtime) = Handle::try_current() {
+            self.runtime.get_or_init(|| runtime.id());
+        }
         let listen = if listen.ip().is_unspecified() { SocketAddr::new(self.interface, listen.port()) } else { listen };
         Ok((FabricSocket::bind(&self.fabric, listen), Arc::new(VirtualRuntime)))
     }
@@ -118,8 +121,12 @@ impl World for SimWorld {
     }
 
     fn unix_ms(&self) -> u64 {
-        let right = BEGAN_UNIX_MS + u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX);
-        right.saturating_add_signed(self.skew.load(Ordering::Relaxed))
+        self.wall_clock.unix_ms()
+    }
+
+    fn is_current(&self) -> bool {
+        // A property is checked outside of all machines.
+        Handle::try_current().map_or(true, |runtime| self.runtime.get() == Some(&runtime.id()))
     }
 
     /// Any fixed text would do. With another one, each seed has another run, and those in `bugs/` and `regressions/` may stop

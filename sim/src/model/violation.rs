@@ -79,6 +79,11 @@ impl Violation {
         (self.class, self.property) == (other.class, other.property)
     }
 
+    /// Returns the file and line, if this is a panic.
+    pub(crate) fn panic_site(&self) -> Option<&str> {
+        self.detail.lines().next().filter(|_| self.class == Class::Crash)
+    }
+
     /// The first key that the observation names, if keys have a slash, as those of scripts do.
     #[must_use]
     pub fn key(&self) -> Option<&str> {

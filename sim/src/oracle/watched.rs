@@ -1,4 +1,6 @@
 //! A provider around the provider of a node, which reports to the oracle what the node does.
+//!
+//! It forwards every method that `Provider::inner` does not delegate, or no seed would take that path. `tests/tidy/wrappers.rs` checks that.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +11,10 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
-    key::Key,
+    key::{Key, KeyError},
     provider::{
-        Body, Capacity, Freshness, Lane, PendingResponse, Provider, ProviderError, ScrubThrottle, ServeError,
-        UpdateContext, UpdateError, Validation,
+        Body, CachedResponse, Capacity, DataVersion, Freshness, Lane, PendingResponse, Provider, ProviderError,
+        RequestPlan, Scope, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
 };
 use futures::stream::BoxStream;
@@ -42,6 +44,7 @@ impl Oracle {
             inner,
             has_disposable_keys: self.truth().data.vouches,
             outages: Mutex::default(),
+            scoped_key: Mutex::default(),
         })
     }
 }
@@ -54,6 +57,8 @@ struct Watched {
     has_disposable_keys: bool,
     /// When a fetch from each origin failed, unless the node has asked an origin again since.
     outages: Mutex<BTreeMap<String, Duration>>,
+    /// The key of the latest call of `scoped`, because `Scoped::scope_of` has none.
+    scoped_key: Mutex<Option<Key>>,
 }
 
 impl Watched {
@@ -66,6 +71,42 @@ impl Watched {
         let now = self.oracle.truth().clock.now();
         let failed = self.outages().get(&self.origin_of(key)).copied();
         failed.is_some_and(|at| (at + OUTAGE_KNOWN.start..at + OUTAGE_KNOWN.end).contains(&now))
+    }
+
+    fn inner_scoped(&self, key: &Key) -> &dyn Scoped {
+        self.inner.scoped(key).expect("the provider has offered scopes for this key")
+    }
+
+    async fn validated(
+        &self,
+        validate: impl Future<Output = Result<Validation, UpdateError>>,
+    ) -> Result<Validation, UpdateError> {
+        // It counts as failed until it succeeds in time. A late one continues after its requests have timed out.
+        let began = tokio::time::Instant::now();
+        self.oracle.truth().failed_validations += 1;
+        self.reach_origin()?;
+        let validation = validate.await?;
+        let mut truth = self.oracle.truth();
+        if began.elapsed() < truth.config.validation_timeout.min(truth.config.request_patience / 3) {
+            truth.failed_validations -= 1;
+        }
+        Ok(validation)
+    }
+
+    /// Runs a scoped update. It may overlap with other updates of the key, so the limits of those do not apply.
+    async fn updated_in_part(
+        &self,
+        key: &Key,
+        update: impl Future<Output = Result<DataVersion, UpdateError>>,
+    ) -> Result<DataVersion, UpdateError> {
+        self.reach_origin()?;
+        let version = update.await?;
+        {
+            let truth = self.oracle.truth();
+            truth.trace.note(format!("{} updates some references of {key}", truth.names[self.machine]));
+        }
+        self.trap.pass(Moment::Updated).await;
+        Ok(version)
     }
 
     /// Fails while this machine has no route to the upstream. Doing it here covers every provider.
@@ -198,16 +239,23 @@ impl Provider for Watched {
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        // It counts as failed until it succeeds in time. A late one continues after its requests have timed out.
-        let began = tokio::time::Instant::now();
-        self.oracle.truth().failed_validations += 1;
-        self.reach_origin()?;
-        let validation = self.inner.validate(key).await?;
-        let mut truth = self.oracle.truth();
-        if began.elapsed() < truth.config.validation_timeout.min(truth.config.request_patience / 3) {
-            truth.failed_validations -= 1;
-        }
-        Ok(validation)
+        self.validated(self.inner.validate(key)).await
+    }
+
+    fn request_plan(&self, uri: &http::Uri) -> Result<RequestPlan<'_>, KeyError> {
+        self.inner.request_plan(uri)
+    }
+
+    fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
+        let response = self.inner.cached(key, request)?;
+        self.oracle.truth().note_use(self.machine, key);
+        Some(response)
+    }
+
+    fn scoped(&self, key: &Key) -> Option<&dyn Scoped> {
+        self.inner.scoped(key)?;
+        *self.scoped_key.lock().expect("nothing panics while it holds this lock") = Some(key.clone());
+        Some(self)
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
@@ -230,5 +278,42 @@ impl Provider for Watched {
 
     fn is_cacheable(&self, request: &Parts) -> bool {
         self.inner.is_cacheable(request)
+    }
+}
+
+#[async_trait]
+impl Scoped for Watched {
+    fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
+        let key = self.scoped_key.lock().expect("nothing panics while it holds this lock").clone();
+        self.inner_scoped(&key.expect("the node has called `scoped`")).scope_of(request, body)
+    }
+
+    async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
+        self.validated(self.inner_scoped(key).validate_scope(key, scope)).await
+    }
+
+    async fn update_scope(
+        &self,
+        key: &Key,
+        scope: &Scope,
+        context: &UpdateContext,
+    ) -> Result<DataVersion, UpdateError> {
+        self.updated_in_part(key, self.inner_scoped(key).update_scope(key, scope, context)).await
+    }
+
+    fn fetches_parts(&self, key: &Key) -> bool {
+        self.inner_scoped(key).fetches_parts(key)
+    }
+
+    async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
+        self.updated_in_part(key, self.inner_scoped(key).fetch_part(key, part, context)).await
+    }
+
+    async fn is_partial(&self, key: &Key) -> bool {
+        self.inner_scoped(key).is_partial(key).await
+    }
+
+    fn skipped(&self, key: &Key) -> Option<String> {
+        self.inner_scoped(key).skipped(key)
     }
 }

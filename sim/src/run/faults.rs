@@ -156,7 +156,7 @@ impl Faults {
         latest.map(|fault| fault.kind.name())
     }
 
-    fn kinds(&self) -> impl Iterator<Item = &FaultKind> {
+    pub(super) fn kinds(&self) -> impl Iterator<Item = &FaultKind> {
         self.active.values().map(|active| &active.fault.kind)
     }
 

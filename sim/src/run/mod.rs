@@ -17,6 +17,7 @@
 //! - **The oracle trusts no node.** It wraps the provider.
 //! - **Planted bugs are patches, and coverage comes from the log**, so production code needs no hooks.
 
+mod app;
 mod asked;
 pub mod blame;
 mod branching;
@@ -75,10 +76,11 @@ use self::{
     states::States,
     thread::{on_fresh_thread, patience},
 };
-pub use crate::{cluster, oracle::probes};
 use crate::{
-    cluster::{Cluster, Parts, rng},
+    apps,
+    cluster::{Cluster, Deployment, Parts, rng},
     data::{Data, custom::Custom},
+    env::{Application, Surroundings, logs},
     invariants::{
         CALM, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners, s04_few_move::FewMove,
         s13_repairs_go_on::Repairs, s19_nothing_copied::InPlace, s19_remembered::Remembered, s22_honest::Lacking,
@@ -90,6 +92,7 @@ use crate::{
     script::{self, ETCD_MEMBERS, Script, recorded::Costs},
     trace::{Keep, Trace},
 };
+pub use crate::{cluster, oracle::probes};
 
 /// How long the core has to be healthy again after the last fault.
 const HEALING: Duration = Duration::from_secs(90);
@@ -110,11 +113,16 @@ static WARM: OnceLock<()> = OnceLock::new();
 /// # Panics
 /// The script was not checked, or the simulator is broken. Panics of nodes are violations.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "the real duration is for people, and decides nothing")]
 pub fn run(options: &Options) -> Outcome {
+    run_with(options, None)
+}
+
+/// Like [`run`]. The nodes run `application` instead of a provider, if there is one.
+#[expect(clippy::disallowed_methods, reason = "the real duration is for people, and decides nothing")]
+pub(crate) fn run_with(options: &Options, application: Option<&Application>) -> Outcome {
     warm_up();
     let began = RealInstant::now();
-    let mut outcome = on_own_thread(options);
+    let mut outcome = on_own_thread(options, application.cloned());
     outcome.wall_time = began.elapsed();
     outcome
 }
@@ -134,15 +142,15 @@ fn warm_up_libraries() {
         script.requests = Vec::new();
         // Its log would look like a part of the run that was asked for.
         let quietly = |run| with_default(NoSubscriber::new(), || judge(run));
-        let _ = on_seeded_thread(&Options::new(0, script), quietly);
+        let _ = on_seeded_thread(&Options::new(0, script), None, quietly);
     }
 }
 
-fn on_own_thread(options: &Options) -> Outcome {
+fn on_own_thread(options: &Options, application: Option<Application>) -> Outcome {
     let seed = options.seed;
     let scenario = options.script.name.clone();
     let stuck = |now| Outcome { violation: Some(Violation::stuck(now)), virtual_time: now, ..Outcome::default() };
-    Outcome { seed, scenario, ..on_seeded_thread(options, judge).unwrap_or_else(stuck) }
+    Outcome { seed, scenario, ..on_seeded_thread(options, application, judge).unwrap_or_else(stuck) }
 }
 
 /// Calls `work` with a run that has not begun, on a thread whose clock and randomness follow from the seed.
@@ -151,6 +159,7 @@ fn on_own_thread(options: &Options) -> Outcome {
 /// Time stands still since then.
 fn on_seeded_thread<T: Send + 'static>(
     options: &Options,
+    application: Option<Application>,
     work: impl FnOnce(Run) -> T + Send + 'static,
 ) -> Result<T, Duration> {
     let options = options.clone();
@@ -159,7 +168,10 @@ fn on_seeded_thread<T: Send + 'static>(
         panics::collect();
         let _listening = (options.decisions || options.coverage.is_some()).then(decisions::listen);
         let clock = Clock::new(now_ns);
-        work(Run::new(&options, &clock, &Trace::new(clock.clone(), options.keep)))
+        let application = application.or_else(|| Some(apps::builtin(options.script.app?, &options.script)));
+        let shows_logs = application.is_some() && options.keep == Keep::Story && !options.decisions;
+        let _logging = shows_logs.then(logs::collect);
+        work(Run::new(&options, application, &clock, &Trace::new(clock.clone(), options.keep)))
     })
 }
 
@@ -170,6 +182,9 @@ fn judge(mut run: Run) -> Outcome {
     match &violation {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
         None => trace.note("ok"),
+    }
+    if let Some(deployment) = &run.cluster.deployment {
+        run.reached = deployment.surroundings.reached();
     }
     let core = violation.is_none().then(|| run.core(Duration::ZERO, &run.keys));
     let Run { cluster, keys, requests, .. } = &run;
@@ -272,10 +287,14 @@ fn requests_for(script: &Script, options: &Options, oracle: &Oracle) -> Requests
 }
 
 impl Run {
-    fn new(options: &Options, clock: &Clock, trace: &Trace) -> Self {
+    fn new(options: &Options, application: Option<Application>, clock: &Clock, trace: &Trace) -> Self {
         let mut script = Script::clone(&options.script);
         script::draw::expand(&mut rng(options.seed, 1), &mut script);
         script.scale_down();
+        if application.is_some() {
+            script.data.keys = 0;
+            script.requests.clear();
+        }
         let names = script.machines();
         trace.note(format!("{}: {} machines", script.name, names.len()));
         let fabric =
@@ -307,7 +326,11 @@ impl Run {
             .etcd
             .then(|| Etcd::new(rng(options.seed, 7).next_u64(), members, fabric.clone(), clock.clone()));
         let parts = Parts { fabric, etcd, data, disks, program, oracle, trace: trace.clone(), clock: clock.clone() };
-        let cluster = Cluster::new(&script, rng(options.seed, 3), parts);
+        let mut cluster = Cluster::new(&script, rng(options.seed, 3), parts);
+        if let Some(application) = application {
+            let surroundings = Surroundings::new(&script, rng(options.seed, 10), clock.clone(), trace.clone());
+            cluster.deployment = Some(Deployment::new(application, surroundings, &script));
+        }
         for machine in 0..script.cluster.nodes {
             cluster.oracle.look_again(machine, &*cluster.data);
         }
@@ -357,6 +380,9 @@ impl Run {
         self.faults.heal(&self.script, &mut self.cluster);
         let healed = self.cluster.clock.now();
         self.healed = healed;
+        if self.cluster.deployment.is_some() {
+            return self.finish_app();
+        }
         self.finish_requests()?;
         self.recover()?;
         // Connections that a fault broke may not be back yet.
@@ -388,6 +414,7 @@ impl Run {
                 Due::End(number) => self.faults.end(number, &mut self.cluster),
                 Due::Ask(number) => self.ask(number),
             }
+            self.report_disturbances();
         }
     }
 
@@ -473,6 +500,10 @@ impl Run {
         }
         if let Some(states) = &mut self.states {
             states.look(&self.cluster, &self.keys);
+        }
+        self.report_disturbances();
+        if let Some(deployment) = &self.cluster.deployment {
+            return deployment.surroundings.verdict();
         }
         self.watch();
         self.safety()

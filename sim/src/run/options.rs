@@ -81,6 +81,9 @@ impl Options {
     /// The run that the command line makes of this seed: mostly five machines for a minute.
     #[must_use]
     pub fn random(seed: u64) -> Self {
+        if let Some(app) = script::BuiltinApp::of_seed(seed) {
+            return Self::new(seed, script::draw::draw_builtin(app, seed));
+        }
         let drawn = || script::draw::draw(seed, &script::draw::Shape::default());
         Self::new(seed, script::scenarios::revisited(seed).unwrap_or_else(drawn))
     }

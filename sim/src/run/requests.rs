@@ -166,7 +166,11 @@ impl Requests {
         let key = key.clone();
         let ended = self.ended.clone();
         let clock = cluster.clock.clone();
-        let mut request = cluster.data.request(&key, sent.is_over_http());
+        let scoped = cluster
+            .data
+            .scoped_request(&key)
+            .filter(|_| max_age.is_some() && cluster.machines[machine].is_node && !id.is_multiple_of(3));
+        let mut request = scoped.unwrap_or_else(|| cluster.data.request(&key, sent.is_over_http()));
         if let Some((version, _)) = demand {
             request.headers_mut().insert(AT_LEAST, version);
             if cluster.ranges {

@@ -75,7 +75,7 @@ pub fn measure(
     progress: impl Fn(Progress) + Send + 'static,
 ) -> Result<Measured, Violation> {
     warm_up();
-    let measured = on_seeded_thread(&Options::new(seed, script), |run| Measuring { run, progress }.whole());
+    let measured = on_seeded_thread(&Options::new(seed, script), None, |run| Measuring { run, progress }.whole());
     measured.unwrap_or_else(|now| Err(Violation::stuck(now)))
 }
 

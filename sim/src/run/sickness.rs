@@ -52,6 +52,11 @@ fn set(cluster: &mut Cluster, sickness: &Sickness, is_present: bool) {
         }
         SicknessKind::SmallDisk { bytes } => cluster.data.resize(machine, is_present.then_some(bytes)),
         SicknessKind::NoDns {} | SicknessKind::NewAddress {} => {}
+        // The database reads the script itself.
+        SicknessKind::DatabaseSlow { .. }
+        | SicknessKind::DatabaseHangs {}
+        | SicknessKind::DatabaseRefuses {}
+        | SicknessKind::DatabaseLosesReplies {} => {}
     }
 }
 

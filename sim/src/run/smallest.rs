@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Options, run};
+use super::{Options, run_with};
 use crate::{
     cluster::rng,
+    env::Application,
     model::Violation,
     script::{Script, draw, shrink},
 };
@@ -13,12 +14,24 @@ use crate::{
 /// Tells `tried` the smallest script so far after every run, of which there may be hundreds.
 #[must_use]
 pub fn smallest(options: &Options, violation: &Violation, tried: &mut dyn FnMut(&Script)) -> Script {
+    smallest_with(options, None, violation, tried)
+}
+
+/// Like [`smallest`], for the run of an application.
+pub(crate) fn smallest_with(
+    options: &Options,
+    application: Option<&Application>,
+    violation: &Violation,
+    tried: &mut dyn FnMut(&Script),
+) -> Script {
     let mut script = Script::clone(&options.script);
     draw::expand(&mut rng(options.seed, 1), &mut script);
     let mut smallest = script.clone();
     let mut fails = |script: &Script| {
-        let outcome = run(&Options { script: Arc::new(script.clone()), ..options.clone() });
-        let same = outcome.violation.is_some_and(|found| found.is_like(violation));
+        let outcome = run_with(&Options { script: Arc::new(script.clone()), ..options.clone() }, application);
+        let same = outcome
+            .violation
+            .is_some_and(|found| found.is_like(violation) && found.panic_site() == violation.panic_site());
         if same {
             smallest = script.clone();
         }

@@ -6,6 +6,7 @@
 //! for a while, because some properties can only be demanded of a calm cluster.
 
 mod actors;
+mod app;
 mod episodes;
 mod etcd;
 mod faults;
@@ -28,8 +29,10 @@ use std::time::Duration;
 use datad_gossip::config::LastCopies;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
+pub(crate) use self::app::{AppShape, draw_app};
 pub use self::{
     actors::draw_actors,
+    app::{Faults, draw_builtin},
     parts::{Shape, expand, value, value_of},
     power::draw_power,
     zones::add_zones,

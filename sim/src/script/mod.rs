@@ -55,6 +55,9 @@ pub struct Script {
     /// The seed that it needs, if it needs a certain one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
+    /// The built-in application that the nodes run instead of a provider, as with `--app`. Requests are then ignored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app: Option<BuiltinApp>,
     /// How long requests and faults go on before the faults are healed.
     #[serde(with = "humantime_serde")]
     pub lasts: Duration,
@@ -91,6 +94,7 @@ impl Default for Script {
             name: String::new(),
             about: String::new(),
             seed: None,
+            app: None,
             lasts: Duration::from_secs(60),
             cluster: Cluster::default(),
             node: NodeConfig::default(),
@@ -103,6 +107,24 @@ impl Default for Script {
             sicknesses: Vec::new(),
             requests: Vec::new(),
         }
+    }
+}
+
+/// An application that checks the guarantees of the library.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum BuiltinApp {
+    /// Typed caches in front of a database.
+    Cache,
+}
+
+impl BuiltinApp {
+    /// Returns the application that a standard sweep runs for this seed, if any.
+    #[must_use]
+    pub fn of_seed(seed: u64) -> Option<Self> {
+        let all = <Self as clap::ValueEnum>::value_variants();
+        (seed % 10 == 8).then(|| all[(seed / 10) as usize % all.len()])
     }
 }
 

@@ -41,6 +41,18 @@ pub enum SicknessKind {
     NoDns {},
     /// The machine gets another address, and keeps it. The duration is the time that the cluster has to adapt.
     NewAddress {},
+    /// An application's database answers this machine late.
+    DatabaseSlow {
+        /// The longest additional time of a request, and of its reply.
+        #[serde(with = "humantime_serde")]
+        delay: Duration,
+    },
+    /// The database does not answer. It executes the requests when the fault ends.
+    DatabaseHangs {},
+    /// The database refuses connections.
+    DatabaseRefuses {},
+    /// The connection breaks in half of the requests, mostly after the database has committed them.
+    DatabaseLosesReplies {},
 }
 
 impl Sickness {
@@ -56,6 +68,16 @@ impl SicknessKind {
         matches!(self, Self::NoDns {} | Self::NewAddress {})
     }
 
+    pub(crate) fn is_of_database(self) -> bool {
+        matches!(
+            self,
+            Self::DatabaseSlow { .. }
+                | Self::DatabaseHangs {}
+                | Self::DatabaseRefuses {}
+                | Self::DatabaseLosesReplies {}
+        )
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ReadOnly {} => "disk read-only",
@@ -63,6 +85,10 @@ impl SicknessKind {
             Self::SmallDisk { .. } => "disk small",
             Self::NoDns {} => "no DNS",
             Self::NewAddress {} => "new address",
+            Self::DatabaseSlow { .. } => "database slow",
+            Self::DatabaseHangs {} => "database hangs",
+            Self::DatabaseRefuses {} => "database refuses",
+            Self::DatabaseLosesReplies {} => "database loses replies",
         }
     }
 }

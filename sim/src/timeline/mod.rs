@@ -28,8 +28,8 @@ pub fn page(script: &Script, outcome: &Outcome, story: &[Event]) -> String {
         "events": story,
         "states": outcome.states,
     });
-    // Inside a script element, only this could end it.
-    PAGE.replace(PLACE, &data.to_string().replace("</", "<\\/"))
+    // Inside a script element, `</script` and `<!--` have a meaning.
+    PAGE.replace(PLACE, &data.to_string().replace('<', "\\u003c"))
 }
 
 #[cfg(test)]

@@ -148,6 +148,10 @@ impl Data for Mirrors {
         if over_http { wire::fetch(&format!("/{key}"), wire::NEWEST) } else { wire::references(key) }
     }
 
+    fn scoped_request(&self, key: &Key) -> Option<Request<Bytes>> {
+        Some(wire::branches(key))
+    }
+
     fn is_named_by_paths(&self) -> bool {
         false
     }

@@ -54,6 +54,15 @@ pub(super) fn references(key: &Key) -> Request<Bytes> {
     request.body(Bytes::new()).expect("a valid request")
 }
 
+/// Builds a request for only the branches, in protocol version 2.
+pub(super) fn branches(key: &Key) -> Request<Bytes> {
+    let request = Request::post(format!("/{key}/git-upload-pack")).header("git-protocol", "version=2");
+    let request = request.header("content-type", "application/x-git-upload-pack-request");
+    request
+        .body(command("ls-refs", &["symrefs", "ref-prefix HEAD", "ref-prefix refs/heads/"]))
+        .expect("a valid request")
+}
+
 /// Returns the advertisement of an origin whose only branch is at `id`.
 #[must_use]
 pub(super) fn advertisement(id: &str) -> Vec<u8> {

@@ -1,0 +1,61 @@
+//! Records invalidations, and decides which guarantees apply to a call under the faults so far.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::env::{
+    Disturbance::{Crash, Machine, Members, Network, Pause},
+    Env,
+};
+
+/// How long members may take to agree again after a fault.
+const AFTERMATH: Duration = Duration::from_secs(8);
+
+/// The acknowledged invalidations of each key, in order.
+#[derive(Default)]
+struct Acknowledged(BTreeMap<u8, Vec<Invalidation>>);
+
+#[derive(Clone, Copy)]
+pub(super) struct Invalidation {
+    /// The version that was committed before it began.
+    version: u64,
+    began: Duration,
+    machine: usize,
+}
+
+pub(super) fn acknowledge(env: &Env, key: u8, version: u64, began: Duration) {
+    env.event(format_args!("invalidated row {key} for version {version}"));
+    let invalidation = Invalidation { version, began, machine: env.machine() };
+    env.record(|all: &mut Acknowledged| all.0.entry(key).or_default().push(invalidation));
+}
+
+pub(super) fn invalidations(env: &Env, key: u8) -> Vec<Invalidation> {
+    env.record(|all: &mut Acknowledged| all.0.get(&key).cloned().unwrap_or_default())
+}
+
+/// Returns the oldest version that a read may return now, if it `began` after these invalidations.
+pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began: Duration) -> u64 {
+    if env.had(&[Network], began.saturating_sub(AFTERMATH)) {
+        return 0;
+    }
+    // A member that was skipped learns of it only from one that still runs.
+    let is_binding = |invalidation: &&Invalidation| {
+        !env.had(&[Network, Pause], invalidation.began.saturating_sub(AFTERMATH))
+            || !env.had(&[Machine(invalidation.machine)], invalidation.began.min(began.saturating_sub(AFTERMATH)))
+    };
+    invalidations.iter().rev().find(is_binding).map_or(0, |invalidation| invalidation.version)
+}
+
+/// Returns whether all members have agreed on each other since `since`.
+pub(super) fn is_cluster_calm(env: &Env, since: Duration) -> bool {
+    !env.had(&[Network, Pause, Crash], since.saturating_sub(AFTERMATH))
+        && !env.had(&[Members], since.saturating_sub(AFTERMATH / 4))
+}
+
+pub(super) fn is_database_calm(env: &Env, since: Duration) -> bool {
+    env.store().faults_since(since.saturating_sub(AFTERMATH)).next().is_none()
+}
+
+/// Returns whether a call that `began` then may fail.
+pub(super) fn may_fail(env: &Env, began: Duration) -> bool {
+    !is_database_calm(env, began) || env.had(&[Network, Pause], began.saturating_sub(AFTERMATH))
+}

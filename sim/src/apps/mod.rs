@@ -1,0 +1,14 @@
+//! Built-in applications, which use the library as its guide says and check what `docs/guarantees.md` promises.
+
+mod cache;
+
+use crate::{
+    env::Application,
+    script::{BuiltinApp, Script},
+};
+
+pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
+    match app {
+        BuiltinApp::Cache => cache::application(script),
+    }
+}

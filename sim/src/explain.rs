@@ -1,0 +1,106 @@
+//! The messages of a failed test: what failed, what led to it, and how to repeat it.
+
+use std::{env, fs, sync::Arc, thread};
+
+use crate::{
+    env::Application,
+    machine::entropy,
+    model::{Event, Violation, What, first_difference},
+    run::{Options, run_with, smallest::smallest_with},
+    timeline,
+    trace::Keep,
+};
+
+/// Runs only this seed.
+const SEED: &str = "DATAD_SIM_SEED";
+/// If it is set, the script of a failing run is made as small as possible, which takes many runs.
+const SHRINK: &str = "DATAD_SIM_SHRINK";
+/// How many faults a message shows, and how many other events.
+const EVENTS_SHOWN: usize = 15;
+
+const USUAL_CAUSES: &str = "The usual causes:
+  - state that outlives a run, such as a static or a captured Arc; use Env::local or Env::record
+  - threads, including spawn_blocking and tokio::fs
+  - real files, sockets or processes
+  - an order or a hash that depends on memory addresses, as with ahash and foldhash";
+pub(crate) const UNSUPPORTED: &str = "datad-sim: runs repeat only on Linux for x86-64. Here a failure is real, but its seed may \
+    not show it again. Use a container or a virtual machine to debug it.";
+
+/// Returns the seed that the user has chosen.
+pub(crate) fn chosen_seed() -> Option<u64> {
+    let seed = variable(SEED)?;
+    Some(seed.parse().unwrap_or_else(|_| panic!("{SEED} is a number, not {seed:?}")))
+}
+
+/// Runs again, writes the timeline and the script, and returns a text that says where they are.
+pub(crate) fn failure(mut options: Options, application: Option<&Application>, violation: &Violation) -> String {
+    let seed = options.seed;
+    let is_shrunk = variable(SHRINK).is_some();
+    if is_shrunk {
+        options.script = Arc::new(smallest_with(&options, application, violation, &mut |_| {}));
+    }
+    options.keep = Keep::Story;
+    let outcome = run_with(&options, application);
+    let mut lines = Vec::new();
+    match &outcome.violation {
+        None => lines.push(format!("A second run of this seed did not fail. {}", causes())),
+        Some(found) if is_shrunk => lines.push(format!("with the shrunk script: {found}")),
+        Some(_) => {}
+    }
+    let (faults, others): (Vec<&Event>, Vec<&Event>) = outcome
+        .events
+        .iter()
+        .filter(|event| !matches!(event.what, What::Violation { .. }))
+        .partition(|event| matches!(event.what, What::Fault { .. }));
+    for (title, events) in [("the last faults:", faults), ("the last events:", others)] {
+        lines.push(if events.is_empty() { format!("{title} none") } else { title.to_owned() });
+        lines.extend(events[events.len().saturating_sub(EVENTS_SHOWN)..].iter().map(|event| line(event)));
+    }
+    let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
+    let stem = format!("{}-{seed}", test.as_deref().unwrap_or("main").replace("::", "-"));
+    let page = write(&format!("{stem}.html"), &timeline::page(&options.script, &outcome, &outcome.events));
+    let script = write(&format!("{stem}.toml"), &options.script.to_toml());
+    let command = test.map_or_else(|| env::args().collect::<Vec<_>>().join(" "), |test| format!("cargo test {test}"));
+    let package = variable("CARGO_PKG_NAME").filter(|_| command.starts_with("cargo")).map(|name| format!(" -p {name}"));
+    lines.push(format!("the run as a page: {page}"));
+    lines.push(format!("its script: {script} ({SHRINK}=1 makes it small)"));
+    lines.push(format!("to see it again: {SEED}={seed} {command}{}", package.unwrap_or_default()));
+    lines.join("\n")
+}
+
+/// Describes where two runs of `seed` differ, if they do.
+pub(crate) fn difference(seed: u64, first: &[Event], second: &[Event]) -> Option<String> {
+    let (_, first, second) = first_difference(first, second)?;
+    let [first, second] = [first, second].map(|event| event.map_or("nothing".to_owned(), |event| event.to_string()));
+    Some(format!(
+        "two runs of seed {seed} differ, so the test is not deterministic.\n  first:  {first}\n  second: {second}\n{}",
+        causes()
+    ))
+}
+
+fn line(event: &Event) -> String {
+    match &event.what {
+        What::Fault { kind, machines, .. } => {
+            format!("  {:.3}s {kind}: {}", event.at.as_secs_f64(), machines.join(" "))
+        }
+        _ => format!("  {event}"),
+    }
+}
+
+fn causes() -> &'static str {
+    if entropy::is_supported() { USUAL_CAUSES } else { UNSUPPORTED }
+}
+
+/// Writes a temporary file, and returns its path.
+fn write(name: &str, text: &str) -> String {
+    let folder = env::temp_dir().join("datad-sim");
+    let path = folder.join(name);
+    match fs::create_dir_all(&folder).and_then(|()| fs::write(&path, text)) {
+        Ok(()) => path.display().to_string(),
+        Err(error) => format!("{}, which cannot be written: {error}", path.display()),
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}

@@ -1,0 +1,204 @@
+//! Draws the faults for an application. Its nodes have default settings.
+
+use std::time::Duration;
+
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
+
+use super::parts::ms;
+use crate::{
+    model::Link,
+    script::{BuiltinApp, Cluster, Fault, FaultKind, Left, Name, Script, Sickness, SicknessKind},
+};
+
+/// The time in which the cluster forms, before the first fault.
+const FORMING: Duration = Duration::from_secs(5);
+
+/// The faults under which an [`App`](crate::App) runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Faults {
+    /// Deployments, crashes, pauses, partitions, bad links, wrong clocks, failing disks and a failing database. Each seed has some
+    /// of these kinds.
+    #[default]
+    All,
+    /// Only joins, graceful stops and rolling restarts.
+    Deployments,
+}
+
+/// What an application says about its scripts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AppShape {
+    /// The machines that run from the start. Up to two more join.
+    pub(crate) machines: usize,
+    pub(crate) lasts: Duration,
+    pub(crate) faults: Faults,
+    /// Whether every script has a rolling restart.
+    pub(crate) has_upgrade: bool,
+}
+
+impl Default for AppShape {
+    fn default() -> Self {
+        Self { machines: 3, lasts: Duration::from_secs(45), faults: Faults::All, has_upgrade: false }
+    }
+}
+
+/// Returns the script of a seed for a built-in application.
+#[must_use]
+pub fn draw_builtin(app: BuiltinApp, seed: u64) -> Script {
+    let rng = &mut StdRng::seed_from_u64(seed.rotate_left(43));
+    let faults = if rng.random_bool(0.15) { Faults::Deployments } else { Faults::All };
+    let shape = AppShape { machines: rng.random_range(3..=4), faults, ..AppShape::default() };
+    Script { name: format!("{app:?}").to_lowercase(), app: Some(app), ..draw_app(seed, &shape) }
+}
+
+/// Returns the script of a seed.
+pub(crate) fn draw_app(seed: u64, shape: &AppShape) -> Script {
+    let mut rng = StdRng::seed_from_u64(seed.rotate_left(41));
+    let script = Script {
+        name: "app".into(),
+        about: format!("drawn from seed {seed}"),
+        seed: Some(seed),
+        lasts: shape.lasts,
+        cluster: Cluster { nodes: shape.machines, plaintext: true, ..Cluster::default() },
+        network: Link { latency: ms(&mut rng, 1..6), jitter: ms(&mut rng, 0..20), ..Link::default() },
+        ..Script::default()
+    };
+    let mut draft = Draft { rng, script };
+    if shape.faults == Faults::Deployments || shape.has_upgrade || draft.rng.random_bool(0.4) {
+        draft.deploy(shape.has_upgrade);
+    }
+    if shape.faults == Faults::All {
+        draft.sometimes(0.4, Draft::crash);
+        draft.sometimes(0.35, Draft::pause);
+        draft.sometimes(0.35, Draft::break_network);
+        draft.sometimes(0.25, Draft::change_clock);
+        draft.sometimes(0.15, Draft::break_disk);
+        draft.sometimes(0.6, Draft::break_database);
+    }
+    draft.script.faults.sort_by_key(|fault| fault.at);
+    draft.script
+}
+
+struct Draft {
+    rng: StdRng,
+    script: Script,
+}
+
+impl Draft {
+    fn sometimes(&mut self, probability: f64, add: fn(&mut Self)) {
+        if self.rng.random_bool(probability) {
+            for _ in 0..self.rng.random_range(1..=3) {
+                add(self);
+            }
+        }
+    }
+
+    fn deploy(&mut self, must_roll: bool) {
+        let first = self.script.cluster.nodes;
+        // One machine stays while another one restarts.
+        if first > 2 && self.rng.random_bool(0.6) {
+            let nodes = self.some_machines(first - 2);
+            let kind = if self.rng.random() { FaultKind::Leave { nodes } } else { FaultKind::Drain { nodes } };
+            self.add(kind);
+        }
+        let later = self.rng.random_range(0..=2);
+        self.script.cluster.later = later;
+        self.script.cluster.nodes += later;
+        for node in self.script.machines().split_off(first) {
+            self.add(FaultKind::Join { nodes: vec![node] });
+        }
+        if must_roll || self.script.faults.is_empty() || self.rng.random_bool(0.6) {
+            let mut nodes = self.script.machines();
+            nodes.shuffle(&mut self.rng);
+            self.add(FaultKind::Roll { nodes, replicas: None, weight: None });
+        }
+    }
+
+    fn crash(&mut self) {
+        let most = if self.rng.random_bool(0.2) { self.script.cluster.nodes } else { 1 };
+        let nodes = self.some_machines(most);
+        let disk = [Left::Kept, Left::Synced, Left::Nothing][self.rng.random_range(0..3)];
+        self.add(FaultKind::Crash { nodes, disk });
+    }
+
+    fn pause(&mut self) {
+        let node = self.machine();
+        let every = ms(&mut self.rng, 50..600);
+        let kind = if self.rng.random_bool(0.8) { FaultKind::Pause { node } } else { FaultKind::Slow { node, every } };
+        self.add(kind);
+    }
+
+    fn break_network(&mut self) {
+        let from = self.some_machines(self.script.cluster.nodes.div_ceil(2));
+        let mut to = self.script.machines();
+        to.retain(|name| !from.contains(name));
+        let rng = &mut self.rng;
+        let kind = match rng.random_range(0..7) {
+            0 => FaultKind::Flap { from, to, every: ms(rng, 300..3_000) },
+            1 => {
+                let link = Link { jitter: ms(rng, 0..200), loss: rng.random_range(0.0..0.3), ..Link::default() };
+                FaultKind::DegradedLinks { from, to, link }
+            }
+            2 => FaultKind::Cut { from, to: to.into_iter().take(1).collect(), one_way: false },
+            3 => FaultKind::Cut { from, to, one_way: true },
+            _ => FaultKind::Cut { from, to, one_way: false },
+        };
+        self.add(kind);
+    }
+
+    fn change_clock(&mut self) {
+        let kind = FaultKind::Clock { node: self.machine(), jump_ms: self.rng.random_range(-120_000..120_000) };
+        self.add(kind);
+    }
+
+    fn break_disk(&mut self) {
+        let node = self.machine();
+        let kind = match self.rng.random_range(0..3) {
+            0 => FaultKind::DiskFull { node },
+            1 => FaultKind::DiskFails { node },
+            _ => FaultKind::DiskSlow { node, delay: ms(&mut self.rng, 10..300) },
+        };
+        self.add(kind);
+    }
+
+    fn break_database(&mut self) {
+        let kind = match self.rng.random_range(0..4) {
+            0 => SicknessKind::DatabaseSlow { delay: ms(&mut self.rng, 50..1_500) },
+            1 => SicknessKind::DatabaseHangs {},
+            2 => SicknessKind::DatabaseRefuses {},
+            _ => SicknessKind::DatabaseLosesReplies {},
+        };
+        let nodes = if self.rng.random_bool(0.4) { vec![self.machine()] } else { self.script.machines() };
+        let at = self.moment();
+        let lasts = Some(ms(&mut self.rng, 2_000..15_000));
+        self.script.sicknesses.extend(nodes.into_iter().map(|node| Sickness { at, lasts, node, kind }));
+    }
+
+    fn add(&mut self, kind: FaultKind) {
+        let longest_ms = if self.rng.random_bool(0.15) { 25_000 } else { 8_000 };
+        let lasts = Some(ms(&mut self.rng, 500..longest_ms)).filter(|_| !kind.is_momentary());
+        let at = self.moment();
+        self.script.faults.push(Fault { at, lasts, kind });
+    }
+
+    fn moment(&mut self) -> Duration {
+        let last = self.script.lasts * 4 / 5;
+        let first = FORMING.min(last);
+        ms(&mut self.rng, first.as_millis() as u64..last.as_millis() as u64 + 1)
+    }
+
+    fn machine(&mut self) -> Name {
+        self.script.machines().choose(&mut self.rng).expect("a cluster has machines").clone()
+    }
+
+    fn some_machines(&mut self, most: usize) -> Vec<Name> {
+        let mut machines = self.script.machines();
+        machines.shuffle(&mut self.rng);
+        machines.truncate(self.rng.random_range(1..=most));
+        machines
+    }
+}
