@@ -130,6 +130,7 @@ mod client;
 pub mod config;
 mod core;
 mod durable;
+mod encoding;
 #[cfg(feature = "etcd-coordination")]
 pub mod etcd;
 #[cfg(feature = "gateway")]

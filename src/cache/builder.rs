@@ -1,20 +1,22 @@
 //! Configures a cache.
 
-use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{
     handle::Cache,
-    settings::{Cacheable, LoadContext, Settings},
+    key::{self, KeyId},
+    settings::{Cacheable, LoadContext, Loader, Loaders, Settings},
 };
-use crate::{provider::BoxError, util::value};
+use crate::{encoding::value, provider::BoxError};
 
 /// Configures a [`Cache`]. [`CacheBuilder::loader`] finishes it.
 #[must_use]
 pub struct CacheBuilder<K, V> {
     settings: Settings,
+    batch: AssertUnwindSafe<Option<Loader<V>>>,
     types: PhantomData<fn(K) -> V>,
 }
 
@@ -27,10 +29,13 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
             ttl: Duration::MAX,
             absence_ttl: None,
             stale_if_error: Duration::ZERO,
+            stale_timeout: Duration::from_secs(3),
+            refresh_after: Duration::MAX,
+            max_concurrent_loads: None,
             load_timeout: None,
             max_bytes: 64 << 20,
         };
-        CacheBuilder { settings, types: PhantomData }
+        CacheBuilder { settings, batch: AssertUnwindSafe(None), types: PhantomData }
     }
 }
 
@@ -54,9 +59,33 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         self
     }
 
-    /// Sets how long after its expiry a value is served if the loader fails. Default 0. An invalidated value never is.
+    /// Sets how long after its expiry a value is served if the loader fails or is slow. Default 0.
+    /// An invalidated value never is.
     pub fn stale_if_error(mut self, time: Duration) -> Self {
         self.settings.stale_if_error = time;
+        self
+    }
+
+    /// Sets how old a load may get before reads take the [stale value](Self::stale_if_error) instead; default 3 s. The load continues.
+    pub fn stale_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.stale_timeout = timeout;
+        self
+    }
+
+    /// Sets the age after which a read reloads the value in the background, once for the cluster. Default: never.
+    pub fn refresh_after(mut self, age: Duration) -> Self {
+        self.settings.refresh_after = age;
+        self
+    }
+
+    /// Limits the calls of the loaders that run at once on each node. Default: no limit. Others wait for up to the request timeout.
+    /// A loader does not count while it waits for a cache.
+    ///
+    /// # Panics
+    /// `loads` is 0.
+    pub fn max_concurrent_loads(mut self, loads: usize) -> Self {
+        assert!(loads > 0, "max_concurrent_loads must be at least 1");
+        self.settings.max_concurrent_loads = Some(loads);
         self
     }
 
@@ -73,6 +102,27 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         self
     }
 
+    /// Sets the function that loads the missing keys of [`Cache::get_many`] together. It returns those that exist with their values,
+    /// in any order. Without it, the loader runs for each key.
+    pub fn batch_loader<F, I, E>(mut self, load: impl Fn(Vec<K>, LoadContext) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<I, E>> + Send + 'static,
+        I: IntoIterator<Item = (K, V)>,
+        E: Into<BoxError>,
+    {
+        let loader = move |keys: Vec<Bytes>, context| {
+            let decoded: Result<(Vec<Bytes>, Vec<K>), _> = keys.iter().map(decode).collect();
+            let started = decoded.map(|(ids, keys)| (ids, load(keys, context)));
+            async move {
+                let (ids, loading) = started?;
+                in_order(ids, loading.await.map_err(Into::into)?)
+            }
+            .boxed()
+        };
+        self.batch.0 = Some(Arc::new(loader));
+        self
+    }
+
     /// Sets the function that loads a missing value, and returns the cache. `Ok(None)` means that the key does not
     /// exist. A load runs on one node for the whole cluster, and continues if its callers are cancelled.
     #[must_use]
@@ -81,13 +131,37 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         F: Future<Output = Result<Option<V>, E>> + Send + 'static,
         E: Into<BoxError>,
     {
-        let loader = move |key: Bytes, context| {
-            let loading = value::decode(&key).map(|key| load(key, context));
-            let loading = loading.map_err(|error| format!("cannot decode the key; increase the version: {error}"));
-            async move { loading?.await.map_err(Into::into) }.boxed()
+        let loader = move |keys: Vec<Bytes>, context| {
+            let started = decode(&keys[0]).map(|(id, key)| (id, load(key, context)));
+            async move {
+                let (id, loading) = started?;
+                Ok(vec![(id, loading.await.map_err(Into::into)?)])
+            }
+            .boxed()
         };
-        Cache::new(self.settings, Arc::new(loader))
+        Cache::new(
+            self.settings,
+            Loaders { single: Arc::new(loader), batch: self.batch.0, understands: key::is_understood::<K> },
+        )
     }
+}
+
+/// Returns a key with its id.
+fn decode<K: Cacheable>(encoded: &Bytes) -> Result<(Bytes, K), BoxError> {
+    let key: K = value::decode(encoded).map_err(|error| format!("cannot decode the key: {error}"))?;
+    Ok((KeyId::of(&key)?.to_bytes(), key))
+}
+
+/// Sorts the result of a batch loader by `ids`.
+fn in_order<K: Cacheable, V>(
+    ids: Vec<Bytes>,
+    found: impl IntoIterator<Item = (K, V)>,
+) -> Result<Vec<(Bytes, Option<V>)>, BoxError> {
+    let mut values = BTreeMap::new();
+    for (key, value) in found {
+        values.insert(KeyId::of(&key)?.to_bytes(), value);
+    }
+    Ok(ids.into_iter().map(|id| (id.clone(), values.remove(&id))).collect())
 }
 
 impl<K, V> fmt::Debug for CacheBuilder<K, V> {

@@ -2,24 +2,22 @@
 
 use std::{
     any::type_name,
-    fmt, io,
+    collections::BTreeSet,
+    fmt,
     marker::PhantomData,
     sync::{Arc, Weak},
 };
 
-use bytes::Bytes;
-use smallvec::SmallVec;
-
 use super::{
+    batch::KEYS_MAX,
     error::CacheError,
+    key::{self, ALL_KEYS, KeyId},
     local::Local,
+    messages::{Get, Purpose},
     service::{Definition, Registration},
-    settings::{Cacheable, Loader, Settings},
+    settings::{Cacheable, Loaders, Settings},
 };
-use crate::{client::Client, runtime::Shared, services::Service, util::value};
-
-/// The size limit of an encoded key.
-const KEY_BYTES_MAX: usize = 16 << 10;
+use crate::{client::Client, core::services::CacheUsage, encoding::value, runtime::Shared, services::Service};
 
 /// A read-through cache that all nodes share. Cheap to clone.
 ///
@@ -44,16 +42,6 @@ pub struct Cache<K, V> {
     key: PhantomData<fn(K)>,
 }
 
-/// What one node holds of a [`Cache`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct CacheUsage {
-    /// The values and absences, including expired ones that have not been evicted.
-    pub entries: usize,
-    /// Their size, as [`max_bytes`](crate::CacheBuilder::max_bytes) counts it.
-    pub bytes: u64,
-}
-
 impl Client {
     /// Returns this node's cache of that name, for code that has no handle, such as an actor. Of several versions with these types,
     /// it returns the highest.
@@ -70,8 +58,8 @@ impl Client {
 }
 
 impl<K: Cacheable, V: Cacheable> Cache<K, V> {
-    pub(super) fn new(settings: Settings, loader: Loader<V>) -> Self {
-        Self { definition: Arc::new(Definition::new(settings, loader)), node: None, key: PhantomData }
+    pub(super) fn new(settings: Settings, loaders: Loaders<V>) -> Self {
+        Self { definition: Arc::new(Definition::new(settings, loaders)), node: None, key: PhantomData }
     }
 
     /// Returns the value of `key`, or `None` if the loader has found none. Cancel safe.
@@ -85,9 +73,36 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
         if let Some(value) = self.with_local(|local| local.hit(&id.0))? {
             return Ok(value);
         }
+        let get = self.request(key, &id)?;
+        Box::pin(self.with_local(Arc::clone)?.get(get)).await
+    }
+
+    /// Returns the values of `keys`, in their order. For up to 4,096 missing keys, each leader gets one call, and runs the
+    /// [batch loader](crate::CacheBuilder::batch_loader) once. Cancel safe.
+    ///
+    /// # Errors
+    /// The first error of any key; see [`CacheError`]. The other values are cached all the same.
+    pub async fn get_many(&self, keys: &[K]) -> Result<Vec<Option<Arc<V>>>, CacheError> {
         let local = self.with_local(Arc::clone)?;
-        let key = value::encode(key).map_err(CacheError::Key)?;
-        Box::pin(local.get(Bytes::copy_from_slice(&id.0), key)).await
+        let mut values = Vec::with_capacity(keys.len());
+        let mut places = Vec::new();
+        let mut misses = Vec::new();
+        for (place, key) in keys.iter().enumerate() {
+            tokio::task::coop::consume_budget().await;
+            let id = KeyId::of(key)?;
+            let hit = local.hit(&id.0);
+            if hit.is_none() {
+                places.push(place);
+                misses.push(self.request(key, &id)?);
+            }
+            values.push(hit.flatten());
+        }
+        for (places, misses) in places.chunks(KEYS_MAX).zip(misses.chunks(KEYS_MAX)) {
+            for (place, value) in places.iter().zip(Box::pin(local.get_many(misses)).await) {
+                values[*place] = value?;
+            }
+        }
+        Ok(values)
     }
 
     /// Removes `key` from all nodes. After this returns `Ok`, no `get` at a live member returns a value or an absence
@@ -98,7 +113,30 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     /// # Errors
     /// See [`CacheError`].
     pub async fn invalidate(&self, key: &K) -> Result<(), CacheError> {
-        self.with_local(Arc::clone)?.invalidate(Bytes::copy_from_slice(&KeyId::of(key)?.0)).await
+        self.invalidate_many(std::slice::from_ref(key)).await
+    }
+
+    /// Like [`Cache::invalidate`], for many keys in the same two round trips.
+    ///
+    /// # Errors
+    /// See [`CacheError`].
+    pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), CacheError> {
+        let mut ids = BTreeSet::new();
+        for key in keys {
+            if let Ok(encoded) = value::encode(key) {
+                self.check_stability(&encoded);
+            }
+            ids.insert(KeyId::of(key)?.to_bytes());
+        }
+        self.with_local(Arc::clone)?.invalidate(ids.into_iter().collect()).await
+    }
+
+    /// Like [`Cache::invalidate`], for every key.
+    ///
+    /// # Errors
+    /// See [`CacheError`]. It is [unsupported](CacheError::Unsupported) while a live member of release 0.4.0 has the cache.
+    pub async fn invalidate_all(&self) -> Result<(), CacheError> {
+        self.with_local(Arc::clone)?.invalidate(vec![ALL_KEYS]).await
     }
 
     /// Returns a handle that uses the node of `client`. This matters only if a process gives one cache to several
@@ -108,15 +146,30 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
         Self { node: Some(Arc::downgrade(client.shared())), ..self.clone() }
     }
 
-    /// Returns what the node holds, which is nothing unless it is running.
+    /// Returns what the node holds and has counted, which is nothing unless it is running.
     #[must_use]
     pub fn usage(&self) -> CacheUsage {
-        let (entries, bytes) = self.with_local(|local| local.store.usage()).unwrap_or_default();
-        CacheUsage { entries, bytes }
+        self.with_local(|local| local.usage()).unwrap_or_default()
     }
 
     pub(crate) fn service(&self) -> Box<dyn Service> {
         Box::new(Registration::new(self.definition.clone(), Arc::new(self.clone())))
+    }
+
+    fn request(&self, key: &K, id: &KeyId) -> Result<Get, CacheError> {
+        let key = value::encode(key).map_err(CacheError::Key)?;
+        self.check_stability(&key);
+        Ok(Get { id: id.to_bytes(), key, purpose: Some(Purpose::Read) })
+    }
+
+    fn check_stability(&self, encoded: &[u8]) {
+        let warning = &self.definition.unstable_key_warning;
+        if !warning.is_completed() && !key::is_stable::<K>(encoded) {
+            let cache = &self.definition.settings.name;
+            warning.call_once(|| {
+tracing::warn!(cache, "a key does not serialize alike each time, so invalidations can miss it; use no HashMap or HashSet in it");
+});
+        }
     }
 
     fn with_local<T>(&self, read: impl FnOnce(&Arc<Local<V>>) -> T) -> Result<T, CacheError> {
@@ -139,32 +192,5 @@ impl<K, V> Clone for Cache<K, V> {
 impl<K, V> fmt::Debug for Cache<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Cache").field(&self.definition.settings).finish()
-    }
-}
-
-/// The bytes that identify a key. Short ones stay on the stack, so that a hit does not allocate.
-#[derive(Default)]
-struct KeyId(SmallVec<[u8; 64]>);
-
-impl KeyId {
-    fn of(key: &impl Cacheable) -> Result<Self, CacheError> {
-        let mut id = Self::default();
-        ciborium::into_writer(key, &mut id).map_err(|error| CacheError::Key(error.to_string()))?;
-        if id.0.len() > KEY_BYTES_MAX {
-            return Err(CacheError::Key(format!("it has {} bytes, but the limit is {KEY_BYTES_MAX}", id.0.len())));
-        }
-        Ok(id)
-    }
-}
-
-impl io::Write for KeyId {
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

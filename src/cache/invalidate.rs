@@ -1,4 +1,4 @@
-//! Removes a key from all nodes, in two rounds.
+//! Removes keys from all nodes, in two rounds.
 //!
 //! ```text
 //!   Block     each member drops the key, stores no value for it, and passes on no peer's value
@@ -12,7 +12,7 @@
 //! **An invalidation takes two rounds**, or a node could copy the old value back. Members count invalidations instead
 //! of recording them, so one that missed any has to empty its cache.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -21,70 +21,115 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     error::CacheError,
+    key::ALL_KEYS,
     local::Local,
-    messages::{Invalidate, Round},
+    messages::{CALL_BYTES_MAX, Invalidate, Round, into_calls},
     settings::Cacheable,
 };
 use crate::{
-    core::{membership::MemberState, services::Group},
+    core::{
+        membership::MemberState,
+        services::{Group, Participant},
+    },
     key::Key,
     services::Retry,
 };
 
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 impl<V: Cacheable> Local<V> {
-    pub(super) async fn invalidate(self: Arc<Self>, id: Bytes) -> Result<(), CacheError> {
+    pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
         let local = self.clone();
         let work = async move {
             let limit = local.shared().context.config.request_patience;
             let mut awaited = "the members".to_owned();
-            timeout(limit, local.repeat_rounds(&id, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))
+            timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))?
         };
         self.detached(Box::pin(work)).await
     }
 
     /// Repeats both rounds until they succeed with one group. `awaited` describes the last obstacle.
-    async fn repeat_rounds(&self, id: &Bytes, awaited: &mut String) {
+    async fn repeat_rounds(&self, ids: &[Bytes], awaited: &mut String) -> Result<(), CacheError> {
         let nonce = self.shared().context.rng().random();
         let mut retry = Retry::default();
         loop {
-            match self.run_rounds(&self.group(), id, nonce).await {
-                Ok(()) => return,
+            let group = self.group();
+            if ids == [ALL_KEYS]
+                && let Some(old) = group.participants.iter().find(|member| !self.is_upgraded(member))
+            {
+                return Err(CacheError::Unsupported { node: old.node.clone() });
+            }
+            match self.run_rounds(&group, ids, nonce).await {
+                Ok(()) => {
+                    self.warn_if_alone(&group);
+                    return Ok(());
+                }
                 Err(obstacle) => *awaited = obstacle,
             }
             retry.pause(self.shared()).await;
         }
     }
 
-    async fn run_rounds(&self, group: &Group, id: &Bytes, nonce: u64) -> Result<(), String> {
+    async fn run_rounds(&self, group: &Group, ids: &[Bytes], nonce: u64) -> Result<(), String> {
         if group.is(group.view.me(), MemberState::Joining)
             || self.shared().lifecycle.awaits_gossip(&group.view)
             || group.view.alive().all(|member| member.observer)
         {
             return Err("this node to reach its cluster".to_owned());
         }
-        let limit = self.shared().context.config.request_patience / 2;
+
         for round in [Round::Block, Round::Unblock] {
-            let call = Invalidate { id: id.clone(), nonce, round, group: group.digest };
-            let replies = join_all(group.participants.iter().map(|member| self.call(member, id, &call, limit))).await;
-            if let Some((member, _)) = group.participants.iter().zip(replies).find(|(_, reply)| *reply != Some(true)) {
+            let replies = join_all(
+                group.participants.iter().map(|member| self.run_round(member, ids, nonce, round, group.digest)),
+            )
+            .await;
+            if let Some((member, _)) = group.participants.iter().zip(replies).find(|(_, is_confirmed)| !is_confirmed) {
                 return Err(format!("{} to confirm the invalidation", member.node));
             }
         }
         Ok(())
     }
 
+    async fn run_round(&self, member: &Participant, ids: &[Bytes], nonce: u64, round: Round, group: u64) -> bool {
+        let limit = self.shared().context.config.request_patience / 2;
+        let is_upgraded = self.is_upgraded(member);
+        let lists = into_calls(ids.iter().cloned(), |id| if is_upgraded { id.len() + 4 } else { CALL_BYTES_MAX });
+        let replies = lists.into_iter().map(|mut more| async move {
+            let call = Invalidate { id: more.swap_remove(0), more, nonce, round, group };
+            self.call(member, &call.id, &call, limit).await
+        });
+        join_all(replies).await.iter().all(|reply| *reply == Some(true))
+    }
+
+    fn warn_if_alone(&self, group: &Group) {
+        let Some(reason) = self.shared().lifecycle.why_not_joined(&group.view) else { return };
+        let mut warned = self.warned_alone.lock().expect("no panic under this lock");
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(cache = self.settings.name, reason, "an invalidation has reached no other node");
+        }
+    }
+
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let agrees = call.group == group.digest;
+        let mut counts = call.group == group.digest;
+        let ids = call.more.into_iter().chain([call.id]);
         match call.round {
             Round::Block => {
-                self.store.block(call.id, call.nonce, Instant::now() + self.shared().context.config.request_patience);
-                if agrees {
+                let until = Instant::now() + self.shared().context.config.request_patience;
+                for id in ids {
+                    self.store.block(id, call.nonce, until);
+                }
+                if counts {
                     standing.coherence.apply(&group.participants);
                 }
-                agrees
             }
-            Round::Unblock => self.store.unblock(call.id, call.nonce) && agrees,
+            Round::Unblock => {
+                for id in ids {
+                    counts &= self.store.unblock(id, call.nonce);
+                }
+            }
         }
+        counts
     }
 }

@@ -119,7 +119,7 @@ impl<V: Cacheable> Local<V> {
 
     fn learn(&self, standing: &mut Standing, peer: &Participant, missed: u64) {
         if standing.coherence.learn(peer, missed) {
-            if self.store.usage().0 > 0 {
+            if self.store.usage().entries > 0 {
                 info!(cache = self.settings.name, peer = %peer.node, "missed an invalidation; emptying the cache");
             }
             self.store.clear();

@@ -1,32 +1,41 @@
 //! The state of a cache on one running node.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
 use rand::RngExt;
 use siphasher::sip::SipHasher13;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use tracing::debug;
 
 use super::{
+    entry::Entry,
     error::CacheError,
-    settings::{Cacheable, Loader, Settings},
-    store::{Entry, Store},
+    settings::{Cacheable, Loaders, Settings},
+    slots::Slots,
+    store::Store,
 };
 use crate::{
     core::{
-        membership::View,
-        services::{Coherence, Group, Participant},
+        membership::{Capability, ServiceId, View},
+        router::RetryBudget,
+        services::{CacheUsage, Coherence, Group, Participant},
     },
     key::Key,
     runtime::Shared,
     services::{
         CurrentGroup, Home,
         calls::{self, Address, Call, WhenFull},
-        deadlock,
+        deadlock::{self, TaskId},
     },
     util::single_flight::SingleFlight,
 };
@@ -36,13 +45,42 @@ pub(super) type Loaded<V> = Result<Entry<V>, CacheError>;
 pub(super) struct Local<V> {
     pub(super) home: Home,
     pub(super) settings: Settings,
-    pub(super) loader: Loader<V>,
+    pub(super) loaders: Loaders<V>,
+    pub(super) slots: Slots,
+    pub(super) retries: Retries,
+    pub(super) counts: Counts,
+    /// When this node has last warned that it invalidates alone.
+    pub(super) warned_alone: Mutex<Option<Instant>>,
+    id: ServiceId,
     pub(super) store: Store<V>,
     /// The misses in progress, by the serial of their ticket.
     pub(super) flights: SingleFlight<(u64, Stage), Loaded<V>>,
     pub(super) lease: ArcSwapOption<Lease>,
     pub(super) standing: Mutex<Standing>,
     group: CurrentGroup,
+}
+
+/// See [`CacheUsage`].
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) hits: AtomicU64,
+    pub(super) misses: AtomicU64,
+    pub(super) stale_reads: AtomicU64,
+    pub(super) loads: AtomicU64,
+    pub(super) load_errors: AtomicU64,
+}
+
+/// The state of [failovers](super::failover).
+pub(super) struct Retries {
+    pub(super) budget: RetryBudget,
+    pub(super) last_free: Mutex<Option<Instant>>,
+    /// Whether the latest retry has failed.
+    pub(super) has_failed: AtomicBool,
+    /// The queue for the budget.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) running: watch::Sender<usize>,
+    /// Whether a load has failed slowly here and then succeeded elsewhere, and none has succeeded here since.
+    pub(super) hangs: watch::Sender<bool>,
 }
 
 /// The stages of a miss. Each waits only for later ones, so nodes that take each other for the leader do not deadlock.
@@ -73,7 +111,7 @@ pub(super) struct Standing {
 }
 
 impl<V: Cacheable> Local<V> {
-    pub(super) fn new(home: Home, settings: Settings, loader: Loader<V>) -> Self {
+    pub(super) fn new(home: Home, settings: Settings, loaders: Loaders<V>) -> Self {
         let standing = Standing { coherence: Coherence::default(), checked: Instant::now(), in_doubt_since: None };
         Self {
             store: Store::new(settings.max_bytes, home.shared.context.rng().random()),
@@ -81,9 +119,21 @@ impl<V: Cacheable> Local<V> {
             flights: SingleFlight::default(),
             lease: ArcSwapOption::empty(),
             standing: Mutex::new(standing),
+            slots: Slots::new(settings.max_concurrent_loads),
+            retries: Retries {
+                budget: RetryBudget::earned(),
+                has_failed: AtomicBool::new(false),
+                last_free: Mutex::default(),
+                turn: tokio::sync::Mutex::default(),
+                running: watch::Sender::default(),
+                hangs: watch::Sender::default(),
+            },
+            counts: Counts::default(),
+            warned_alone: Mutex::default(),
+            id: settings.id(),
             home,
             settings,
-            loader,
+            loaders,
         }
     }
 
@@ -95,17 +145,34 @@ impl<V: Cacheable> Local<V> {
         self.group.load(self.shared())
     }
 
-    pub(super) fn is_fresh(&self, entry: &Entry<V>, now: Instant) -> bool {
-        entry.age(now) < self.ttl(entry)
+    pub(super) fn usage(&self) -> CacheUsage {
+        let counts = &self.counts;
+        CacheUsage {
+            hits: counts.hits.load(Relaxed),
+            misses: counts.misses.load(Relaxed),
+            stale_reads: counts.stale_reads.load(Relaxed),
+            loads: counts.loads.load(Relaxed),
+            load_errors: counts.load_errors.load(Relaxed),
+            ..self.store.usage()
+        }
     }
 
     /// Returns whether `entry` may be served if the loader fails.
     pub(super) fn is_usable(&self, entry: &Entry<V>) -> bool {
-        entry.age(Instant::now()) < self.ttl(entry).saturating_add(self.settings.stale_if_error)
+        entry.age(Instant::now()) < entry.ttl.saturating_add(self.settings.stale_if_error)
     }
 
-    fn ttl(&self, entry: &Entry<V>) -> Duration {
-        self.settings.absence_ttl.filter(|_| entry.value.is_none()).unwrap_or(self.settings.ttl)
+    pub(super) fn usable(&self, id: &[u8]) -> Option<Entry<V>> {
+        self.store.get(id).filter(|entry| self.is_usable(entry))
+    }
+
+    /// Returns whether `peer` has a later release than 0.4.0.
+    pub(super) fn is_upgraded(&self, peer: &Participant) -> bool {
+        self.shared().lookup.view.load().supports(&peer.node, Capability::BATCHES)
+    }
+
+    pub(super) fn task_id(&self, id: &[u8]) -> TaskId {
+        TaskId { service: self.id.to_string(), key: ring_key(id) }
     }
 
     /// Sends a call about the key `id`. Returns `None` if it gets no reply.
@@ -116,7 +183,7 @@ impl<V: Cacheable> Local<V> {
         call: &C,
         timeout: Duration,
     ) -> Option<C::Reply> {
-        let to = Address { node: &to.node, service: &self.settings.id().name, version: to.version };
+        let to = Address { node: &to.node, service: &self.id.name, version: to.version };
         let when_full = if deadlock::is_in_task() { WhenFull::Fail } else { WhenFull::Wait };
         let reply = calls::send(self.shared(), to, &ring_key(id), call, timeout, when_full).await;
         reply.inspect_err(|error| debug!(?to, call = C::METHOD, %error, "no reply")).ok()

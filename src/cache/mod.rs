@@ -13,28 +13,43 @@
 //! | `messages` | the calls between nodes |
 //! | `store` | one node's values, and who may add to them |
 //! | `local` | a cache on a running node |
-//! | `read` | a miss, from the caller to the loader |
+//! | `key`, `entry` | how keys and values are held |
+//! | `read` | what a reader gets, and how long it waits |
+//! | `find` | a miss, from the caller to the leader |
+//! | `batch` | combines the calls and loads of many misses |
+//! | `load`, `slots` | runs the loaders, within their limit |
+//! | `failover` | repeats a failed load at other nodes |
+//! | `transfer` | values between nodes whose types may differ |
 //! | `replicate` | copies to a key's owners |
 //! | `invalidate` | the two rounds of an invalidation |
 //! | `lease` | whether this node may have missed one |
 //! | `service` | registers a cache with a node |
 
+mod batch;
 mod builder;
+mod entry;
 mod error;
+mod failover;
+mod find;
 mod handle;
 mod invalidate;
+mod key;
 mod lease;
+mod load;
 mod local;
 mod messages;
 mod read;
 mod replicate;
 mod service;
 mod settings;
+mod slots;
 mod store;
+mod transfer;
 
 pub use self::{
     builder::CacheBuilder,
     error::CacheError,
-    handle::{Cache, CacheUsage},
+    handle::Cache,
     settings::{Cacheable, LoadContext},
 };
+pub use crate::core::services::CacheUsage;

@@ -1,233 +1,289 @@
-//! Finds a value: locally, at the key's leader, at the leader's neighbours, or with the loader.
+//! Decides what a reader gets, and how long it waits. Readers are the application and peers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, timeout};
-use tracing::debug;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, join_all, ready},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::{
+    batch::Batch,
+    entry::Entry,
     error::CacheError,
-    local::{Loaded, Local, Stage, ring_key},
-    messages::{Found, Get, Peek},
-    settings::{Cacheable, LoadContext},
-    store::{Entry, Ticket},
+    find::{Role, satisfies},
+    local::{Loaded, Local, Stage},
+    messages::{Found, Get, GetMany, Peek, Purpose},
+    settings::Cacheable,
+    slots,
+    transfer::Arrival,
 };
 use crate::{
-    client::Client,
-    core::services::Participant,
+    core::services::{Reload, ReloadStep},
+    encoding::{fields::Fields, value},
     key::Key,
-    services::{
-        deadlock::{self, Task, TaskId},
-        isolated,
-    },
-    util::value,
+    services::deadlock,
 };
 
+/// The size of a [`Found`] beside its value, fields or error.
+const ENVELOPE_BYTES: usize = 160;
+
+type Value<V> = Result<Option<Arc<V>>, CacheError>;
+
+enum Plan<V> {
+    Serve(Entry<V>),
+    Find(Search),
+}
+
+#[derive(Default)]
+struct Search {
+    /// After this time, a stale value will do.
+    stale_after: Option<Duration>,
+    /// Set for the read that has started the reload.
+    reload: Option<Arc<Mutex<Reload>>>,
+}
+
 impl<V: Cacheable> Local<V> {
-    /// Returns the local value or absence, if it is fresh.
+    /// Returns the local value or absence, if it is fresh and no refresh has to start.
     pub(super) fn hit(&self, id: &[u8]) -> Option<Option<Arc<V>>> {
         let now = Instant::now();
-        if self.has_lease(now) { self.fresh(id, now).map(|entry| entry.value) } else { None }
+        if !self.has_lease(now) {
+            return None;
+        }
+        let entry = self.store.get(id)?;
+        let age = entry.age(now);
+        if age >= entry.ttl || (age >= self.settings.refresh_after && self.may_reload(&entry)) {
+            return None;
+        }
+        self.counts.hits.fetch_add(1, Relaxed);
+        Some(entry.value)
     }
 
-    /// Handles a miss within the request timeout.
-    pub(super) async fn get(self: Arc<Self>, id: Bytes, key: Bytes) -> Result<Option<Arc<V>>, CacheError> {
-        let get = Get { id, key };
+    /// Handles the application's read that is no plain hit.
+    pub(super) async fn get(self: Arc<Self>, get: Get) -> Value<V> {
+        let read = async {
+            let has_lease = self.acquire_lease().await;
+            self.read(&get, Role::Caller, has_lease).await
+        };
+        self.deliver(&get, read.boxed()).await
+    }
+
+    pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<Value<V>> {
+        let has_lease = self.acquire_lease().await;
+        let reads = self.read_many(gets, Role::Caller, has_lease);
+        let deliveries: Vec<_> = gets.iter().zip(reads).map(|(get, read)| self.deliver(get, read)).collect();
+        join_all(deliveries).await
+    }
+
+    /// Waits for a read within the request timeout, unless it is part of a deadlock.
+    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded<V>>) -> Value<V> {
         let context = &self.shared().context;
         let loader = || {
-            let task = self.task_id(&get);
+            let task = self.task_id(&get.id);
             let leader = self.group().owners(&task.key).next().map(|leader| leader.node.clone());
             (leader.unwrap_or_else(|| context.name.clone()), task)
         };
-        let found =
-            timeout(context.config.request_patience, deadlock::watch(self.shared(), loader, self.find(&get).boxed()));
-        let found = context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())?;
-        let Ok(found) = found else {
-            let stale = self.usable(&get.id).filter(|_| self.has_lease(Instant::now())).map(|entry| entry.value);
-            return stale.ok_or_else(|| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)));
+        let watched = pin!(deadlock::watch(self.shared(), loader, read));
+        let found = timeout(context.config.request_patience, slots::lend(watched));
+        let entry = match context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())? {
+            Ok(found) => found.map_err(CacheError::Cycle)??,
+            Err(_) => self
+                .fallback(get)
+                .ok_or_else(|| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)))?,
         };
-        Ok(found.map_err(CacheError::Cycle)??.value)
-    }
-
-    async fn find(self: &Arc<Self>, get: &Get) -> Loaded<V> {
-        if !self.acquire_lease().await {
-            return self.bypass(get).boxed().await;
+        if entry.is_fallback && !entry.is_fresh(Instant::now()) {
+            self.counts.stale_reads.fetch_add(1, Relaxed);
         }
-        let ticket = self.store.ticket(&get.id);
-        let fetch = async {
-            if let Some(entry) = self.fresh(&get.id, Instant::now()) {
-                return Ok(entry);
-            }
-            match self.ask_owners(get, Some(&ticket)).await {
-                Some(loaded) => loaded.or_else(|error| self.usable(&get.id).ok_or(error)),
-                None => self.lead(get.clone()).await,
-            }
-        };
-        let stage = if deadlock::is_in_task() { Stage::NestedFetch } else { Stage::Fetch };
-        self.flights.join_running(&(ticket.serial, stage), fetch.boxed()).await
+        Ok(entry.value)
     }
 
-    /// Finds a value without the local ones. A running load may predate an invalidation that this node has missed, so
-    /// callers share only the next one.
-    async fn bypass(&self, get: &Get) -> Loaded<V> {
-        if let Some(loaded) = self.ask_owners(get, None).await {
-            return loaded;
-        }
-        let ticket = self.store.ticket(&get.id);
-        self.flights.join_next(&(ticket.serial, Stage::Bypass), self.load(get)).await
-    }
-
-    /// Asks the owners that precede this node, one after the other. Returns `None` if it is this node's turn.
-    async fn ask_owners(&self, get: &Get, ticket: Option<&Ticket<'_, V>>) -> Option<Loaded<V>> {
-        let group = self.group();
-        let key = ring_key(&get.id);
-        let context = &self.shared().context;
-        let owners: Vec<_> =
-            group.owners(&key).take_while(|it| it.node != context.name).take(context.config.attempts).collect();
-        for owner in owners {
-            if let Some(loaded) = self.ask(owner, get, ticket).await {
-                return Some(loaded);
+    async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded<V> {
+        match self.plan(get, role, has_lease) {
+            Plan::Serve(entry) => Ok(entry),
+            Plan::Find(Search { stale_after: None, .. }) => self.find(get, role, None).await,
+            Plan::Find(Search { stale_after, reload }) => {
+                self.wait(get, stale_after, self.spawn_search(get.clone(), role, reload)).boxed().await
             }
         }
-        None
     }
 
-    async fn ask(&self, peer: &Participant, get: &Get, ticket: Option<&Ticket<'_, V>>) -> Option<Loaded<V>> {
-        match self.call(peer, &get.id, get, self.shared().context.config.request_patience).await? {
-            Found::Failed { node, reason } => Some(Err(CacheError::Loader { node, reason })),
-            found => self.accept(found, ticket).map(Ok),
+    /// Starts the reads of `gets` as one batch.
+    fn read_many<'a>(
+        self: &'a Arc<Self>,
+        gets: impl IntoIterator<Item = &'a Get>,
+        role: Role,
+        has_lease: bool,
+    ) -> Vec<BoxFuture<'a, Loaded<V>>> {
+        let mut reads = Vec::new();
+        let mut searches = Vec::new();
+        let batch = Arc::new(Batch::new());
+        for get in gets {
+            match self.plan(get, role, has_lease) {
+                Plan::Serve(entry) => reads.push(ready(Ok(entry)).boxed()),
+                Plan::Find(Search { stale_after, reload }) => {
+                    let (sender, result) = oneshot::channel();
+                    searches.push(self.clone().search(get.clone(), role, reload, Some(batch.clone()), sender));
+                    reads.push(self.wait(get, stale_after, result).boxed());
+                }
+            }
         }
-    }
-
-    /// Finds the value on behalf of the cluster.
-    async fn lead(self: &Arc<Self>, get: Get) -> Loaded<V> {
         let local = self.clone();
-        let work = async move {
-            let ticket = local.store.ticket(&get.id);
-            let loaded = local
-                .flights
-                .join_running(&(ticket.serial, Stage::Lead), local.copy_or_load(&get, &ticket).boxed())
-                .await;
-            loaded.or_else(|error| local.usable(&get.id).ok_or(error))
+        self.shared().context.spawn(async move { local.drive(&batch, join_all(searches)).await });
+        reads
+    }
+
+    fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan<V> {
+        let may_use_store = has_lease && get.purpose != Some(Purpose::Retry);
+        let held = if may_use_store { self.usable(&get.id) } else { None };
+        let is_hit = held.as_ref().is_some_and(|entry| satisfies(entry, get));
+        if role == Role::Caller {
+            let counter = if is_hit { &self.counts.hits } else { &self.counts.misses };
+            counter.fetch_add(1, Relaxed);
+        }
+        let stale_timeout = self.settings.stale_timeout;
+        let Some(entry) = held else {
+            // A neighbour may still have a stale value.
+            let may_be_stale = may_use_store && !self.settings.stale_if_error.is_zero();
+            return Plan::Find(Search { stale_after: may_be_stale.then_some(stale_timeout), reload: None });
         };
-        self.detached(work.boxed()).await
-    }
-
-    async fn copy_or_load(&self, get: &Get, ticket: &Ticket<'_, V>) -> Loaded<V> {
-        if let Some(entry) = self.fresh(&get.id, Instant::now()) {
-            return Ok(entry);
+        if is_hit {
+            self.refresh_if_due(get, &entry);
+            return Plan::Serve(entry);
         }
-        // During an invalidation a neighbour may still have the old value, and a member that has already finished the
-        // second round could join this flight.
-        if !self.store.is_blocked(&get.id)
-            && let Some(loaded) = self.ask_neighbours(get, ticket).await
-        {
-            return loaded;
-        }
-        let load = async { self.load(get).await.inspect(|entry| ticket.insert(entry)) };
-        let entry = self.flights.join_running(&(ticket.serial, Stage::Load), load).await?;
-        self.replicate(&get.id, self.neighbour_timeout()).await;
-        Ok(entry)
-    }
-
-    /// Looks for a fresh value or a running load at the nodes that may have led before this one.
-    async fn ask_neighbours(&self, get: &Get, ticket: &Ticket<'_, V>) -> Option<Loaded<V>> {
-        let group = self.group();
-        let key = ring_key(&get.id);
-        let peek = &Peek { id: get.id.clone() };
-        let mut replies = FuturesUnordered::new();
-        for peer in group.neighbours(&key).take(self.shared().context.config.replicas) {
-            replies.push(async move { (peer, self.call(peer, &get.id, peek, self.neighbour_timeout()).await) });
-        }
-        while let Some((peer, found)) = replies.next().await {
-            let loaded = match found.unwrap_or(Found::Nothing) {
-                Found::Loading => self.ask(peer, get, Some(ticket)).await,
-                found => self.accept(found, Some(ticket)).filter(|it| self.is_fresh(it, Instant::now())).map(Ok),
-            };
-            if loaded.is_some() {
-                return loaded;
+        match self.begin_reload(get) {
+            Some((ReloadStep::ServeOld, _)) => Plan::Serve(entry.into_fallback()),
+            Some((ReloadStep::Wait(left), _)) => Plan::Find(Search { stale_after: Some(left), reload: None }),
+            Some((ReloadStep::Start, reload)) => {
+                Plan::Find(Search { stale_after: Some(stale_timeout), reload: Some(reload) })
             }
+            None => Plan::Find(Search::default()),
         }
-        None
     }
 
-    /// Calls the application's loader.
-    async fn load(&self, get: &Get) -> Loaded<V> {
-        let shared = self.shared();
-        let cache = &self.settings.name;
-        let limit = self.settings.load_timeout.unwrap_or(shared.context.config.request_patience / 2);
-        let load = isolated(async {
-            let loading = (self.loader)(get.key.clone(), LoadContext { client: Client::new(shared.clone()) });
-            let loaded = timeout(limit, loading).await.map_err(|_| format!("timed out after {limit:?}"))??;
-            let encoded = loaded.as_ref().map(value::encode).transpose();
-            let encoded = encoded.map_err(|error| format!("the value cannot be encoded: {error}"))?;
-            Ok(Entry::new(loaded.zip(encoded), Duration::ZERO))
-        });
-        Task::new(shared, &self.home.waits, self.task_id(get)).run(load).await.map_err(|reason| {
-            debug!(cache, reason, "a loader failed");
-            CacheError::Loader { node: shared.context.name.clone(), reason }
-        })
+    fn refresh_if_due(self: &Arc<Self>, get: &Get, entry: &Entry<V>) {
+        let max_age = self.settings.refresh_after;
+        if entry.age(Instant::now()) >= max_age
+            && let Some((ReloadStep::Start, reload)) = self.begin_reload(get)
+        {
+            let refresh = Get { purpose: Some(Purpose::Refresh(max_age)), ..get.clone() };
+            drop(self.spawn_search(refresh, Role::Caller, Some(reload)));
+        }
     }
 
-    pub(super) async fn on_get(self: Arc<Self>, _: Key, get: Get) -> Found {
-        if !self.acquire_lease().await {
+    fn may_reload(&self, entry: &Entry<V>) -> bool {
+        entry.reload.as_ref().is_none_or(|reload| lock(reload).may_start(self.shared().context.uptime()))
+    }
+
+    fn begin_reload(&self, get: &Get) -> Option<(ReloadStep, Arc<Mutex<Reload>>)> {
+        let reload = self.store.reload(&get.id)?;
+        let step = lock(&reload).on_read(self.shared().context.uptime(), self.settings.stale_timeout);
+        Some((step, reload))
+    }
+
+    fn spawn_search(
+        self: &Arc<Self>,
+        get: Get,
+        role: Role,
+        reload: Option<Arc<Mutex<Reload>>>,
+    ) -> oneshot::Receiver<Loaded<V>> {
+        let (sender, result) = oneshot::channel();
+        self.shared().context.spawn(self.clone().search(get, role, reload, None, sender));
+        result
+    }
+
+    /// Finds a value, whether or not the reader still waits.
+    async fn search(
+        self: Arc<Self>,
+        get: Get,
+        role: Role,
+        reload: Option<Arc<Mutex<Reload>>>,
+        batch: Option<Arc<Batch<V>>>,
+        reader: oneshot::Sender<Loaded<V>>,
+    ) {
+        let loaded = self.find(&get, role, batch.as_deref()).await;
+        if let Some(reload) = reload {
+            lock(&reload).ended(self.shared().context.uptime(), loaded.as_ref().is_ok_and(|entry| !entry.is_fallback));
+        }
+        let _ = reader.send(loaded);
+    }
+
+    /// Waits for the result of a search, or for the time at which a stale value will do.
+    async fn wait(&self, get: &Get, stale_after: Option<Duration>, result: oneshot::Receiver<Loaded<V>>) -> Loaded<V> {
+        let stale = async {
+            tokio::time::sleep(stale_after?).await;
+            self.acquire_lease().await;
+            // The store is read again, because the value may have been invalidated.
+            self.fallback(get)
+        };
+        tokio::select! {
+            biased;
+            loaded = result => loaded.unwrap_or_else(|_| Err(self.not_running())),
+            Some(entry) = stale => Ok(entry),
+        }
+    }
+
+    fn fallback(&self, get: &Get) -> Option<Entry<V>> {
+        if self.has_lease(Instant::now()) { self.usable(&get.id).map(Entry::into_fallback) } else { None }
+    }
+
+    pub(super) async fn on_get(self: Arc<Self>, _: Key, mut get: Get) -> Found {
+        let Some(arrival) = self.admit(get.purpose.is_some()).await else { return Found::Nothing };
+        if !(self.loaders.understands)(&get.key) {
             return Found::Nothing;
         }
-        let group = self.group().digest;
-        if let Some(entry) = self.fresh(&get.id, Instant::now()) {
-            return export(&entry, group);
-        }
-        match self.lead(get).await {
-            Ok(entry) => export(&entry, group),
-            Err(CacheError::Loader { node, reason }) => Found::Failed { node, reason },
-            Err(_) => Found::Nothing,
-        }
+        get.purpose.get_or_insert(Purpose::Read);
+        arrival.reply(self.read(&get, Role::Leader, true).await)
     }
 
-    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id }: Peek) -> Found {
-        if !self.acquire_lease().await {
-            return Found::Nothing;
+    pub(super) async fn on_get_many(self: Arc<Self>, _: Key, GetMany(gets): GetMany) -> Vec<Option<Found>> {
+        let mut replies: Vec<_> = gets.iter().map(|_| Some(Found::Nothing)).collect();
+        let Some(arrival) = self.admit(true).await else { return replies };
+        let (places, gets): (Vec<usize>, Vec<Get>) =
+            gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key)).unzip();
+        let mut bytes = 0;
+        for (place, loaded) in places.into_iter().zip(join_all(self.read_many(&gets, Role::Leader, true)).await) {
+            let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));
+            bytes += found.as_ref().map_or(0, size_bytes);
+            replies[place] = found.filter(|_| bytes <= value::BYTES_MAX);
         }
+        replies
+    }
+
+    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id, details }: Peek) -> Found {
+        let Some(arrival) = self.admit(details).await else { return Found::Nothing };
         if self.flights.is_running(&(self.store.ticket(&id).serial, Stage::Load)) {
             return Found::Loading;
         }
-        self.usable(&id).map_or(Found::Nothing, |entry| export(&entry, self.group().digest))
+        self.usable(&id).map_or(Found::Nothing, |entry| arrival.reply(Ok(entry)))
     }
 
-    /// Decodes a peer's entry. It is stored only if the peer sees the same group: otherwise it may not have met a member
-    /// that knows of an invalidation.
-    pub(super) fn accept(&self, found: Found, ticket: Option<&Ticket<'_, V>>) -> Option<Entry<V>> {
-        let Found::Entry { value, age, group } = found else { return None };
-        let decoded = value.as_deref().map(value::decode).transpose();
-        let decoded = decoded.inspect_err(|error| debug!(cache = self.settings.name, error, "a peer has another type"));
-        let entry = Entry::new(decoded.ok()?.zip(value), age);
-        if let Some(ticket) = ticket.filter(|_| group == self.group().digest) {
-            ticket.insert(&entry);
-        }
-        Some(entry)
-    }
-
-    pub(super) fn fresh(&self, id: &[u8], now: Instant) -> Option<Entry<V>> {
-        self.store.get(id).filter(|entry| self.is_fresh(entry, now))
-    }
-
-    fn usable(&self, id: &[u8]) -> Option<Entry<V>> {
-        self.store.get(id).filter(|entry| self.is_usable(entry))
-    }
-
-    /// Returns how long a silent neighbour may delay a load.
-    fn neighbour_timeout(&self) -> Duration {
-        self.shared().context.config.profile.hedge_after * 3
-    }
-
-    fn task_id(&self, get: &Get) -> TaskId {
-        TaskId { service: self.settings.id().to_string(), key: ring_key(&get.id) }
+    /// Returns `None` if this node may not serve peers.
+    async fn admit(&self, reads_details: bool) -> Option<Arrival> {
+        let at = Instant::now();
+        let has_lease = self.has_lease(at) || self.acquire_lease().boxed().await;
+        has_lease.then(|| Arrival { at, group: self.group().digest, reads_details })
     }
 }
 
-fn export<V: Cacheable>(entry: &Entry<V>, group: u64) -> Found {
-    let value = entry.value.as_deref().map(|value| entry.format.encode(value)).transpose();
-    value.map_or(Found::Nothing, |value| Found::Entry { value, age: entry.age(Instant::now()), group })
+fn size_bytes(found: &Found) -> usize {
+    let content = match found {
+        Found::Entry { value: Some(value), details: Some(details), .. } => {
+            value.len() + details.fields.as_ref().map_or(0, Fields::size_bytes)
+        }
+        Found::Failed { reason, .. } => reason.len(),
+        _ => 0,
+    };
+    content + ENVELOPE_BYTES
+}
+
+fn lock(reload: &Mutex<Reload>) -> MutexGuard<'_, Reload> {
+    reload.lock().expect("no panic under this lock")
 }

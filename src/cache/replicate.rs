@@ -43,8 +43,9 @@ impl<V: Cacheable> Local<V> {
                 && local.acquire_lease().await
             {
                 let ticket = local.store.ticket(&id);
-                if let Some(found) = local.call(from, &id, &Peek { id: id.clone() }, limit).await {
-                    local.accept(found, Some(&ticket));
+                let asked = Instant::now();
+                if let Some(found) = local.call(from, &id, &Peek { id: id.clone(), details: true }, limit).await {
+                    local.accept(found, asked, Some(&ticket));
                 }
             }
             Ok(())

@@ -1,12 +1,15 @@
 //! Registers a cache with a node, and runs its background work.
 
-use std::{any::Any, sync::Arc};
+use std::{
+    any::Any,
+    sync::{Arc, Once},
+};
 
 use arc_swap::ArcSwap;
 
 use super::{
     local::Local,
-    settings::{Cacheable, Loader, Settings},
+    settings::{Cacheable, Loaders, Settings},
 };
 use crate::{
     core::membership::ServiceId,
@@ -23,12 +26,13 @@ pub(super) struct Definition<V> {
     pub(super) settings: Settings,
     /// The cache on each node of this process that has it.
     pub(super) nodes: ArcSwap<Vec<Arc<Local<V>>>>,
-    loader: Loader<V>,
+    pub(super) unstable_key_warning: Once,
+    loaders: Loaders<V>,
 }
 
 impl<V> Definition<V> {
-    pub(super) fn new(settings: Settings, loader: Loader<V>) -> Self {
-        Self { settings, nodes: ArcSwap::default(), loader }
+    pub(super) fn new(settings: Settings, loaders: Loaders<V>) -> Self {
+        Self { settings, nodes: ArcSwap::default(), loaders, unstable_key_warning: Once::new() }
     }
 }
 
@@ -54,6 +58,7 @@ impl<V: Cacheable> Service for Registration<V> {
         let id = self.id();
         let service = (id.name.as_str(), id.version);
         let handlers = serve(handlers, service, &self.link, Local::on_get);
+        let handlers = serve(handlers, service, &self.link, Local::on_get_many);
         let handlers = serve(handlers, service, &self.link, Local::on_peek);
         let handlers = serve(handlers, service, &self.link, Local::on_replicate);
         let handlers = serve(handlers, service, &self.link, Local::on_invalidate);
@@ -62,10 +67,12 @@ impl<V: Cacheable> Service for Registration<V> {
 
     fn start(self: Box<Self>, home: Home) {
         let context = home.shared.context.clone();
-        let local = Arc::new(Local::new(home, self.definition.settings.clone(), self.definition.loader.clone()));
+        let local = Arc::new(Local::new(home, self.definition.settings.clone(), self.definition.loaders.clone()));
         let _ = self.link.set(Arc::downgrade(&local));
         self.definition.nodes.rcu(|nodes| nodes.iter().chain([&local]).cloned().collect::<Vec<_>>());
-        context.services.caches().insert(self.id(), RunningCache { handle: self.handle.clone() });
+        let measured = Arc::downgrade(&local);
+        let usage = Box::new(move || measured.upgrade().map(|local| local.usage()).unwrap_or_default());
+        context.services.caches().insert(self.id(), RunningCache { handle: self.handle.clone(), usage });
         let holder = local.clone();
         context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
         context.spawn(async move {

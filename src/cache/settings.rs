@@ -1,11 +1,16 @@
 //! What an application says about a cache: its types, limits and loader.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::key::{ALL_KEYS, KeyId};
 use crate::{client::Client, core::membership::ServiceId, provider::BoxError};
 
 /// The bounds on the keys and values of a [`Cache`](crate::Cache). Every owned serde type has them.
@@ -16,7 +21,9 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Cacheable for T {}
 /// The second argument of a cache's loader.
 #[derive(Debug, Clone)]
 pub struct LoadContext {
-    pub(super) client: Client,
+    client: Client,
+    /// The lifetimes that the loader has set, by the id of their key.
+    ttls: Arc<Mutex<BTreeMap<Bytes, Duration>>>,
 }
 
 impl LoadContext {
@@ -25,11 +32,50 @@ impl LoadContext {
     pub fn client(&self) -> &Client {
         &self.client
     }
+
+    /// Sets how long the result of this load is served, instead of the cache's `ttl` or `absence_ttl`.
+    pub fn set_ttl(&self, ttl: Duration) {
+        self.ttls().insert(ALL_KEYS, ttl);
+    }
+
+    /// Like [`LoadContext::set_ttl`], for one key of a batch.
+    pub fn set_ttl_of(&self, key: &impl Serialize, ttl: Duration) {
+        if let Ok(id) = KeyId::of(key) {
+            self.ttls().insert(id.to_bytes(), ttl);
+        }
+    }
+
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, ttls: Arc::default() }
+    }
+
+    pub(super) fn ttl_of(&self, id: &Bytes) -> Option<Duration> {
+        let ttls = self.ttls();
+        ttls.get(id).or(ttls.get(&ALL_KEYS)).copied()
+    }
+
+    fn ttls(&self) -> MutexGuard<'_, BTreeMap<Bytes, Duration>> {
+        self.ttls.lock().expect("no panic under this lock")
+    }
 }
 
-/// Loads the value of an encoded key.
+/// Loads the values of encoded keys, in their order. The id of each is that of this node's key type.
 pub(super) type Loader<V> =
-    Arc<dyn Fn(Bytes, LoadContext) -> BoxFuture<'static, Result<Option<V>, BoxError>> + Send + Sync>;
+    Arc<dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Option<V>)>, BoxError>> + Send + Sync>;
+
+/// All that depends on the type of the keys.
+pub(super) struct Loaders<V> {
+    /// Takes exactly one key.
+    pub(super) single: Loader<V>,
+    pub(super) batch: Option<Loader<V>>,
+    pub(super) understands: fn(&[u8]) -> bool,
+}
+
+impl<V> Clone for Loaders<V> {
+    fn clone(&self) -> Self {
+        Self { single: self.single.clone(), batch: self.batch.clone(), understands: self.understands }
+    }
+}
 
 /// See the methods of [`CacheBuilder`](crate::CacheBuilder).
 #[derive(Debug, Clone)]
@@ -39,11 +85,18 @@ pub(super) struct Settings {
     pub(super) ttl: Duration,
     pub(super) absence_ttl: Option<Duration>,
     pub(super) stale_if_error: Duration,
+    pub(super) stale_timeout: Duration,
+    pub(super) refresh_after: Duration,
+    pub(super) max_concurrent_loads: Option<usize>,
     pub(super) load_timeout: Option<Duration>,
     pub(super) max_bytes: u64,
 }
 
 impl Settings {
+    pub(super) fn ttl_of<V>(&self, value: Option<&V>) -> Duration {
+        self.absence_ttl.filter(|_| value.is_none()).unwrap_or(self.ttl)
+    }
+
     pub(super) fn id(&self) -> ServiceId {
         ServiceId { name: format!("cache/{}", self.name), version: self.version }
     }

@@ -7,15 +7,18 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
 };
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use tokio::time::Instant;
 
-use crate::util::value::{self, Format};
+use super::{entry::Entry, key::ALL_KEYS};
+use crate::{
+    core::services::{CacheUsage, Reload},
+    encoding::value,
+};
 
 /// The memory of an entry beside its key and value.
 const ENTRY_BYTES: usize = 128;
@@ -23,57 +26,41 @@ const ENTRY_BYTES: usize = 128;
 const SHARD_BYTES_MIN: u64 = 2 * value::BYTES_MAX as u64;
 const SHARDS_MAX: u64 = 64;
 
-/// A value or an absence.
-pub(super) struct Entry<V> {
-    pub(super) value: Option<Arc<V>>,
-    pub(super) format: Format,
-    pub(super) received: Instant,
-    age_when_received: Duration,
-    encoded_bytes: usize,
-}
-
-impl<V> Entry<V> {
-    /// Creates an entry from a value with its encoding.
-    pub(super) fn new(value: Option<(V, Bytes)>, age: Duration) -> Self {
-        let (value, encoded) = value.unzip();
-        let encoded = encoded.unwrap_or_default();
-        Self {
-            value: value.map(Arc::new),
-            format: Format::of(&encoded).unwrap_or(Format::Cbor),
-            received: Instant::now(),
-            age_when_received: age,
-            encoded_bytes: encoded.len(),
-        }
-    }
-
-    pub(super) fn age(&self, now: Instant) -> Duration {
-        self.age_when_received.saturating_add(now.saturating_duration_since(self.received))
-    }
-}
-
-impl<V> Clone for Entry<V> {
-    fn clone(&self) -> Self {
-        Self { value: self.value.clone(), ..*self }
-    }
-}
-
 #[derive(Clone)]
 struct ByBytes;
 
 impl<V> Weighter<Bytes, Entry<V>> for ByBytes {
     fn weight(&self, id: &Bytes, entry: &Entry<V>) -> u64 {
-        (id.len() + entry.encoded_bytes + size_of::<V>() + ENTRY_BYTES) as u64
+        let copies = 1 + usize::from(entry.original.is_some());
+        (id.len() + copies * entry.encoded_bytes as usize + size_of::<V>() + ENTRY_BYTES) as u64
+    }
+}
+
+/// Counts the entries that an insertion displaces.
+#[derive(Clone)]
+struct Displaced;
+
+impl<V> Lifecycle<Bytes, Entry<V>> for Displaced {
+    type RequestState = u64;
+
+    fn begin_request(&self) -> u64 {
+        0
+    }
+
+    fn on_evict(&self, count: &mut u64, _: Bytes, _: Entry<V>) {
+        *count += 1;
     }
 }
 
 pub(super) struct Store<V> {
-    entries: quick_cache::sync::Cache<Bytes, Entry<V>, ByBytes, FixedState>,
+    entries: quick_cache::sync::Cache<Bytes, Entry<V>, ByBytes, FixedState, Displaced>,
     /// Locked for every change of `entries`, but not for reads.
     writers: Mutex<Writers>,
 }
 
 #[derive(Default)]
 struct Writers {
+    evictions: u64,
     serial: u64,
     /// The valid ticket of each key, and the number of its holders.
     tickets: BTreeMap<Bytes, (u64, usize)>,
@@ -83,7 +70,16 @@ struct Writers {
 
 impl Writers {
     fn is_blocked(&self, id: &Bytes) -> bool {
-        self.blocks.range((id.clone(), 0)..=(id.clone(), u64::MAX)).next().is_some()
+        let has_block = |id: &Bytes| self.blocks.range((id.clone(), 0)..=(id.clone(), u64::MAX)).next().is_some();
+        !self.blocks.is_empty() && (has_block(id) || has_block(&ALL_KEYS))
+    }
+
+    fn void_tickets(&mut self, id: &Bytes) {
+        if *id == ALL_KEYS {
+            self.tickets.clear();
+        } else {
+            self.tickets.remove(id);
+        }
     }
 }
 
@@ -103,7 +99,7 @@ impl<V> Store<V> {
             OptionsBuilder::new().shards(shards).weight_capacity(max_bytes).estimated_items_capacity(expected).build();
         let options = options.expect("all required options are set");
         let hasher = FixedState::with_seed(seed);
-        let entries = quick_cache::sync::Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default());
+        let entries = quick_cache::sync::Cache::with_options(options, ByBytes, hasher, Displaced);
         Self { entries, writers: Mutex::default() }
     }
 
@@ -115,9 +111,24 @@ impl<V> Store<V> {
         self.entries.iter()
     }
 
-    /// Returns the number of entries and their bytes.
-    pub(super) fn usage(&self) -> (usize, u64) {
-        (self.entries.len(), self.entries.weight())
+    pub(super) fn usage(&self) -> CacheUsage {
+        CacheUsage {
+            entries: self.entries.len(),
+            bytes: self.entries.weight(),
+            evictions: self.writers().evictions,
+            ..CacheUsage::default()
+        }
+    }
+
+    /// Returns the state of the reloads of a key, if that is held.
+    pub(super) fn reload(&self, id: &Bytes) -> Option<Arc<Mutex<Reload>>> {
+        let _writers = self.writers();
+        let mut entry = self.entries.peek(id)?;
+        if entry.reload.is_none() {
+            entry.reload = Some(Arc::default());
+            self.entries.replace(id.clone(), entry.clone(), true).ok()?;
+        }
+        entry.reload
     }
 
     pub(super) fn ticket(&self, id: &Bytes) -> Ticket<'_, V> {
@@ -128,11 +139,15 @@ impl<V> Store<V> {
         Ticket { store: self, id: id.clone(), serial: *serial }
     }
 
-    /// Removes a key, and keeps it out until it is unblocked or `until` has passed.
+    /// Removes a key or [`ALL_KEYS`], and keeps it out until it is unblocked or `until` has passed.
     pub(super) fn block(&self, id: Bytes, nonce: u64, until: Instant) {
         let mut writers = self.writers();
-        self.entries.remove(&id);
-        writers.tickets.remove(&id);
+        if id == ALL_KEYS {
+            self.entries.clear();
+        } else {
+            self.entries.remove(&id);
+        }
+        writers.void_tickets(&id);
         writers.blocks.insert((id, nonce), until);
     }
 
@@ -143,7 +158,7 @@ impl<V> Store<V> {
     /// Admits a key again, but only with a new ticket. Returns whether it was still blocked.
     pub(super) fn unblock(&self, id: Bytes, nonce: u64) -> bool {
         let mut writers = self.writers();
-        writers.tickets.remove(&id);
+        writers.void_tickets(&id);
         writers.blocks.remove(&(id, nonce)).is_some()
     }
 
@@ -167,16 +182,19 @@ impl<V> Store<V> {
 impl<V> Ticket<'_, V> {
     /// Stores `entry`, unless the key has been invalidated or has a newer one.
     pub(super) fn insert(&self, entry: &Entry<V>) {
-        let writers = self.store.writers();
+        let mut writers = self.store.writers();
         let id = &self.id;
         let now = Instant::now();
         let is_valid = writers.tickets.get(id).is_some_and(|(serial, _)| *serial == self.serial);
-        if is_valid
-            && !writers.is_blocked(id)
-            && self.store.entries.peek(id).is_none_or(|held| held.age(now) >= entry.age(now))
-        {
-            self.store.entries.insert(id.clone(), entry.clone());
+        let held = self.store.entries.peek(id);
+        if !is_valid || writers.is_blocked(id) || held.as_ref().is_some_and(|held| held.age(now) < entry.age(now)) {
+            return;
         }
+        let replaced = u64::from(held.is_some());
+        // Another stale value does not end the backoff.
+        let reload = held.and_then(|held| held.reload).filter(|_| entry.is_fallback || !entry.is_fresh(now));
+        let entry = Entry { reload, is_fallback: false, ..entry.clone() };
+        writers.evictions += self.store.entries.insert_with_lifecycle(id.clone(), entry).saturating_sub(replaced);
     }
 }
 
@@ -200,7 +218,7 @@ mod tests {
     fn only_a_ticket_from_after_an_invalidation_inserts_and_nothing_remains() {
         let store = Store::<u8>::new(1 << 20, 0);
         let id = Bytes::from("k");
-        let entry = Entry::new(None, Duration::ZERO);
+        let entry = Entry::new(None, &[], None, std::time::Duration::MAX);
         let before = store.ticket(&id);
         before.insert(&entry);
         store.block(id.clone(), 7, Instant::now());

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Client, reports::Status};
 use crate::{
-    core::{health::CertificateKind, membership::Member, router::Nature, updater::Backlog, usage::Counts},
+    core::{
+        health::CertificateKind, membership::Member, membership::ServiceId, router::Nature, services::CacheUsage,
+        updater::Backlog, usage::Counts,
+    },
     key::NodeName,
     net::Link,
     operations::{health, usage},
@@ -21,6 +24,7 @@ use crate::{
 pub(crate) struct Measured {
     pub(crate) status: Status,
     pub(crate) actor_state_losses: u64,
+    pub(crate) caches: Vec<(ServiceId, CacheUsage)>,
     pub(crate) is_ready: bool,
     pub(crate) keys_not_handed_off: u64,
     /// The next expiry of each kind of certificate, in seconds since the Unix epoch.
@@ -79,7 +83,9 @@ impl Client {
         let actor = |name, kind, waiting| Actor { name, waiting, restarts: shared.lifecycle.restarts(kind) };
         let counts = &shared.routing.counts;
         let tally = ports.balancer.summarize().await.unwrap_or_default().tally;
+        let caches = shared.context.services.caches().iter().map(|(id, cache)| (id.clone(), (cache.usage)())).collect();
         Measured {
+            caches,
             actor_state_losses: self.actor_state_losses(),
             is_ready: self.is_ready(),
             keys_not_handed_off: shared.lifecycle.keys_not_handed_off.load(std::sync::atomic::Ordering::Relaxed),

@@ -10,8 +10,10 @@ use http_body_util::BodyExt;
 
 use super::Client;
 use crate::{
+    core::membership::Capability,
+    encoding::message::{self, Accepted},
     key::{Key, NodeName},
-    provider::{Body, CLIENT, Message, ServedBy, ToHandler, full, path_of, replies},
+    provider::{Body, CBOR, CLIENT, Message, ServedBy, ToHandler, full, path_of, replies},
     request::{Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
@@ -25,7 +27,7 @@ const MAP_CONCURRENCY: usize = 32;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// The message cannot be serialized to JSON, or exceeds 256 KiB.
+    /// The message cannot be serialized, or exceeds 256 KiB.
     #[error("the message cannot be sent: {0}")]
     NotSent(String),
     /// No node accepted the message. The error lists each attempt.
@@ -76,7 +78,7 @@ impl Client {
     /// # Errors
     /// See [`MessageError`].
     pub async fn call<M: Message>(&self, key: &Key, message: M) -> Replied<M> {
-        let (node, replies) = self.send::<M>(key, text_of(&message)?).await?;
+        let (node, replies) = self.send::<M>(key, self.encode(&message)?).await?;
         only::<M>(node, replies).await
     }
 
@@ -90,7 +92,7 @@ impl Client {
         key: &Key,
         message: M,
     ) -> Result<BoxStream<'static, Replied<M>>, MessageError> {
-        Ok(self.send::<M>(key, text_of(&message)?).await?.1)
+        Ok(self.send::<M>(key, self.encode(&message)?).await?.1)
     }
 
     /// Sends `message` to every live holder of `key`, and returns the results ordered by node. The result is empty if
@@ -103,7 +105,7 @@ impl Client {
         key: &Key,
         message: M,
     ) -> Result<Vec<(NodeName, Replied<M>)>, MessageError> {
-        let text = text_of(&message)?;
+        let text = self.encode(&message)?;
         let mut holders = self.shared.lookup.holders_by_preference(key);
         holders.sort_unstable();
         let asked = holders.into_iter().map(|node| async {
@@ -125,7 +127,7 @@ impl Client {
         after: Option<Key>,
         message: M,
     ) -> Result<BoxStream<'static, (Key, Replied<M>)>, MessageError> {
-        let text = text_of(&message)?;
+        let text = self.encode(&message)?;
         let prefix = prefix.into();
         let client = self.clone();
         let lister = client.clone();
@@ -150,6 +152,13 @@ impl Client {
             }
         };
         Ok(pages.flatten().map(call).buffered(MAP_CONCURRENCY).boxed())
+    }
+
+    /// Encodes a message so that every member can read it.
+    pub(crate) fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
+        let is_upgraded = self.shared.lookup.view.load().all_support(Capability::CBOR);
+        let accepted = if is_upgraded { Accepted::JsonOrCbor } else { Accepted::Json };
+        message::encode(message, accepted, MESSAGE_BYTES_MAX).map_err(MessageError::NotSent)
     }
 
     /// Sends a serialized message to `node`.
@@ -189,17 +198,11 @@ impl Client {
     }
 }
 
-pub(crate) fn text_of<M: Message>(message: &M) -> Result<Bytes, MessageError> {
-    let text = serde_json::to_vec(message).map_err(|error| MessageError::NotSent(error.to_string()))?;
-    if text.len() > MESSAGE_BYTES_MAX {
-        let reason = format!("it has {} bytes, but the limit is {MESSAGE_BYTES_MAX}", text.len());
-        return Err(MessageError::NotSent(reason));
-    }
-    Ok(text.into())
-}
-
 fn request<M: Message>(text: Bytes) -> Request<Body> {
-    let mut request = Request::post(path_of::<M>()).body(full(text)).expect("names of messages are paths");
+    let mut request = Request::post(path_of::<M>())
+        .header(http::header::ACCEPT, CBOR)
+        .body(full(text))
+        .expect("names of messages are paths");
     request.extensions_mut().insert(ToHandler { may_repeat: M::REPEATABLE });
     request
 }

@@ -22,7 +22,6 @@ use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 pub use self::listed::{Condition, KeyEntry};
 #[cfg(feature = "metrics")]
 pub(crate) use self::measured::Measured;
-pub(crate) use self::messages::text_of;
 pub use self::{
     messages::{MessageError, Replied},
     reports::{

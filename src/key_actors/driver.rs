@@ -23,6 +23,7 @@ use crate::{
         Participant,
         handoff::{Grant, Handoff, Place, Step, Verdict, Vote},
     },
+    encoding::value,
     key::{Key, NodeName},
     provider::BoxError,
     runtime::Shared,
@@ -31,7 +32,6 @@ use crate::{
         calls::{self, Address, Call, WhenFull},
         isolated,
     },
-    util::value,
 };
 
 const HAS_ENTRY: &str = "only its driver removes an entry";

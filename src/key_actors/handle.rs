@@ -19,7 +19,7 @@ use super::{
     messages::{Order, Outcome},
 };
 use crate::{
-    client::{Client, MessageError, text_of},
+    client::{Client, MessageError},
     core::{membership::MemberState, services::Group},
     key::{Key, NodeName},
     provider::path_of,
@@ -97,7 +97,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
             };
             note(attempts, &node, AttemptError::Timeout);
             let deferred = Notify::new();
-            let sent = Box::pin(self.send(&group, &node, text_of(&order)?, has_window, &deferred));
+            let sent = Box::pin(self.send(&group, &node, self.client.encode(&order)?, has_window, &deferred));
             let target = || (node.clone(), task_id::<A>(&self.key));
             let is_deferred = pin!(deferred.notified());
             let outcome =

@@ -11,13 +11,13 @@ use super::{
     messages::{JsonHandoff, Order, Outcome},
 };
 use crate::{
-    client::{Client, MessageError, text_of},
+    client::{Client, MessageError},
     core::services::{
         Group,
         handoff::{Handoff, Verdict, Vote},
     },
+    encoding::value::{self, Format},
     key::{Key, NodeName},
-    util::value::{self, Format},
 };
 
 /// A legacy member starts empty after two seconds. This leaves time for the reply to reach it.
@@ -110,7 +110,7 @@ impl<A: KeyActor> Host<A> {
 
     async fn send(&self, node: &NodeName, key: &Key, order: Order<A>) -> Option<Result<Outcome<A>, MessageError>> {
         let client = Client::new(self.home.shared.clone());
-        let text = text_of(&order).ok()?;
+        let text = client.encode(&order).ok()?;
         client.call_at::<Order<A>>(node, key, text).await.ok()
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::{Connection, ConnectionError};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::errors::code;
@@ -14,6 +15,8 @@ use super::errors::code;
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     running: TaskTracker,
+    /// Cancelled when no further message is admitted.
+    pub(super) closing: CancellationToken,
     has_lost_one: AtomicBool,
 }
 
@@ -33,6 +36,7 @@ impl Messages {
     /// Admits no further messages, waits for the running ones, and closes `connection`. Cancel safe.
     pub(super) async fn close(&self, connection: &Connection) {
         self.running.close();
+        self.closing.cancel();
         self.running.wait().await;
         connection
             .close(if self.has_lost_one.load(Ordering::SeqCst) { code::SHUTDOWN } else { code::ANSWERED }, b"stopped");

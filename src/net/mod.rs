@@ -38,6 +38,8 @@ mod gossip;
 mod graceful_close;
 mod headers;
 pub(crate) mod identity;
+mod multiplex_client;
+mod multiplex_server;
 mod no_socket;
 mod peer;
 mod peer_service;

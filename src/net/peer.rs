@@ -1,5 +1,6 @@
 //! A connected peer, and the requests that can be sent to it.
 
+use std::sync::Arc;
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicU64, Ordering},
@@ -16,7 +17,9 @@ use super::{
     errors::CallError,
     graceful_close::Messages,
     headers::list,
+    multiplex_client::{Multiplexer, Replies},
     transport::DIAL_TIMEOUT,
+    wire::multiplex::ServiceCall,
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
 };
 use crate::{
@@ -50,6 +53,7 @@ pub(crate) struct Peer {
     pub(super) since: Instant,
     pub(super) rooms: StreamLimits,
     pub(super) messages: Messages,
+    multiplexer: Arc<Multiplexer>,
     /// When the peer last answered on this connection, in milliseconds after `since`; 0 if never.
     answered_ms: AtomicU64,
     /// Likewise, when this node last probed it.
@@ -106,6 +110,7 @@ impl Peer {
             since,
             rooms,
             messages: Messages::default(),
+            multiplexer: Arc::default(),
             answered_ms,
             probed_ms,
         }
@@ -157,6 +162,11 @@ impl Peer {
             Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
             reply => R::read(reply).map_err(|_| CallError::Unexpected),
         }
+    }
+
+    /// Starts a call to an actor or a cache on the shared stream. Returns `None` if the peer's release lacks that.
+    pub(crate) fn call_service(&self, call: ServiceCall) -> Option<Replies> {
+        (self.revision >= StreamHeader::Multiplex.since()).then(|| self.multiplexer.call(&self.connection, call))
     }
 
     async fn ask(&self, call: Call, timeout: Duration) -> Result<Reply, CallError> {

@@ -9,7 +9,9 @@ use http::{Request, Response};
 
 use super::{
     peer::Peer,
-    wire::{Call, Delta, Hello, HelloRefusal, MemberNews, Position, Rejection, Reply, RequestHead},
+    wire::{
+        Call, Delta, Hello, HelloRefusal, MemberNews, Position, Rejection, Reply, RequestHead, multiplex::ServiceCall,
+    },
 };
 use crate::{key::NodeName, provider::Body};
 
@@ -31,6 +33,9 @@ pub(crate) trait PeerService: Send + Sync + 'static {
 
     /// The members, live, for an observer; `None` if there are too many observers.
     fn watch(&self, from: &NodeName) -> Option<BoxStream<'static, MemberNews>>;
+
+    /// Starts a call to an actor or a cache, and returns its replies. They are dropped when the peer cancels.
+    async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection>;
 
     /// Handles a request for data. The future is dropped when the peer cancels.
     async fn exchange(

@@ -16,7 +16,7 @@ use super::{
     errors::code,
     exchange,
     headers::{self, HeaderList},
-    identity,
+    identity, multiplex_server,
     peer::Peer,
     peer_service::PeerService,
     refusal,
@@ -322,6 +322,7 @@ async fn answer(
             drop(inbound);
             tell(news, send).await
         }
+        StreamHeader::Multiplex => multiplex_server::answer(inbound, &peer, send, recv).await,
         StreamHeader::Exchange(head) => exchange::answer(inbound, &peer, head, send, recv).await,
     }
 }

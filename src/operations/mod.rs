@@ -2,7 +2,7 @@
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `update`, `peer_client` | updating all replicas of a key; copying from peers |
+//! | `update`, `catch_up`, `peer_client` | updating all replicas of a key, also those that were down; copying from peers |
 //! | `broadcast_intent`, `forget` | persisting pins and forgets on all members |
 //! | `blocks` | fetching and forgetting all blocks of a large file |
 //! | `pages`, `key_sets`, `sole_copies` | scanning and selecting known keys |
@@ -23,6 +23,7 @@ pub(crate) mod answers;
 pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod broadcast_intent;
+pub(crate) mod catch_up;
 pub(crate) mod concerns;
 pub(crate) mod disk_watch;
 pub(crate) mod drain;

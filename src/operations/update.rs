@@ -25,7 +25,7 @@ use crate::{
         fetch_on_miss::{Found, RETRY, Wanted, find_or_fetch},
     },
     route_error::{Attempt, AttemptError, RouteError, retry_after},
-    runtime::{Shared, ports::updater::Interest, shared::parts},
+    runtime::{Shared, lookup::Lookup, ports::updater::Interest, shared::parts},
 };
 
 /// The keys of one package that are updated at once.
@@ -45,7 +45,7 @@ parts! {
     /// The parts of the node that updating a held key uses.
     pub(crate) struct Parts {
         takes: context, lookup, peers, routing;
-        asks: updater;
+        asks: registry, updater;
     }
 }
 
@@ -57,7 +57,12 @@ pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
     let holders = shared.lookup.holders_by_preference(key);
     match update_held(&shared.as_ref().into(), key, holders, FETCH_MAX).await {
         Some(updated) => updated,
-        None => create(shared, key).await,
+        None => {
+            let before = all_holders(&shared.lookup, key);
+            let updated = create(shared, key).await?;
+            note_missed(&shared.as_ref().into(), key, &before, &updated).await;
+            Ok(updated)
+        }
     }
 }
 
@@ -143,6 +148,7 @@ pub(crate) async fn update_held(
                 let mut updated = copied(parts, key, source, others.into_iter(), timeout).await;
                 let missed = |Attempt { node, error, .. }| UpdatedReplica { node, error: Some(error.to_string()) };
                 updated.extend(attempts.into_iter().map(missed));
+                note_missed(parts, key, &all_holders(&parts.lookup, key), &updated).await;
                 return Some(Ok(updated));
             }
             // The node has dropped the key in the meantime.
@@ -161,6 +167,34 @@ pub(crate) async fn update_held(
     }
     let retry_after = retry_after(&attempts);
     (!attempts.is_empty()).then(|| Err(RouteError::Failed { key: key.clone(), attempts, retry_after }))
+}
+
+/// Lists the nodes with a copy of `key`, including those that are down.
+fn all_holders(lookup: &Lookup, key: &Key) -> Vec<NodeName> {
+    lookup
+        .index
+        .lookup(key, |holders| holders.filter(|(_, state)| state.has_it()).map(|(name, _)| name.clone()).collect())
+}
+
+/// Tells the updated replicas which `holders` were left out, unless the key's versions show that.
+async fn note_missed(parts: &Parts, key: &Key, holders: &[NodeName], replicas: &[UpdatedReplica]) {
+    let updated: Vec<&NodeName> =
+        replicas.iter().filter(|replica| replica.error.is_none()).map(|replica| &replica.node).collect();
+    let by: Vec<NodeName> = holders.iter().filter(|holder| !updated.contains(holder)).cloned().collect();
+    if by.is_empty()
+        || parts.registry.versions(key.clone(), Vec::new()).await.is_ok_and(|versions| versions.known.is_known())
+    {
+        return;
+    }
+    let mut must_remember = false;
+    for node in updated {
+        let call = calls::Missed { key: key.clone(), by: by.clone() };
+        let told = async { parts.peers.peer(node).await?.call(call, parts.context.config.profile.idle_timeout).await };
+        must_remember |= *node == parts.context.name || told.await.is_err();
+    }
+    if must_remember {
+        parts.routing.missed_updates.note(key.clone(), by).await;
+    }
 }
 
 /// Refreshes each of `holders` from `first`.
@@ -246,7 +280,7 @@ pub(super) async fn create(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
 }
 
 /// Refreshes one replica. Returns the node with the new data, which is another one after a failover.
-async fn refresh_at(
+pub(super) async fn refresh_at(
     parts: &Parts,
     key: &Key,
     node: &NodeName,

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON, so that
-//! adding a field with a default is compatible.
+//! adding a field with a default is compatible. What JSON [cannot carry](crate::encoding::message) is CBOR. Such a reply is a zero byte,
+//! a big-endian `u32` length and the value, and is sent only if the request has `Accept: application/cbor`.
 
 use std::{
     collections::BTreeMap,
@@ -31,16 +32,20 @@ use super::{
     body::{Body, BoxError, body, full},
     header_names::SECOND_OPINION,
 };
-use crate::key::Key;
+use crate::{
+    encoding::message::{self, Accepted},
+    key::Key,
+};
 
 /// Longest reply, in bytes: callers keep each in memory.
-const REPLY_BYTES_MAX: u64 = 4 << 20;
+const REPLY_BYTES_MAX: usize = 4 << 20;
+pub(crate) const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
 
 const PANICKED: &str = "the handler panicked";
 
 /// A call to application code that runs on a holder of a key; see [`Handlers`].
 pub trait Message: Serialize + DeserializeOwned + Send + 'static {
-    /// The handler's reply, at most 4 MiB as JSON. Stream larger results as several replies or as an HTTP response.
+    /// The handler's reply, at most 4 MiB when encoded. Stream larger results as several replies or as an HTTP response.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The name, the same at all nodes: letters, digits, `.`, `-` and `_`.
     const NAME: &'static str;
@@ -73,8 +78,15 @@ pub(crate) struct ToHandler {
     pub(crate) may_repeat: bool,
 }
 
-/// Maps an encoded message to its encoded replies, one per line.
-type Answer = dyn Fn(Key, &[u8]) -> serde_json::Result<BoxStream<'static, Bytes>> + Send + Sync;
+/// Maps an encoded message to its encoded replies.
+type Answer = dyn Fn(Key, &[u8], Accepted) -> Result<BoxStream<'static, Bytes>, String> + Send + Sync;
+
+/// Why no handler has run.
+pub(crate) enum Unhandled {
+    Unknown,
+    Unreadable(String),
+    Panicked,
+}
 
 /// The handler of one message type.
 #[derive(Clone)]
@@ -140,11 +152,11 @@ impl Handlers {
         S: Stream<Item = Result<M::Reply, BoxError>> + Send + 'static,
     {
         let handle = Arc::new(handle);
-        let handler = move |key, text: &[u8]| {
+        let handler = move |key, text: &[u8], accepted| {
             let handle = handle.clone();
-            let message = serde_json::from_slice::<M>(text)?;
+            let message = message::decode::<M>(text)?;
             let replies = stream::once(async move { handle(key, message) }).flatten();
-            let lines = AssertUnwindSafe(replies.map(line)).catch_unwind();
+            let lines = AssertUnwindSafe(replies.map(move |reply| line(reply, accepted))).catch_unwind();
             Ok(lines.map(|line| line.unwrap_or_else(|_| failure(PANICKED)).into()).boxed())
         };
         let before = self.0.insert(path_of::<M>(), Handler { answer: Arc::new(handler), needs_data: true });
@@ -157,7 +169,7 @@ impl Handlers {
     where
         A: Future<Output = Bytes> + Send + 'static,
     {
-        let answer = move |key, bytes: &[u8]| Ok(stream::once(handle(key, bytes)).boxed());
+        let answer = move |key, bytes: &[u8], _| Ok(stream::once(handle(key, bytes)).boxed());
         self.0.insert(path, Handler { answer: Arc::new(answer), needs_data: false });
         self
     }
@@ -185,23 +197,42 @@ impl Handlers {
 
     /// Runs the handler. The response starts with the first reply, so a crash before that is a failed attempt.
     pub(crate) async fn answer(&self, key: &Key, request: Request<Bytes>) -> Response<Body> {
-        let Some(handler) = self.0.get(request.uri().path()) else {
-            let known: Vec<&str> = self.0.keys().map(String::as_str).filter(|path| !path.starts_with("/-/")).collect();
-            let mut response = refusal(StatusCode::NOT_IMPLEMENTED, format!("[{}]", known.join(" ")));
-            // Another node may run another version of the program.
-            response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
-            return response;
+        let accepted = if request.headers().get(http::header::ACCEPT) == Some(&CBOR) {
+            Accepted::JsonOrCbor
+        } else {
+            Accepted::Json
         };
-        // Deserialization is application code too, and may panic.
-        match catch_unwind(AssertUnwindSafe(|| (handler.answer)(key.clone(), request.body()))) {
-            Err(_) => refusal(StatusCode::INTERNAL_SERVER_ERROR, PANICKED.to_owned()),
-            Ok(Ok(mut replies)) => {
+        match self.start(request.uri().path(), key.clone(), request.body(), accepted) {
+            Ok(mut replies) => {
                 let first = stream::iter(replies.next().await);
                 let frames = first.chain(replies).map(|line| Ok::<_, Infallible>(Frame::data(line)));
                 Response::new(body(StreamBody::new(frames)))
             }
-            Ok(Err(error)) => refusal(StatusCode::BAD_REQUEST, error.to_string()),
+            Err(Unhandled::Unknown) => {
+                let known: Vec<&str> =
+                    self.0.keys().map(String::as_str).filter(|path| !path.starts_with("/-/")).collect();
+                let mut response = refusal(StatusCode::NOT_IMPLEMENTED, format!("[{}]", known.join(" ")));
+                // Another node may run another version of the program.
+                response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
+                response
+            }
+            Err(Unhandled::Unreadable(error)) => refusal(StatusCode::BAD_REQUEST, error),
+            Err(Unhandled::Panicked) => refusal(StatusCode::INTERNAL_SERVER_ERROR, PANICKED.to_owned()),
         }
+    }
+
+    /// Decodes a message, and returns its handler's encoded replies.
+    pub(crate) fn start(
+        &self,
+        path: &str,
+        key: Key,
+        message: &[u8],
+        accepted: Accepted,
+    ) -> Result<BoxStream<'static, Bytes>, Unhandled> {
+        let handler = self.0.get(path).ok_or(Unhandled::Unknown)?;
+        // Deserialization is application code too, and may panic.
+        let started = catch_unwind(AssertUnwindSafe(|| (handler.answer)(key, message, accepted)));
+        started.map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
     }
 }
 
@@ -218,17 +249,12 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
     response
 }
 
-/// Encodes a handler's result as one line.
-fn line<R: Serialize>(reply: Result<R, BoxError>) -> Vec<u8> {
-    match serde_json::to_vec(&reply.map_err(|error| error.to_string())) {
-        Ok(line) if line.len() as u64 >= REPLY_BYTES_MAX => {
-            failure(&format!("the reply has {} bytes; the limit is {REPLY_BYTES_MAX}", line.len()))
-        }
-        Ok(mut line) => {
-            line.push(b'\n');
-            line
-        }
-        Err(error) => failure(&format!("the reply cannot be written as JSON: {error}")),
+/// Encodes a handler's result, with its delimiter.
+fn line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: Accepted) -> Vec<u8> {
+    match message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX) {
+        Ok(cbor) if message::is_cbor(&cbor) => [&[0][..], &(cbor.len() as u32).to_be_bytes(), &cbor].concat(),
+        Ok(json) => [&json[..], b"\n"].concat(),
+        Err(error) => failure(&format!("the reply cannot be sent: {error}")),
     }
 }
 
@@ -244,7 +270,13 @@ pub(crate) fn replies<R: DeserializeOwned>(body: Body) -> impl Stream<Item = Res
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     stream::try_unfold(reader, |mut reader| async move {
         let mut line = Vec::new();
-        (&mut reader).take(REPLY_BYTES_MAX + 1).read_until(b'\n', &mut line).await?;
+        if message::is_cbor(reader.fill_buf().await?) {
+            reader.consume(1);
+            let length = u64::from(reader.read_u32().await?).min(REPLY_BYTES_MAX as u64);
+            (&mut reader).take(length).read_to_end(&mut line).await?;
+            return Ok(Some((message::decode(&line)?, reader)));
+        }
+        (&mut reader).take(REPLY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line).await?;
         match line.pop() {
             None => Ok(None),
             Some(b'\n') => Ok(Some((serde_json::from_slice(&line)?, reader))),

@@ -59,6 +59,7 @@ mod revalidate;
 mod route;
 mod scoped_update;
 mod served_body;
+pub(crate) mod service;
 mod stall_probe;
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,8 @@ const PEER_REQUESTS_MAX: usize = 1024;
 const PEER_EXPORTS_MAX: usize = 256;
 /// Concurrent requests that are served from a running fetch. Each lasts as long as the origin takes.
 const PEER_PARTS_MAX: usize = 256;
-/// Concurrent calls to actors and caches. They may wait for each other, so this is far above one peer's streams.
-const PEER_SERVICE_CALLS_MAX: usize = 1 << 16;
+/// Concurrent calls to actors and caches. They may wait for each other, so this is far above the limit for calls to actors.
+const PEER_SERVICE_CALLS_MAX: usize = 1 << 19;
 /// Intents of peers that wait for the disk; further ones are refused, and pulled later.
 const PEER_INTENTS_MAX: usize = 256;
 /// Concurrent calls of `Provider::describe`, each of which may run a program.

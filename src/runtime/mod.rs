@@ -37,6 +37,7 @@ pub(crate) mod lifecycle;
 mod load_shedder;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
+pub(crate) mod missed_updates;
 pub(crate) mod nested;
 pub(crate) mod origins;
 pub(crate) mod peers;

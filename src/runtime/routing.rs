@@ -10,6 +10,7 @@ use super::{
     coalescer::RequestCoalescer,
     context::Context,
     counts::Counts,
+    missed_updates::MissedUpdates,
     origins::{Origins, tiers::Tiers},
     running_updates::RunningUpdates,
     validations::Validations,
@@ -55,6 +56,7 @@ pub(crate) struct Routing {
     pub(crate) counts: Counts,
     pub(crate) validations: Validations,
     pub(crate) tiers: Tiers,
+    pub(crate) missed_updates: MissedUpdates,
     derived: Mutex<TtlMap<Key, Bytes>>,
 }
 
@@ -80,6 +82,7 @@ impl Routing {
             counts: Counts::default(),
             validations: Validations::default(),
             derived: TtlMap::new(memory::scaled(DERIVED_BYTES_MAX)).into(),
+            missed_updates: MissedUpdates::new(context.clone()),
             tiers: Tiers::new(NodeId(context.world.seed())),
         }
     }

@@ -1,6 +1,6 @@
 //! Typed calls between the participants of a service.
 //!
-//! They travel as messages to `/-/KIND/NAME/VERSION/METHOD`, a path that no application message can have. All are
+//! They go to `/-/KIND/NAME/VERSION/METHOD`, a path that no application message can have. All are
 //! idempotent, so they are relayed around a broken link, and abandoned when their target is declared dead.
 
 use std::{
@@ -9,17 +9,20 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture};
 use http::{Request, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::retry::Retry;
 use crate::{
+    encoding::value,
     key::{Key, NodeName},
+    net::wire::multiplex::ServiceCall,
     provider::{BoxError, CLIENT, Handlers, ToHandler, full},
-    request::{Undelivered, deliver_to},
+    request::{Undelivered, deliver_to, service},
     route_error::AttemptError,
     runtime::Shared,
-    util::{body::buffer_prefix, value},
+    util::body::buffer_prefix,
 };
 
 /// The size limit of a reply: one value and its envelope.
@@ -39,7 +42,7 @@ pub(crate) struct Address<'a> {
     pub(crate) version: u16,
 }
 
-/// What a call does if all streams to its receiver are in use.
+/// What a call does if it travels as a message, and all streams to its receiver are in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenFull {
     Wait,
@@ -88,29 +91,61 @@ pub(crate) async fn send<C: Call>(
     timeout: Duration,
     when_full: WhenFull,
 ) -> Result<C::Reply, BoxError> {
-    let exchange = Box::pin(async {
-        let bytes = encode(call);
-        let mut retry = Retry::default();
-        let response = loop {
-            // Each method counts as a client of its own, so that slow calls cannot take all streams from quick ones.
-            let request = Request::post(path::<C>(to.service, to.version)).header(CLIENT, C::METHOD);
-            let request = request.extension(ToHandler { may_repeat: true }).body(full(bytes.clone()))?;
-            match deliver_to(shared, to.node, key, request).await {
-                Ok(response) => break response,
-                Err(Undelivered { error: AttemptError::Overloaded, .. }) if when_full == WhenFull::Wait => {}
-                Err(undelivered) => return Err(undelivered.error.into()),
+    let call = ServiceCall { path: path::<C>(to.service, to.version), key: key.clone(), body: encode(call) };
+    let reply = exchange(shared, to.node, call, C::METHOD, timeout, when_full).await?;
+    Ok(ciborium::from_reader::<Result<C::Reply, String>, _>(&reply[..])??)
+}
+
+fn exchange<'a>(
+    shared: &'a Arc<Shared>,
+    node: &'a NodeName,
+    call: ServiceCall,
+    method: &'static str,
+    timeout: Duration,
+    when_full: WhenFull,
+) -> BoxFuture<'a, Result<Bytes, BoxError>> {
+    Box::pin(async move {
+        let reply = async {
+            match service::start(shared, node, call.clone()).await {
+                Some(mut replies) => Ok(replies.next().await.ok_or("the reply is empty")??),
+                None => Box::pin(send_as_message(shared, node, call, method, when_full)).await,
             }
-            retry.pause(shared).await;
         };
-        let status = response.status();
-        let body = buffer_prefix(response.into_body(), REPLY_BYTES_MAX).await?;
-        let body = body.into_bytes().map_err(|_| "the reply is too large")?;
-        if status != StatusCode::OK {
-            return Err(format!("{status}: {}", String::from_utf8_lossy(&body)).into());
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            _ = shared.lookup.view.wait_for(|view| !view.is_alive(node)), if *node != shared.context.name => Err("it died".into()),
+            () = tokio::time::sleep(timeout) => Err(AttemptError::Timeout.into()),
         }
-        Ok(ciborium::from_reader::<Result<C::Reply, String>, _>(&body[..])??)
-    });
-    tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err(AttemptError::Timeout.into()))
+    })
+}
+
+async fn send_as_message(
+    shared: &Arc<Shared>,
+    node: &NodeName,
+    call: ServiceCall,
+    method: &'static str,
+    when_full: WhenFull,
+) -> Result<Bytes, BoxError> {
+    let mut retry = Retry::default();
+    let response = loop {
+        // Each method counts as a client of its own, so that slow calls cannot take all streams from quick ones.
+        let request = Request::post(&call.path).header(CLIENT, method);
+        let request = request.extension(ToHandler { may_repeat: true }).body(full(call.body.clone()))?;
+        match deliver_to(shared, node, &call.key, request).await {
+            Ok(response) => break response,
+            Err(Undelivered { error: AttemptError::Overloaded, .. }) if when_full == WhenFull::Wait => {}
+            Err(undelivered) => return Err(undelivered.error.into()),
+        }
+        retry.pause(shared).await;
+    };
+    let status = response.status();
+    let body = buffer_prefix(response.into_body(), REPLY_BYTES_MAX).await?;
+    let body = body.into_bytes().map_err(|_| "the reply is too large")?;
+    if status != StatusCode::OK {
+        return Err(format!("{status}: {}", String::from_utf8_lossy(&body)).into());
+    }
+    Ok(body)
 }
 
 fn path<C: Call>(service: &str, version: u16) -> String {
@@ -118,7 +153,7 @@ fn path<C: Call>(service: &str, version: u16) -> String {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(128);
     ciborium::into_writer(message, &mut bytes).expect("calls and replies are plain data");
     bytes.into()
 }

@@ -80,6 +80,13 @@ impl Waits {
         })
     }
 
+    /// Records that `target` on `node` does the work of `task`, until the result is dropped.
+    pub(crate) fn delegate(&self, task: TaskId, node: NodeName, target: TaskId) -> impl Sized + use<'_> {
+        let serial = self.serial.fetch_add(1, Ordering::Relaxed);
+        self.edges().insert((task.clone(), serial), Edge { serial, node, target });
+        Recorded(self, (task, serial))
+    }
+
     fn edges(&self) -> MutexGuard<'_, BTreeMap<(TaskId, u64), Edge>> {
         self.edges.lock().expect("no panic under this lock")
     }
@@ -117,7 +124,7 @@ impl Task {
             if *target == self.id {
                 return Some(path);
             }
-            if visited.insert(target.clone()) {
+            if visited.insert((node.clone(), target.clone())) {
                 let to = Address { node, service: SERVICE.0, version: SERVICE.1 };
                 let edges =
                     calls::send(&self.shared, to, &target.key, &WaitsOf(target.clone()), timeout, WhenFull::Wait).await;

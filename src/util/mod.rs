@@ -16,7 +16,6 @@
 //! | `single_flight` | concurrent callers share one run of an operation |
 //! | `trace` | trace context across nodes |
 //! | `ttl_map` | a bounded cache whose entries expire |
-//! | `value` | a self-describing encoding of an application's values |
 
 pub(crate) mod body;
 pub(crate) mod codec;
@@ -32,4 +31,3 @@ pub(crate) mod sharded;
 pub(crate) mod single_flight;
 pub(crate) mod trace;
 pub(crate) mod ttl_map;
-pub(crate) mod value;

@@ -23,7 +23,9 @@ use crate::{
         Net, PeerService,
         identity::{Credentials, Identity},
     },
-    operations::{audit::audit, blocks, readiness, recency, scrub::scrub, self_check::self_check, usage},
+    operations::{
+        audit::audit, blocks, catch_up::deliver_hints, readiness, recency, scrub::scrub, self_check::self_check, usage,
+    },
     provider::{Handlers, Provider},
     runtime::{Context, Shared, saved_roster},
     world::World,
@@ -124,6 +126,7 @@ impl Plan {
         shared.context.spawn(readiness::watch(shared.clone()));
         let lifecycle = shared.lifecycle.clone();
         shared.context.spawn(async move { lifecycle.certificates.log_expiries().await });
+        shared.context.spawn(deliver_hints(shared.clone()));
         shared.context.spawn(scrub(shared.clone()));
         shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::{StreamExt, stream::BoxStream};
 use http::{Request, Response};
 
 use super::split_files::adapt_to_peer;
@@ -17,7 +17,7 @@ use crate::{
         Peer, PeerService,
         wire::{
             Call, Delta, Ensured, Hello, HelloRefusal, MemberNews, NodeRequest, Position, Purpose, Record, Rejection,
-            Reply, RequestHead, calls,
+            Reply, RequestHead, calls, multiplex::ServiceCall,
         },
     },
     operations::{
@@ -38,7 +38,7 @@ use crate::{
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         local::serve_part,
-        pass_on, serve_peer, validate_here, zone_reads,
+        pass_on, serve_peer, service, validate_here, zone_reads,
     },
     runtime::{Shared, denials::check_denied, ports::updater::Interest},
     util::body::guarded,
@@ -129,6 +129,10 @@ impl PeerService for PeerServer {
             Call::Space(call) => calls::Space::respond(space::local(shared, call).await.map_err(stopping)),
             Call::Health(_) => Reply::Health(health::report(shared).await.into()),
             Call::Concerns(call) => Reply::Concerns(concerns::report(shared, &call).await),
+            Call::Missed(call) => {
+                shared.routing.missed_updates.note(call.key, call.by).await;
+                Reply::MissNoted(())
+            }
             Call::Stays(_) => Reply::Stays(!shared.lifecycle.is_on_its_way_out()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),
@@ -152,6 +156,14 @@ impl PeerService for PeerServer {
 
     fn watch(&self, _from: &NodeName) -> Option<BoxStream<'static, MemberNews>> {
         watch(&self.0)
+    }
+
+    async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection> {
+        let permit = self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?;
+        let replies = service::start_here(&self.0, call)?;
+        Ok(Box::pin(replies.inspect(move |_| {
+            let _held = &permit;
+        })))
     }
 
     async fn exchange(

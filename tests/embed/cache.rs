@@ -20,15 +20,15 @@ use crate::{
 
 /// All keys have the same value, and are absent while it is 0.
 #[derive(Default)]
-struct Database {
-    value: AtomicU64,
-    loads: AtomicU64,
-    is_down: AtomicBool,
+pub(crate) struct Database {
+    pub(crate) value: AtomicU64,
+    pub(crate) loads: AtomicU64,
+    pub(crate) is_down: AtomicBool,
     /// Loads of an absence wait while this is locked.
-    gate: RwLock<()>,
+    pub(crate) gate: RwLock<()>,
 }
 
-fn numbers(builder: CacheBuilder<u64, u64>) -> (Cache<u64, u64>, Arc<Database>) {
+pub(crate) fn numbers(builder: CacheBuilder<u64, u64>) -> (Cache<u64, u64>, Arc<Database>) {
     let database = Arc::new(Database { value: 1.into(), ..Database::default() });
     let source = database.clone();
     let load = async |database: Arc<Database>| {
@@ -46,16 +46,16 @@ fn numbers(builder: CacheBuilder<u64, u64>) -> (Cache<u64, u64>, Arc<Database>) 
     (builder.loader(move |_, _| load(source.clone())), database)
 }
 
-async fn cluster<K: Cacheable, V: Cacheable>(nodes: usize, cache: &Cache<K, V>) -> Cluster {
+pub(crate) async fn cluster<K: Cacheable, V: Cacheable>(nodes: usize, cache: &Cache<K, V>) -> Cluster {
     let cache = cache.clone();
     Cluster::with_config(nodes, patient(), move |_, node| node.cache(&cache)).await.unwrap()
 }
 
-async fn get(cache: &Cache<u64, u64>, client: &Client, key: u64) -> Option<u64> {
+pub(crate) async fn get(cache: &Cache<u64, u64>, client: &Client, key: u64) -> Option<u64> {
     cache.at(client).get(&key).await.unwrap().map(|value| *value)
 }
 
-async fn assert_all(cache: &Cache<u64, u64>, clients: &[Client], keys: u64, expected: Option<u64>) {
+pub(crate) async fn assert_all(cache: &Cache<u64, u64>, clients: &[Client], keys: u64, expected: Option<u64>) {
     let gets = clients.iter().flat_map(|client| (0..keys).map(|key| get(cache, client, key)));
     join_all(gets).await.into_iter().for_each(|value| assert_eq!(value, expected));
 }

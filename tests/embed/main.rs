@@ -31,6 +31,7 @@ mod sqlite_example;
 
 mod build_cache;
 mod cache;
+mod cache_outages;
 mod client;
 mod counter;
 mod handoff;
@@ -38,6 +39,7 @@ mod kept;
 mod key_actors;
 mod loaders;
 mod messages;
+mod missed_updates;
 mod processes;
 mod provider_suite;
 mod service;

@@ -20,7 +20,7 @@ use crate::provider_suite::git;
 
 macro_rules! wrapper {
     ($name:ident { $($more:item)* }) => {
-        struct $name(Arc<dyn Provider>);
+        pub(crate) struct $name(pub(crate) Arc<dyn Provider>);
 
         #[async_trait]
         impl Provider for $name {

@@ -20,8 +20,9 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 30] = [
+const LIBRARY: [&str; 31] = [
     "syntax",
+    "encoding",
     "key",
     "limits",
     "hop",

@@ -31,25 +31,27 @@ async fn main() -> Result<()> {
     let keys: Arc<[String]> = (0..KEYS).map(|number| format!("user/{number:05}")).collect();
     println!("| each node holds | system | cold reads/s | warm reads/s | loads |\n| --- | --- | --- | --- | --- |");
     for (label, entries) in [("all keys", 2 * KEYS), ("80 % of keys", KEYS * 4 / 5), ("50 % of keys", KEYS / 2)] {
-        let (_cluster, datad) = systems::datad(entries).await?;
+        let (_cluster, single) = systems::datad(entries, 1).await?;
+        let (_cluster, datad) = systems::datad(entries, 2).await?;
         let groupcache = systems::groupcache(entries - KEYS / NODES as u64).await?;
         let (_server, redis) = systems::redis().await?;
         // The systems take turns, so that other load on the machine affects them alike.
         let mut rounds = Vec::new();
         for round in 0..ROUNDS {
             rounds.push([
+                zipf(&single, &keys, round).await?,
                 zipf(&datad, &keys, round).await?,
                 zipf(&groupcache, &keys, round).await?,
                 zipf(&redis, &keys, round).await?,
             ]);
         }
-        for (index, system) in ["datad-gossip", "groupcache", "Redis"].into_iter().enumerate() {
+        for (index, system) in ["one replica", "two replicas", "groupcache", "Redis"].into_iter().enumerate() {
             let (rates, loads): (Vec<f64>, Vec<u64>) = rounds.iter().map(|round| round[index]).unzip();
             let (cold, warm, loads) = (rates[0], median(rates[ROUNDS - 3..].to_vec()), loads.iter().sum::<u64>());
             println!("| {label} | {system} | {cold:.0} | {warm:.0} | {loads} |");
         }
     }
-    let ((_cluster, mut datad), mut moka) = (systems::datad(KEYS).await?, systems::moka(KEYS));
+    let ((_cluster, mut datad), mut moka) = (systems::datad(KEYS, 2).await?, systems::moka(KEYS));
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..501 {
         ours.push(hit_nanos(&mut datad[0], &keys[..1_000]).await?);

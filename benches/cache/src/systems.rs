@@ -41,11 +41,12 @@ pub trait Reader: Clone + Send + 'static {
 }
 
 /// Starts nodes that hold `entries` each.
-pub async fn datad(entries: u64) -> Result<(Cluster, Vec<impl Reader>)> {
+pub async fn datad(entries: u64, replicas: usize) -> Result<(Cluster, Vec<impl Reader>)> {
     let cache = Cache::<String, String>::builder("values").ttl(TTL).max_bytes(entries * ENTRY_BYTES);
     let cache = cache.loader(|key, _| async move { anyhow::Ok(Some(load(&key).await)) });
     let registered = cache.clone();
-    let cluster = Cluster::with_config(NODES, NodeConfig::default(), move |_, node| node.cache(&registered)).await?;
+    let config = NodeConfig { replicas, ..NodeConfig::default() };
+    let cluster = Cluster::with_config(NODES, config, move |_, node| node.cache(&registered)).await?;
     let readers = cluster.clients().iter().map(|client| cache.at(client)).collect();
     Ok((cluster, readers))
 }

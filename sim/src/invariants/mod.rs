@@ -114,6 +114,8 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (41, "cache invalidation: no later read returns the old value, also after a pause or a healed partition"),
     (42, "cache loads: concurrent reads of a key share one load"),
     (43, "cache replicas: deployments and a single crash cause no further load"),
-    (44, "cache availability: a read fails only if it has to, and a full cache stays within its capacity"),
+    (44, "cache availability: neither one sick node nor a full cache fails a read"),
     (45, "cache expiry: an expired value is served only while the database or the cluster fails"),
+    (46, "stale reads: a read that has a stale value succeeds within the stale timeout"),
+    (47, "changing types: a reader gets all fields of its own type, for its own key"),
 ];

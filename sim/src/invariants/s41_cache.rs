@@ -39,6 +39,18 @@ pub(crate) fn check_age(key: u8, age: Duration, allowed: Duration) -> Result<(),
     })
 }
 
+/// Checks a read at a node that holds a usable value.
+pub(crate) fn check_stale_read(key: u8, is_ok: bool, took: Duration, allowed: Duration) -> Result<(), Violation> {
+    require(is_ok && took <= allowed, 46, || format!("a read of the stale row {key} took {took:?}; success: {is_ok}"))
+}
+
+pub(crate) fn check_type<T: PartialEq + std::fmt::Debug>(
+    expected: Option<&T>,
+    got: Option<&T>,
+) -> Result<(), Violation> {
+    require(got == expected, 47, || format!("a read got {got:?}, but this node's loader gives {expected:?}"))
+}
+
 fn require(holds: bool, property: u8, detail: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation::safety(property, detail())) }
 }

@@ -22,13 +22,29 @@ impl Capability<'static> {
     pub(crate) const SCOPES: Self = Self("scopes");
     /// Stores and enforces deny rules.
     pub(crate) const DENY: Self = Self("deny");
+    /// Reads messages in CBOR.
+    pub(crate) const CBOR: Self = Self("cbor");
+    /// Understands a cache's calls for many keys, its refreshes and its retries.
+    pub(crate) const BATCHES: Self = Self("batches");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.
-    pub(super) const OWN: &[Self] = Self::V0_4;
+    pub(super) const OWN: &[Self] = &[
+        Self::SERVICES,
+        Self::BLOCKS,
+        Self::RECORDS,
+        Self::LOOP_CHECKS,
+        Self::OFFERS,
+        Self::REVISIONS,
+        Self::CONTENT,
+        Self::SCOPES,
+        Self::DENY,
+        Self::CBOR,
+        Self::BATCHES,
+    ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[
         Self::SERVICES,

@@ -20,27 +20,44 @@ pub(crate) struct RetryBudget(Mutex<Bucket>);
 #[derive(Debug)]
 struct Bucket {
     level: u64,
+    share: u64,
+    free_per_second: u64,
     filled_at: Duration,
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self(Mutex::new(Bucket { level: BUCKET_MAX, filled_at: Duration::ZERO }))
+        Self(Mutex::new(Bucket {
+            level: BUCKET_MAX,
+            share: SHARE_PER_REQUEST,
+            free_per_second: FREE_PER_SECOND,
+            filled_at: Duration::ZERO,
+        }))
     }
 }
 
 impl RetryBudget {
+    /// Creates a budget that starts with ten tokens and gets none for free. A request deposits half as much, for tokens that cover two retries.
+    pub(crate) fn earned() -> Self {
+        Self(Mutex::new(Bucket {
+            level: 10 * TOKEN,
+            share: SHARE_PER_REQUEST / 2,
+            free_per_second: 0,
+            filled_at: Duration::ZERO,
+        }))
+    }
+
     /// Records a request.
     pub(crate) fn deposit(&self) {
         let mut bucket = self.0.lock().expect("no panic under this lock");
-        bucket.level = (bucket.level + SHARE_PER_REQUEST).min(BUCKET_MAX);
+        bucket.level = (bucket.level + bucket.share).min(BUCKET_MAX);
     }
 
     /// Takes a token for a retry, and returns whether there was one.
     pub(crate) fn withdraw(&self, now: Duration) -> bool {
         let mut bucket = self.0.lock().expect("no panic under this lock");
         let since = now.saturating_sub(bucket.filled_at);
-        let free = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_mul(FREE_PER_SECOND) / 1_000;
+        let free = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_mul(bucket.free_per_second) / 1_000;
         if free > 0 {
             bucket.level = bucket.level.saturating_add(free).min(BUCKET_MAX);
             bucket.filled_at = now;

@@ -5,12 +5,17 @@
 //! | `group` | which members run a service, and which of them is responsible for a key |
 //! | `handoff` | when an actor may start, and with which state |
 //! | `coherence` | whether a member has missed an invalidation of a cache |
+//! | `reload` | when a stale value is served |
 
 mod coherence;
 mod group;
 pub(crate) mod handoff;
+mod reload;
+mod usage;
 
+pub use self::usage::CacheUsage;
 pub(crate) use self::{
     coherence::Coherence,
     group::{Group, Participant},
+    reload::{Reload, ReloadStep},
 };

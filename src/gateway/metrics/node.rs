@@ -14,6 +14,7 @@ use crate::{
     core::{
         membership::is_origin_setting,
         router::Nature,
+        services::CacheUsage,
         updater::{Backlog, LaneStatus},
         usage::Counts,
     },
@@ -74,6 +75,12 @@ const NODE: &[Metric] = &[
     }),
     ("ready", "1 if this node has become ready, and is neither draining nor stopping", |now| {
         one(now.node.is_ready.into())
+    }),
+    ("typed_cache_entries", "Values and absences in an embedded cache", |now| {
+        of_caches(now, |usage| usage.entries as u64)
+    }),
+    ("typed_cache_bytes", "Bytes that an embedded cache counts towards its capacity", |now| {
+        of_caches(now, |usage| usage.bytes)
     }),
     ("certificate_expiry_timestamp_seconds", "When the next certificate of each kind expires, in Unix time", |now| {
         by("kind", now.node.certificates.iter().map(|(kind, time)| (kind.label(), *time as f64)))
@@ -224,6 +231,16 @@ const COUNTERS: &[Metric] = &[
         "Bytes of data received from peers, by zone pair and kind (read or copy); needs --zone",
         of_zones,
     ),
+    ("typed_cache_hits", "Reads of an embedded cache that found a fresh value on this node", |now| {
+        of_caches(now, |usage| usage.hits)
+    }),
+    ("typed_cache_misses", "Other reads of an embedded cache", |now| of_caches(now, |usage| usage.misses)),
+    ("typed_cache_stale_reads", "Misses that got an expired value", |now| of_caches(now, |usage| usage.stale_reads)),
+    ("typed_cache_loads", "Keys for which this node called a loader", |now| of_caches(now, |usage| usage.loads)),
+    ("typed_cache_load_errors", "Loads that failed", |now| of_caches(now, |usage| usage.load_errors)),
+    ("typed_cache_evictions", "Entries that were dropped for lack of space", |now| {
+        of_caches(now, |usage| usage.evictions)
+    }),
     ("actor_state_losses", "Times that key actors lost their state; the log has the reasons", |now| {
         one(now.node.actor_state_losses as usize)
     }),
@@ -243,6 +260,13 @@ fn of_lanes(now: &Snapshot, read: fn(&LaneStatus) -> f64) -> Values {
 
 fn of_links(now: &Snapshot, read: fn(&Link) -> f64) -> Values {
     by("peer", now.node.links.iter().map(|(peer, link): (&NodeName, _)| (peer.as_str(), read(link))))
+}
+
+fn of_caches(now: &Snapshot, read: fn(&CacheUsage) -> u64) -> Values {
+    let values = now.node.caches.iter().map(|(id, usage)| {
+        (vec![id.name.trim_start_matches("cache/").to_owned(), id.version.to_string()], read(usage) as f64)
+    });
+    Values { labels: vec!["cache", "version"], values: values.collect() }
 }
 
 fn of_zones(now: &Snapshot) -> Values {

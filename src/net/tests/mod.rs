@@ -60,6 +60,14 @@ struct Echo {
 
 #[async_trait]
 impl PeerService for Echo {
+    async fn service(
+        &self,
+        _: &NodeName,
+        call: super::wire::multiplex::ServiceCall,
+    ) -> Result<BoxStream<'static, Bytes>, Rejection> {
+        Ok(Box::pin(futures::stream::iter([call.body])))
+    }
+
     fn admit(&self, _hello: &Hello, _connected: Option<SocketAddr>) -> Result<(), HelloRefusal> {
         self.refuse.clone().map_or(Ok(()), Err)
     }

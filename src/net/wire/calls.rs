@@ -393,6 +393,13 @@ pub(crate) struct Service {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stays;
 
+/// Tells a holder which other holders have missed an update of a key without a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Missed {
+    pub(crate) key: Key,
+    pub(crate) by: Vec<NodeName>,
+}
+
 /// Asks a node about its readiness, seeds and certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Concerns {
@@ -453,6 +460,7 @@ pub(crate) enum Call {
     Space(Space),
     Stays(Stays),
     Concerns(Concerns),
+    Missed(Missed),
 }
 
 impl Call {
@@ -484,7 +492,7 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::Space(_) => REVISION_CAUSES,
-            Self::Stays(_) | Self::Concerns(_) => REVISION_CONCERNS,
+            Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) => REVISION_CONCERNS,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -533,6 +541,7 @@ pub(crate) enum Reply {
     Space(SpacePage),
     Stays(bool),
     Concerns(ConcernsReport),
+    MissNoted(()),
 }
 
 impl Reply {
@@ -615,6 +624,7 @@ requests! {
     Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
+    Call::Missed(Missed) => Reply::MissNoted(()),
     Call::Concerns(Concerns) => Reply::Concerns(ConcernsReport),
     Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),

@@ -286,3 +286,20 @@ fn the_wire_form_of_stops_and_concerns_is_pinned() {
     let concerns = vec![crate::core::health::Concern::new(crate::core::health::Topic::Dns, "a".into())];
     pinned(&Reply::Concerns(ConcernsReport { concerns, chain: Vec::new(), trusts_caller: true }), "20010201610001");
 }
+
+#[test]
+fn the_wire_form_of_multiplexed_calls_and_missed_updates_is_pinned() {
+    use super::{
+        calls::Missed,
+        multiplex::{CallId, Command, Part, ServiceCall},
+    };
+    let key = crate::key::Key::new("k").unwrap();
+    let call = ServiceCall { path: "p".into(), key: key.clone(), body: "b".into() };
+    pinned(&StreamHeader::Multiplex, "05");
+    pinned(&vec![Command::Start(CallId(7), call), Command::Cancel(CallId(7))], "0200070170016b01620107");
+    let parts =
+        [Part::Piece("a".into()), Part::Reply("b".into()), Part::Last("".into()), Part::Refused(Rejection::NotHeld)];
+    pinned(&parts, "00016101016202000300");
+    pinned(&StreamHeader::Call(Missed { key, by: Vec::new() }.into()), "012a016b00");
+    pinned(&Reply::MissNoted(()), "21");
+}

@@ -12,6 +12,7 @@
 //! bi   StreamHeader::Feed    -> Delta, Delta, ...             until either side goes
 //! bi   StreamHeader::Exchange body... -> ResponseHead body...
 //! bi   StreamHeader::Watch   -> MemberNews, MemberNews, ...   until either side goes
+//! bi   StreamHeader::Multiplex, [Command], ... -> [(CallId, Part)], ...
 //! uni  gossip message, compressed if it is large
 //! ```
 
@@ -23,6 +24,7 @@ mod golden;
 pub(crate) mod gossip;
 mod hello;
 mod members;
+pub(crate) mod multiplex;
 mod refusal;
 pub(crate) mod reports;
 mod revision;
@@ -53,6 +55,8 @@ pub(crate) enum StreamHeader {
     Exchange(RequestHead),
     /// Asks for the members, now and whenever they change; the caller is an observer.
     Watch,
+    /// Carries many calls to actors and caches.
+    Multiplex,
 }
 
 impl StreamHeader {
@@ -60,6 +64,7 @@ impl StreamHeader {
     pub(crate) fn since(&self) -> u16 {
         match self {
             Self::Hello(_) | Self::Feed(_) | Self::Watch => 0,
+            Self::Multiplex => revision::REVISION_CONCERNS,
             Self::Call(call) => call.since(),
             Self::Exchange(head) => head.purpose.since(),
         }

@@ -9,7 +9,10 @@ use std::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    core::membership::{ServiceId, Services},
+    core::{
+        membership::{ServiceId, Services},
+        services::CacheUsage,
+    },
     key::Key,
     util::keyed_window::KeyedWindow,
 };
@@ -36,6 +39,7 @@ pub(crate) struct ServiceState {
 pub(crate) struct RunningCache {
     /// The application's `Cache`.
     pub(crate) handle: Arc<dyn Any + Send + Sync>,
+    pub(crate) usage: Box<dyn Fn() -> CacheUsage + Send>,
 }
 
 impl Default for ServiceState {

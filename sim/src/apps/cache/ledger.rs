@@ -1,6 +1,9 @@
 //! Records invalidations, and decides which guarantees apply to a call under the faults so far.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::env::{
     Disturbance::{Crash, Machine, Members, Network, Pause},
@@ -56,6 +59,9 @@ pub(super) fn is_database_calm(env: &Env, since: Duration) -> bool {
 }
 
 /// Returns whether a call that `began` then may fail.
-pub(super) fn may_fail(env: &Env, began: Duration) -> bool {
-    !is_database_calm(env, began) || env.had(&[Network, Pause], began.saturating_sub(AFTERMATH))
+pub(super) fn may_fail(env: &Env, began: Duration, has_peers: bool) -> bool {
+    let store = env.store();
+    let sick: BTreeSet<_> = store.faults_since(began.saturating_sub(AFTERMATH)).map(|fault| &fault.node).collect();
+    // One sick machine needs another one that runs.
+    sick.len() > 1 || (!sick.is_empty() && !has_peers) || env.had(&[Network, Pause], began.saturating_sub(AFTERMATH))
 }

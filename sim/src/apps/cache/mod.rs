@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `rows` | values that change, expire and are invalidated |
 //! | `constants` | values that must survive their nodes, and more values than fit |
+//! | `types` | keys and values that gain a field |
 //! | `ledger` | none: it decides which guarantees apply to a call |
 
 mod constants;
 mod ledger;
 mod rows;
+mod types;
 
 use std::sync::Arc;
 
@@ -19,9 +21,12 @@ use crate::{
 
 pub(super) fn application(script: &Script) -> Application {
     let keeps_replicas = constants::must_survive(script);
+    let refreshes = script.seed.is_some_and(|seed| seed.is_multiple_of(3));
     let mut application = Application::new(Release {
-        setup: Arc::new(move |node, env| constants::setup(node.cache(&rows::cache(&env)), &env, keeps_replicas)),
-        workloads: vec![job(rows::read), job(rows::read), job(rows::write), job(constants::read)],
+        setup: Arc::new(move |node, env| {
+            constants::setup(types::setup(node, &env).cache(&rows::cache(&env, refreshes)), &env, keeps_replicas)
+        }),
+        workloads: vec![job(rows::read), job(rows::read), job(rows::write), job(types::read), job(constants::read)],
     });
     application.final_checks.push(job(rows::check_healed));
     application

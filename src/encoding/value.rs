@@ -4,10 +4,16 @@
 //! human-readable format, such as an IP address in an untagged enum. Those fall back to JSON. The first byte names the
 //! format.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use bytes::Bytes;
+use ciborium::Value;
 use serde::{Serialize, de::DeserializeOwned};
+
+use super::fields::has_non_finite;
 
 /// The size limit of an encoded value. Nodes buffer it whole.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
@@ -50,6 +56,45 @@ pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
         Some(Format::Json) => serde_json::from_slice(&encoded[1..]).map_err(|error| error.to_string()),
         None => Err("its format is unknown".to_owned()),
     })
+}
+
+/// Like [`decode`], but also allows the changes of a type that only JSON tolerates, such as an integer that has become a float.
+pub(crate) fn decode_changed<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
+    decode(encoded).or_else(|error| through_json(encoded).ok_or(error))
+}
+
+fn through_json<T: DeserializeOwned>(encoded: &[u8]) -> Option<T> {
+    let value = decode::<Value>(encoded).ok().filter(|value| !has_non_finite(value))?;
+    decode(&Format::Json.encode(&value).ok()?).ok()
+}
+
+/// Returns whether the encoded value `whole` has all data of `part`. The order within maps and lists does not count.
+pub(crate) fn contains(whole: &[u8], part: &[u8]) -> bool {
+    if whole == part {
+        return true;
+    }
+    let mut surplus = BTreeMap::new();
+    for (encoded, weight) in [(whole, 1), (part, -1)] {
+        let Ok(value) = decode::<Value>(encoded) else { return false };
+        count_leaves(&value, "", weight, &mut surplus);
+    }
+    surplus.values().all(|count| *count >= 0)
+}
+
+fn count_leaves(value: &Value, path: &str, weight: i64, counts: &mut BTreeMap<String, i64>) {
+    match value {
+        Value::Map(entries) if !entries.is_empty() => {
+            for (key, value) in entries {
+                count_leaves(value, &format!("{path}{key:?}"), weight, counts);
+            }
+        }
+        Value::Array(items) if !items.is_empty() => {
+            for item in items {
+                count_leaves(item, path, weight, counts);
+            }
+        }
+        leaf => *counts.entry(format!("{path}={leaf:?}")).or_default() += weight,
+    }
 }
 
 /// Turns a panic in the application's serde code into an error.

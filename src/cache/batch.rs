@@ -1,0 +1,137 @@
+//! Combines the calls and loads of many misses, as a DataLoader does.
+//!
+//! Each key takes the ordinary path, with its own ticket and single flight, so the guarantees are those of a single read. All of them
+//! run in one task. Where one would call a peer or the loader, it queues instead. When none can proceed, the queues are sent.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    pin::pin,
+    sync::{Mutex, MutexGuard},
+    task::Poll,
+};
+
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use tokio::{sync::oneshot, task::coop::unconstrained};
+
+use super::{
+    local::{Loaded, Local},
+    messages::{Found, Get, GetMany, into_calls},
+    settings::{Cacheable, Loader},
+};
+use crate::core::services::Participant;
+
+/// The most keys of a batch, whose task does not yield between them.
+pub(super) const KEYS_MAX: usize = 4_096;
+/// The size of a [`Get`] beside its key.
+const ENVELOPE_BYTES: usize = 32;
+
+type Queue<T> = Vec<(Get, oneshot::Sender<T>)>;
+
+pub(super) struct Batch<V>(Mutex<Queues<V>>);
+
+struct Queues<V> {
+    calls: BTreeMap<Participant, Queue<Option<Found>>>,
+    loads: Queue<Loaded<V>>,
+    holds: usize,
+}
+
+/// Delays the loads of a batch, because another key may join them soon.
+pub(super) struct Hold<'a, V>(&'a Batch<V>);
+
+impl<V> Batch<V> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(Queues { calls: BTreeMap::new(), loads: Vec::new(), holds: 0 }))
+    }
+
+    pub(super) fn hold(&self) -> Hold<'_, V> {
+        self.queues().holds += 1;
+        Hold(self)
+    }
+
+    fn queues(&self) -> MutexGuard<'_, Queues<V>> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl<V> Drop for Hold<'_, V> {
+    fn drop(&mut self) {
+        self.0.queues().holds -= 1;
+    }
+}
+
+impl<V: Cacheable> Local<V> {
+    /// Runs `misses`, and carries out what they queue in `batch`.
+    pub(super) async fn drive(&self, batch: &Batch<V>, misses: impl Future) {
+        // tokio's budget would suspend some keys, which would then miss the batch.
+        let mut misses = pin!(unconstrained(misses));
+        let mut sent = FuturesUnordered::new();
+        let step = poll_fn(|cx| {
+            loop {
+                if misses.as_mut().poll(cx).is_ready() {
+                    return Poll::Ready(());
+                }
+                let mut queues = batch.queues();
+                for (peer, queue) in std::mem::take(&mut queues.calls) {
+                    for queue in into_calls(queue, |(get, _)| get.id.len() + get.key.len() + ENVELOPE_BYTES) {
+                        sent.push(self.call_for(peer.clone(), queue).boxed());
+                    }
+                }
+                if let Some(loader) =
+                    self.loaders.batch.as_ref().filter(|_| queues.holds == 0 && !queues.loads.is_empty())
+                {
+                    sent.push(self.load_for(loader, std::mem::take(&mut queues.loads)).boxed());
+                }
+                drop(queues);
+                if sent.poll_next_unpin(cx) != Poll::Ready(Some(())) {
+                    return Poll::Pending;
+                }
+            }
+        });
+        step.await;
+    }
+
+    /// Sends `get` to `peer`. Returns `None` if there is no reply.
+    pub(super) async fn send_get(&self, peer: &Participant, get: &Get, batch: Option<&Batch<V>>) -> Option<Found> {
+        if let Some(batch) = batch.filter(|_| self.is_upgraded(peer)) {
+            let (sender, reply) = oneshot::channel();
+            batch.queues().calls.entry(peer.clone()).or_default().push((get.clone(), sender));
+            if let Some(found) = reply.await.ok()? {
+                return Some(found);
+            }
+        }
+        self.call(peer, &get.id, get, self.shared().context.config.request_patience).await
+    }
+
+    /// Runs a loader on this node.
+    pub(super) async fn load_here(&self, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+        let Some(batch) = batch.filter(|_| self.loaders.batch.is_some()) else {
+            return self.run_loader(&self.loaders.single, std::slice::from_ref(get)).await.remove(0);
+        };
+        let (sender, loaded) = oneshot::channel();
+        batch.queues().loads.push((get.clone(), sender));
+        loaded.await.unwrap_or_else(|_| Err(self.not_running()))
+    }
+
+    async fn call_for(&self, peer: Participant, queue: Queue<Option<Found>>) {
+        let (gets, senders): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
+        let replies = self.call(&peer, &[], &GetMany(gets), self.shared().context.config.request_patience).await;
+        for (sender, reply) in senders.into_iter().zip(replies.unwrap_or_default()) {
+            let _ = sender.send(reply);
+        }
+    }
+
+    async fn load_for(&self, loader: &Loader<V>, queue: Queue<Loaded<V>>) {
+        // A key is here twice if it was invalidated between two mentions.
+        let mut by_id = BTreeMap::new();
+        for (get, sender) in queue {
+            by_id.entry(get.id.clone()).or_insert((get, Vec::new())).1.push(sender);
+        }
+        let (gets, senders): (Vec<_>, Vec<_>) = by_id.into_values().unzip();
+        for (senders, loaded) in senders.into_iter().zip(self.run_loader(loader, &gets).await) {
+            for sender in senders {
+                let _ = sender.send(loaded.clone());
+            }
+        }
+    }
+}

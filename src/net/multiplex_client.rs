@@ -1,0 +1,225 @@
+//! Sends all calls to a peer's actors and caches over one stream.
+//!
+//! A call that waits then takes only memory, where a stream of its own would count towards QUIC's limit. Calls that are made
+//! together also share a frame. The stream is opened by the first call, and closed when there are none.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, channel::mpsc};
+use tokio::{sync::Notify, time::timeout};
+
+use super::{
+    errors::CallError,
+    graceful_close::has_answered_all,
+    wire::{
+        Rejection, StreamHeader,
+        multiplex::{CallId, Command, Part, ServiceCall},
+    },
+};
+use crate::{
+    encoding::value,
+    util::codec::{self, CodecError, FRAME_BYTES_MAX},
+};
+
+/// A frame takes no further call beyond this size.
+const BATCH_BYTES: usize = 64 << 10;
+/// While calls wait, a frame is sent this often. Its acknowledgement ends QUIC's backoff after an outage.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const REPLY_BYTES_MAX: usize = 2 * value::BYTES_MAX;
+
+/// The outgoing calls of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Multiplexer {
+    state: Mutex<State>,
+    queued: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    last_id: CallId,
+    /// The last call that may have left this node.
+    last_sent: CallId,
+    commands: VecDeque<Command>,
+    waiting: BTreeMap<CallId, Waiter>,
+    has_stream: bool,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    replies: mpsc::UnboundedSender<Result<Bytes, CallError>>,
+    pieces: Vec<u8>,
+}
+
+/// The replies to one call. After [`CallError::Refused`], the call was not handled. Dropping this cancels it.
+pub(crate) struct Replies {
+    id: CallId,
+    multiplexer: Arc<Multiplexer>,
+    replies: mpsc::UnboundedReceiver<Result<Bytes, CallError>>,
+}
+
+/// Why a stream has ended without an error.
+enum End {
+    Idle,
+    /// The peer stops, and has answered all calls that it has handled.
+    Finished,
+}
+
+impl Multiplexer {
+    pub(super) fn call(self: &Arc<Self>, connection: &quinn::Connection, call: ServiceCall) -> Replies {
+        let (sender, replies) = mpsc::unbounded();
+        let mut state = self.state();
+        state.last_id.0 += 1;
+        let id = state.last_id;
+        state.waiting.insert(id, Waiter { replies: sender, pieces: Vec::new() });
+        state.commands.push_back(Command::Start(id, call));
+        let had_stream = std::mem::replace(&mut state.has_stream, true);
+        drop(state);
+        self.queued.notify_one();
+        if !had_stream {
+            tokio::spawn(self.clone().run(connection.clone()));
+        }
+        Replies { id, multiplexer: self.clone(), replies }
+    }
+
+    async fn run(self: Arc<Self>, connection: quinn::Connection) {
+        let not_handled = CallError::Refused(Rejection::Overloaded);
+        let error = match self.exchange(&connection).await {
+            Ok(End::Idle) => return,
+            Err(error) if !has_answered_all(&connection) => error.into(),
+            Ok(End::Finished) | Err(_) => not_handled.clone(),
+        };
+        let mut state = self.state();
+        state.has_stream = false;
+        state.commands.clear();
+        for (id, waiter) in std::mem::take(&mut state.waiting) {
+            let error = if id > state.last_sent { &not_handled } else { &error };
+            let _ = waiter.replies.unbounded_send(Err(error.clone()));
+        }
+    }
+
+    async fn exchange(&self, connection: &quinn::Connection) -> Result<End, CodecError> {
+        let (mut send, recv) = connection.open_bi().await.map_err(|error| CodecError::Broken(error.to_string()))?;
+        codec::write_frame(&mut send, &StreamHeader::Multiplex).await?;
+        tokio::select! {
+            biased;
+            ended = self.read(recv) => ended.map(|()| End::Finished),
+            // After a failed write, the replies that have arrived still count.
+            Ok(()) = self.write(send) => Ok(End::Idle),
+        }
+    }
+
+    async fn read(&self, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
+        while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
+            for (id, part) in parts {
+                self.state().receive(id, part)?;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Sends the commands until no call is left.
+    async fn write(&self, mut send: quinn::SendStream) -> Result<(), CodecError> {
+        loop {
+            let batch = self.state().take_batch();
+            if batch.is_empty() {
+                if timeout(PROBE_INTERVAL, self.queued.notified()).await.is_ok() {
+                    // Other tasks that are ready may add their calls.
+                    tokio::task::yield_now().await;
+                    continue;
+                }
+                if self.state().close_if_idle() {
+                    return Ok(());
+                }
+            }
+            codec::write_frame(&mut send, &batch).await?;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic under this lock")
+    }
+}
+
+impl State {
+    fn take_batch(&mut self) -> Vec<Command> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES
+            && let Some(command) = self.commands.pop_front()
+        {
+            if let Command::Start(id, call) = &command {
+                if !self.waiting.contains_key(id) {
+                    continue;
+                }
+                self.last_sent = *id;
+                bytes += call.path.len() + call.key.as_str().len() + call.body.len();
+            }
+            bytes += size_of::<CallId>();
+            batch.push(command);
+        }
+        batch
+    }
+
+    fn close_if_idle(&mut self) -> bool {
+        self.has_stream = !self.waiting.is_empty() || !self.commands.is_empty();
+        !self.has_stream
+    }
+
+    fn receive(&mut self, id: CallId, part: Part) -> Result<(), CodecError> {
+        let Some(waiter) = self.waiting.get_mut(&id) else { return Ok(()) };
+        match part {
+            Part::Piece(_) if waiter.pieces.len() > REPLY_BYTES_MAX => {
+                return Err(CodecError::TooLong { bytes: waiter.pieces.len(), limit: REPLY_BYTES_MAX });
+            }
+            Part::Piece(bytes) => waiter.pieces.extend_from_slice(&bytes),
+            Part::Reply(bytes) => waiter.complete(bytes),
+            Part::Last(bytes) => {
+                waiter.complete(bytes);
+                self.waiting.remove(&id);
+            }
+            Part::Refused(rejection) => {
+                let _ = waiter.replies.unbounded_send(Err(CallError::Refused(rejection)));
+                self.waiting.remove(&id);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Waiter {
+    fn complete(&mut self, mut reply: Bytes) {
+        if !self.pieces.is_empty() {
+            self.pieces.extend_from_slice(&reply);
+            reply = std::mem::take(&mut self.pieces).into();
+        }
+        if !reply.is_empty() {
+            let _ = self.replies.unbounded_send(Ok(reply));
+        }
+    }
+}
+
+impl Stream for Replies {
+    type Item = Result<Bytes, CallError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.replies.poll_next_unpin(cx)
+    }
+}
+
+impl Drop for Replies {
+    fn drop(&mut self) {
+        let mut state = self.multiplexer.state();
+        if state.waiting.remove(&self.id).is_some() && self.id <= state.last_sent {
+            state.commands.push_back(Command::Cancel(self.id));
+            self.multiplexer.queued.notify_one();
+        }
+    }
+}

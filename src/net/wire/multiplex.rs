@@ -1,0 +1,38 @@
+//! The frames of a stream that carries many calls to actors and caches. Each frame is a list, and an empty one is a probe.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::refusal::Rejection;
+use crate::key::Key;
+
+/// A call to an actor or a cache.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ServiceCall {
+    pub(crate) path: String,
+    pub(crate) key: Key,
+    pub(crate) body: Bytes,
+}
+
+/// Identifies a call within its connection and direction.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct CallId(pub(crate) u64);
+
+/// What the caller sends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Start(CallId, ServiceCall),
+    Cancel(CallId),
+}
+
+/// What the receiver sends, after the id of its call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Part {
+    /// A piece of a large reply, which the next part continues.
+    Piece(Bytes),
+    Reply(Bytes),
+    /// Ends the call, with a reply unless it is empty.
+    Last(Bytes),
+    /// Ends a call that was not handled.
+    Refused(Rejection),
+}
