@@ -14,6 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// keys fit in memory and that one gossip or feed frame holds thousands.
 pub const KEY_BYTES_MAX: usize = 512;
 
+/// The prefix of an escaped key.
+const ESCAPED: &str = "%=";
+
 /// Longest node name, in bytes: it has to fit in one DNS label of a certificate.
 pub const NODE_NAME_BYTES_MAX: usize = 63;
 
@@ -82,6 +85,44 @@ impl Key {
             return Err(KeyError::Character("a percent escape inside a percent escape"));
         }
         Self::new(&decoded)
+    }
+
+    /// Returns a key for any text, such as a URL or an IPv6 address. A valid key stays as it is, unless it starts with `%=`.
+    /// Other texts get that prefix, and their special characters take three bytes each.
+    ///
+    /// ```
+    /// # use datad_gossip::key::Key;
+    /// for text in ["carts/7", "https://example.org/é?a=%20", "::1", "", "..", "-1\\\n\u{85}", "%=a"] {
+    ///     assert_eq!(Key::escape(text).unwrap().unescape(), text);
+    /// }
+    /// assert_eq!(Key::escape("100%/a"), Key::new("100%/a"));
+    /// ```
+    ///
+    /// # Errors
+    /// The result is longer than [`KEY_BYTES_MAX`].
+    pub fn escape(text: impl AsRef<str>) -> Result<Self, KeyError> {
+        let text = text.as_ref();
+        if check(text).is_ok() && !text.starts_with(ESCAPED) {
+            return Ok(Self(text.into()));
+        }
+        let mut escaped = ESCAPED.to_owned();
+        for character in text.chars() {
+            if character.is_control() || matches!(character, '%' | '/' | ':' | '\\') {
+                escaped.extend(character.to_string().bytes().map(percent_encoding::percent_encode_byte));
+            } else {
+                escaped.push(character);
+            }
+        }
+        Self::new(escaped)
+    }
+
+    /// Returns the text that [`Key::escape`] was given.
+    #[must_use]
+    pub fn unescape(&self) -> std::borrow::Cow<'_, str> {
+        match self.as_str().strip_prefix(ESCAPED) {
+            Some(escaped) => percent_decode_str(escaped).decode_utf8_lossy(),
+            None => self.as_str().into(),
+        }
     }
 
     /// Returns the key as a string.

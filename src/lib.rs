@@ -71,7 +71,7 @@
 //! A [`KeyActor`] is a [`ractor`] actor with one instance per key in the cluster, such as a session or a quota.
 //! Register it with [`NodeBuilder::actor`] and call it through [`Client::actor`]. The first request starts the
 //! instance. When its node stops or the key's owner changes, it moves along with its state. `examples/allowance.rs`
-//! implements a cluster-wide quota.
+//! implements a cluster-wide quota. A [`Durable`] actor keeps its state in your database instead, and survives crashes.
 //!
 //! # Watching for changes
 //!
@@ -112,6 +112,7 @@
 //! | `exec` | yes | the provider that runs an external program |
 //! | `cli` | yes | the `datad-gossip` program, which also needs `exec`, `files`, `gateway` and `git` |
 //! | `otlp` | no | export of OpenTelemetry traces by the program |
+//! | `postgres` | no | the store of [durable actors](durable_actors) in PostgreSQL |
 //! | `etcd` | no | coordination through etcd instead of gossip; building it needs `protoc` |
 //! | `etcd-coordination` | no | the same without a real etcd client, for the simulator |
 
@@ -130,6 +131,7 @@ mod client;
 pub mod config;
 mod core;
 mod durable;
+pub mod durable_actors;
 mod encoding;
 #[cfg(feature = "etcd-coordination")]
 pub mod etcd;
@@ -182,6 +184,7 @@ pub use client::{
     Client, Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, MessageError, Nodes,
     RemovedMember, Replied, RunningUpdate, Shortage, Status, WatchEvent,
 };
+pub use durable_actors::{Durable, DurableError};
 pub use key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};

@@ -7,11 +7,14 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     pin::pin,
-    sync::{Mutex, MutexGuard},
-    task::Poll,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
 };
 
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered, task::AtomicWaker};
 use tokio::{sync::oneshot, task::coop::unconstrained};
 
 use super::{
@@ -38,6 +41,20 @@ struct Queues<V> {
 
 /// Delays the loads of a batch, because another key may join them soon.
 pub(super) struct Hold<'a, V>(&'a Batch<V>);
+
+/// Tells whether some miss can proceed, although all of them together have returned `Pending`.
+#[derive(Default)]
+struct Wakeup {
+    is_due: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.is_due.store(true, SeqCst);
+        self.task.wake();
+    }
+}
 
 impl<V> Batch<V> {
     pub(super) fn new() -> Self {
@@ -66,29 +83,36 @@ impl<V: Cacheable> Local<V> {
         // tokio's budget would suspend some keys, which would then miss the batch.
         let mut misses = pin!(unconstrained(misses));
         let mut sent = FuturesUnordered::new();
+        let wakeup = Arc::new(Wakeup::default());
+        let waker = Waker::from(wakeup.clone());
         let step = poll_fn(|cx| {
-            loop {
-                if misses.as_mut().poll(cx).is_ready() {
-                    return Poll::Ready(());
-                }
-                let mut queues = batch.queues();
-                for (peer, queue) in std::mem::take(&mut queues.calls) {
-                    for queue in into_calls(queue, |(get, _)| get.id.len() + get.key.len() + ENVELOPE_BYTES) {
-                        sent.push(self.call_for(peer.clone(), queue).boxed());
-                    }
-                }
-                if let Some(loader) =
-                    self.loaders.batch.as_ref().filter(|_| queues.holds == 0 && !queues.loads.is_empty())
-                {
-                    sent.push(self.load_for(loader, std::mem::take(&mut queues.loads)).boxed());
-                }
-                drop(queues);
-                if sent.poll_next_unpin(cx) != Poll::Ready(Some(())) {
-                    return Poll::Pending;
-                }
+            wakeup.task.register(cx.waker());
+            wakeup.is_due.store(false, SeqCst);
+            if misses.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+                return Poll::Ready(());
             }
+            if !wakeup.is_due.load(SeqCst) {
+                sent.extend(self.flush(batch));
+            }
+            while sent.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+            Poll::Pending
         });
         step.await;
+    }
+
+    /// Empties the queues, and returns their calls and loads.
+    fn flush(&self, batch: &Batch<V>) -> Vec<BoxFuture<'_, ()>> {
+        let mut work = Vec::new();
+        let mut queues = batch.queues();
+        for (peer, queue) in std::mem::take(&mut queues.calls) {
+            for queue in into_calls(queue, |(get, _)| get.id.len() + get.key.len() + ENVELOPE_BYTES) {
+                work.push(self.call_for(peer.clone(), queue).boxed());
+            }
+        }
+        if let Some(loader) = self.loaders.batch.as_ref().filter(|_| queues.holds == 0 && !queues.loads.is_empty()) {
+            work.push(self.load_for(loader, std::mem::take(&mut queues.loads)).boxed());
+        }
+        work
     }
 
     /// Sends `get` to `peer`. Returns `None` if there is no reply.

@@ -24,6 +24,8 @@ use crate::{
 pub(crate) struct Measured {
     pub(crate) status: Status,
     pub(crate) actor_state_losses: u64,
+    pub(crate) actor_idle_stops: u64,
+    pub(crate) actor_messages_dropped: u64,
     pub(crate) caches: Vec<(ServiceId, CacheUsage)>,
     pub(crate) is_ready: bool,
     pub(crate) keys_not_handed_off: u64,
@@ -87,6 +89,8 @@ impl Client {
         Measured {
             caches,
             actor_state_losses: self.actor_state_losses(),
+            actor_idle_stops: self.actor_idle_stops(),
+            actor_messages_dropped: self.actor_messages_dropped(),
             is_ready: self.is_ready(),
             keys_not_handed_off: shared.lifecycle.keys_not_handed_off.load(std::sync::atomic::Ordering::Relaxed),
             certificates: shared.lifecycle.certificates.earliest(),

@@ -158,7 +158,8 @@ impl Client {
     pub(crate) fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
         let is_upgraded = self.shared.lookup.view.load().all_support(Capability::CBOR);
         let accepted = if is_upgraded { Accepted::JsonOrCbor } else { Accepted::Json };
-        message::encode(message, accepted, MESSAGE_BYTES_MAX).map_err(MessageError::NotSent)
+        message::encode(message, accepted, MESSAGE_BYTES_MAX)
+            .map_err(|error| MessageError::NotSent(format!("it {error}")))
     }
 
     /// Sends a serialized message to `node`.

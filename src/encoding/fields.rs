@@ -284,6 +284,6 @@ mod tests {
 
     #[test]
     fn the_hashes_are_pinned() {
-        assert_eq!(hex::encode(Fields::of(&Ok::<_, ()>(Old::default())).0), "PINNED");
+        assert_eq!(hex::encode(Fields::of(&Ok::<_, ()>(Old::default())).0), "0e0611d40000000189b4f4dc00000001");
     }
 }

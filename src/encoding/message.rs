@@ -18,17 +18,20 @@ pub(crate) enum Accepted {
     JsonOrCbor,
 }
 
-/// Encodes `message` within `bytes_max`.
+/// Encodes `message` within `bytes_max`. An error is a sentence without its subject.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     message: &T,
     accepted: Accepted,
     bytes_max: usize,
 ) -> Result<Bytes, String> {
     let within_limit = |bytes: Bytes| match bytes.len() {
-        length if length > bytes_max => Err(format!("it has {length} bytes, but the limit is {bytes_max}")),
+        length if length > bytes_max => Err(format!("has {length} bytes, but the limit is {bytes_max}")),
         _ => Ok(bytes),
     };
-    let json = serde_json::to_vec(message).map_err(|error| error.to_string()).map(Bytes::from).and_then(within_limit);
+    let json = serde_json::to_vec(message)
+        .map_err(|error| format!("cannot be serialized: {error}"))
+        .map(Bytes::from)
+        .and_then(within_limit);
     if accepted == Accepted::Json || (json.is_ok() && !has_non_finite(message)) {
         return json;
     }

@@ -15,13 +15,14 @@ use crate::{client::Client, core::membership::ServiceId, key::Key, services::dea
 ///
 /// **Guarantees.** Without a crash, pause or partition, a key has one instance at a time. When nodes join or leave, the
 /// instance stops completely, and then its successor starts with the state that it [handed over](KeyActor::hand_over).
-/// Calls wait during the handoff. If the node dies, that state is lost; losses are logged and
-/// [counted](Client::actor_state_losses). During a partition, each side may run an instance. If that is unsafe, write to
-/// a store that rejects an [`Activation::fence`] lower than one it has seen.
+/// Calls wait during the handoff. If the node falls silent, calls wait for a [grace period](crate::NodeBuilder::grace_period).
+/// If it has died, that state is lost; losses are logged and
+/// [counted](Client::actor_state_losses). During a partition, each side may run an instance. If that is unsafe, use a
+/// [durable actor](crate::Durable), or a store that rejects an [`Activation::fence`] lower than one it has seen.
 pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
-    /// The request type. At most 256 KiB as JSON.
+    /// The request type. At most 256 KiB when encoded.
     type Request: Serialize + DeserializeOwned + Send + 'static;
-    /// The reply type. At most 4 MiB as JSON.
+    /// The reply type. At most 4 MiB when encoded.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The state that is passed to the next instance. At most 16 MiB as CBOR.
     type Memory: Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -40,10 +41,17 @@ pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
     /// Wraps `request` in an actor message.
     fn message(request: Self::Request, reply: RpcReplyPort<Self::Reply>) -> Self::Msg;
 
-    /// Returns the message that asks the actor for its state. It is the last message that the instance receives. The
-    /// default, `None`, passes on no state.
+    /// Returns the message that asks the actor for its state. It follows the messages that the actor has sent itself, and
+    /// none is handled after its reply. The default, `None`, passes on no state.
     fn hand_over(reply: RpcReplyPort<Self::Memory>) -> Option<Self::Msg> {
         let _ = reply;
+        None
+    }
+
+    /// Combines the states of two instances that meet after a partition or a long pause. `newer` has started later. They may share
+    /// a history, so prefer a union to a sum. With `None`, the default, `newer` survives and a loss is reported.
+    fn merge(newer: Self::Memory, older: Self::Memory) -> Option<Self::Memory> {
+        let _ = (newer, older);
         None
     }
 }

@@ -1,8 +1,9 @@
 //! The task that carries out the [handoff protocol](crate::core::services::handoff) for one key: it claims the key, runs
 //! the instance, and offers its state to the next host.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use bytes::Bytes;
 use futures::{
     FutureExt,
     future::{BoxFuture, join_all},
@@ -41,7 +42,12 @@ const HAS_ENTRY: &str = "only its driver removes an entry";
 enum Stop {
     Idle,
     Move,
+    /// It was started only to show its empty state.
+    Probe,
 }
+
+/// An instance, and the handle that completes when it has stopped.
+type Started<A> = (Arc<Instance<A>>, JoinHandle<()>);
 
 pub(super) struct Driver<A: KeyActor> {
     host: Arc<Host<A>>,
@@ -54,18 +60,13 @@ impl<A: KeyActor> Driver<A> {
         Self { host, key, changed }
     }
 
-    /// Runs until the key needs nothing more from this node. A departing node allows one handoff timeout for the
-    /// instance to stop, and one for the transfer.
+    /// Runs until the key needs nothing more from this node.
     pub(super) fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let overdue = async {
-                self.shared().context.services.departing.cancelled().await;
-                tokio::time::sleep(self.host.home.handoff_timeout.saturating_mul(2)).await;
-            };
             tokio::select! {
                 biased;
                 () = self.take_steps() => {}
-                () = overdue => {
+                () = self.host.overdue.cancelled() => {
                     self.host.report_loss(&self.key, "no other node took it within the handoff timeout");
                     // The entry stays, so that no successor starts beside an instance that is still stopping.
                     self.entry(|entry| entry.answer_callers(&Ok(None)));
@@ -85,7 +86,10 @@ impl<A: KeyActor> Driver<A> {
                         continue;
                     }
                 }
-                Step::Offer(node, version, handoff) => self.offer(&node, version, handoff).boxed().await,
+                Step::Offer(node, version, handoff) => {
+                    self.offer(&node, version, handoff).boxed().await;
+                    continue;
+                }
                 Step::Wait => {}
                 Step::Abandon(handoff) => {
                     self.host.discard(&self.key, Some(handoff), "no other node hosts this actor type");
@@ -102,11 +106,12 @@ impl<A: KeyActor> Driver<A> {
     }
 
     fn next_step(&self) -> Step {
-        let place = self.host.place(&self.key);
         let mut entries = self.host.entries();
+        let place = self.host.place(&self.key);
         let entry = entries.get_mut(&self.key).expect(HAS_ENTRY);
         // A caller that is dropped here looks for the host again.
         entry.callers.retain(|caller| place == Place::Here && !caller.is_closed());
+        entry.turn.take_if(|_| place == Place::Here);
         let step = entry.slot.next(&place, !entry.callers.is_empty());
         if step == Step::Done {
             entries.remove(&self.key);
@@ -116,16 +121,21 @@ impl<A: KeyActor> Driver<A> {
 
     /// Asks all other participants for permission to start, and takes over the state that one of them has.
     async fn claim(&self) -> Option<Grant> {
-        let permit = self.host.claims.acquire().await;
+        let claims =
+            if self.entry(|entry| entry.callers.is_empty()) { &self.host.claims } else { &self.host.urgent_claims };
+        let permit = claims.acquire().await;
         let group = self.host.group();
         let is_blind = self.shared().lifecycle.awaits_gossip(&group.view);
         let legacy_vote = self.host.claim_from_legacy(&group, &self.key).await;
         let rivals: Vec<&Participant> = group.rivals().collect();
-        let claim = Claim { group: group.digest, version: A::VERSION };
+        let number = self.host.claimed.fetch_add(1, Relaxed) + 1;
+        let from = group.on(group.view.me()).map(|me| (me.clone(), number));
+        let claim = Claim { from, group: group.digest, version: A::VERSION };
         let votes = join_all(rivals.iter().map(|rival| self.call(&rival.node, rival.version, &claim))).await;
         drop(permit);
-        let is_host = self.host.place(&self.key) == Place::Here && !is_blind;
-        let own_vote = if is_host { Vote::Vacant } else { Vote::Busy };
+        let is_host =
+            self.host.place(&self.key) == Place::Here && !is_blind && self.host.group().digest == group.digest;
+        let own_vote = if is_host { self.host.vacancy(&self.key) } else { Vote::Busy };
         let votes = votes.into_iter().map(|vote| vote.unwrap_or(Vote::Busy));
         let votes: Vec<Vote> = votes.chain([legacy_vote, own_vote]).collect();
         if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
@@ -141,15 +151,29 @@ impl<A: KeyActor> Driver<A> {
         let now = self.shared().context.world.unix_ms();
         let random = self.shared().context.rng().random();
         let mut grant = self.entry(|entry| entry.slot.claimed(&votes, now, random))?;
-        self.host.discard(&self.key, grant.superseded.take(), SUPERSEDED);
+        self.merge(&mut grant).await;
         for (rival, vote) in rivals.iter().zip(&votes) {
-            if let (Vote::Parked(theirs), Some(taken)) = (vote, &grant.predecessor)
-                && theirs.fence == taken.fence
-            {
-                self.release(rival, taken.fence).await;
+            if let Vote::Parked(theirs) = vote {
+                self.release(rival, theirs.fence).await;
             }
         }
         Some(grant)
+    }
+
+    /// Merges the other states that a claim has found into the best one, or reports them as lost.
+    async fn merge(&self, grant: &mut Grant) {
+        let Some(Handoff { memory: Some(kept), .. }) = &mut grant.predecessor else { return };
+        for other in grant.rivals.drain(..).filter(|rival| !rival.is_blank).filter_map(|rival| rival.memory) {
+            let merged = isolated(async {
+                let merged =
+                    A::merge(value::decode_changed(kept)?, value::decode_changed(&other)?).ok_or(SUPERSEDED)?;
+                Ok(value::encode(&merged)?)
+            });
+            match merged.await {
+                Ok(merged) => *kept = merged,
+                Err(reason) => self.host.report_loss(&self.key, &reason),
+            }
+        }
     }
 
     /// Has `holder` delete its copy, so that it cannot come back as outdated state.
@@ -163,7 +187,7 @@ impl<A: KeyActor> Driver<A> {
     }
 
     async fn offer(&self, node: &NodeName, version: u16, handoff: Handoff) {
-        let _permit = self.host.offers.acquire().await;
+        let permit = self.host.offers.acquire().await;
         if self.entry(|entry| entry.slot.vote(false)) == Vote::Vacant {
             return;
         }
@@ -172,7 +196,12 @@ impl<A: KeyActor> Driver<A> {
         } else {
             self.call(node, version, &Offer { fence: handoff.fence }).await.unwrap_or(Verdict::Keep)
         };
-        if verdict != Verdict::Keep {
+        drop(permit);
+        if verdict == Verdict::Keep {
+            // Its claim and release are on their way.
+            let _ = timeout(self.shared().context.config.profile.gossip_interval, self.changed.notified()).await;
+        } else {
+            self.host.handed_off.notify_one();
             let released = self.entry(|entry| entry.slot.release(handoff.fence));
             self.host.discard(&self.key, released.filter(|_| verdict == Verdict::Superseded), SUPERSEDED);
         }
@@ -186,14 +215,16 @@ impl<A: KeyActor> Driver<A> {
         };
         let started = tokio::select! {
             biased;
-            started = isolated(self.start(&grant)).boxed() => started,
+            started = isolated(self.start_with_baseline(&grant)).boxed() => started,
             () = overdue => Err("pre_start exceeded the handoff timeout".to_owned()),
         };
         let superseded = match started {
-            Ok((instance, ended)) => {
+            Ok(((instance, ended), blank)) => {
                 let fence = grant.fence;
                 drop(grant);
                 let handoff = self.supervise(&instance, ended, fence).await;
+                let handoff =
+                    handoff.map(|handoff| Handoff { is_blank: blank.is_some() && handoff.memory == blank, ..handoff });
                 self.entry(|entry| entry.slot.stopped(handoff))
             }
             Err(error) => {
@@ -207,10 +238,25 @@ impl<A: KeyActor> Driver<A> {
         self.host.discard(&self.key, superseded, SUPERSEDED);
     }
 
-    async fn start(&self, grant: &Grant) -> Result<(Arc<Instance<A>>, JoinHandle<()>), BoxError> {
+    /// Starts the instance. For a stand-in, it also returns the state with which that counts as unchanged.
+    async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started<A>, Option<Bytes>), BoxError> {
+        let mut blank =
+            grant.predecessor.as_ref().filter(|state| state.is_blank).and_then(|state| state.memory.clone());
+        if grant.is_stand_in {
+            // An actor shows its state only in its last message, so this takes an instance of its own.
+            let (probe, ended) = self.start(&Grant { fence: grant.fence - 1, ..grant.clone() }).await?;
+            let mut memory = None;
+            probe.close();
+            self.stop(&probe, ended, Stop::Probe, &mut memory).await;
+            blank = memory.and_then(|memory| value::encode(&memory).ok());
+        }
+        Ok((self.start(grant).await?, blank))
+    }
+
+    async fn start(&self, grant: &Grant) -> Result<Started<A>, BoxError> {
         let mut memory = None;
         if let Some(Handoff { memory: Some(bytes), version, .. }) = &grant.predecessor {
-            match value::decode(bytes) {
+            match value::decode_changed(bytes) {
                 Ok(decoded) => memory = Some((decoded, *version)),
                 // The state stays parked, so that rolling back the deploy recovers it.
                 Err(error) if *version == A::VERSION => {
@@ -243,6 +289,7 @@ impl<A: KeyActor> Driver<A> {
             None => true,
         };
         self.entry(|entry| entry.instance = None);
+        self.count_stop(stop, instance.dropped());
         let failure = instance.failure();
         if let Some(error) = &failure {
             error!(actor = A::NAME, key = %self.key, error, "an actor failed");
@@ -255,7 +302,18 @@ impl<A: KeyActor> Driver<A> {
             (None, None) => return None,
         };
         let memory = memory.inspect_err(|reason| self.host.report_loss(&self.key, reason)).ok();
-        (stop == Some(Stop::Move)).then_some(Handoff { fence, version: A::VERSION, memory })
+        (stop == Some(Stop::Move)).then_some(Handoff { fence, version: A::VERSION, memory, is_blank: false })
+    }
+
+    fn count_stop(&self, stop: Option<Stop>, dropped: u64) {
+        let services = &self.shared().context.services;
+        if stop == Some(Stop::Idle) && Host::<A>::has_state() {
+            services.actor_idle_stops.fetch_add(1, Relaxed);
+        }
+        if dropped > 0 {
+            warn!(actor = A::NAME, key = %self.key, dropped, "an actor has stopped with messages in its mailbox");
+            services.actor_messages_dropped.fetch_add(dropped, Relaxed);
+        }
     }
 
     /// Stops a closed instance, and collects its state for a move. Returns false if it had to be killed.
@@ -267,12 +325,13 @@ impl<A: KeyActor> Driver<A> {
         memory: &mut Option<A::Memory>,
     ) -> bool {
         let graceful = async {
-            if stop == Stop::Move {
+            if stop != Stop::Probe {
+                instance.come_to_rest(self.host.home.handoff_timeout / 6).await;
+            }
+            if stop != Stop::Idle {
                 *memory = instance.state().await;
             }
-            if memory.is_none() {
-                instance.drain().await;
-            }
+            instance.drop_messages().await;
             instance.actor().stop(None);
             let _ = (&mut ended).await;
         };
@@ -288,19 +347,14 @@ impl<A: KeyActor> Driver<A> {
 
     /// Completes when the instance has to make way for another one.
     async fn must_stop(&self) {
-        let mut views = self.shared().lookup.view.subscribe();
-        loop {
-            let place = self.host.place(&self.key);
-            if self.entry(|entry| entry.slot.must_stop(&place)) {
-                return;
-            }
-            tokio::select! {
-                biased;
-                () = self.shared().context.services.departing.cancelled() => return,
-                () = self.changed.notified() => {}
-                _ = views.changed() => {}
-            }
+        while !self.entry(|entry| self.is_due(entry)) {
+            self.changed.notified().await;
         }
+    }
+
+    fn is_due(&self, entry: &mut Entry<A>) -> bool {
+        entry.turn.take_if(|_| self.host.place(&self.key) == Place::Here);
+        entry.turn.is_some() || entry.slot.has_rival()
     }
 
     async fn call<C: Call>(&self, node: &NodeName, version: u16, call: &C) -> Option<C::Reply> {

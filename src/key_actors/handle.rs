@@ -1,21 +1,13 @@
 //! Routes requests to the actor of a key.
 
-use std::{
-    marker::PhantomData,
-    pin::pin,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{marker::PhantomData, pin::pin};
 
-use bytes::Bytes;
-use futures::{
-    StreamExt,
-    future::{Either, select},
-};
-use http::HeaderValue;
+use futures::future::{Either, select};
 use tokio::sync::Notify;
 
 use super::{
     actor::{KeyActor, service_id, task_id},
+    attempt::{self, Delivery, Unanswered},
     messages::{Order, Outcome},
 };
 use crate::{
@@ -28,9 +20,6 @@ use crate::{
     services::{Retry, deadlock},
 };
 
-/// The client that requests to actors count as, so that they cannot take all streams to a peer.
-const ACTORS: HeaderValue = HeaderValue::from_static("actors");
-
 /// A handle to the actor of a key, which need not be running. Cheap to clone.
 pub struct KeyActorHandle<A> {
     client: Client,
@@ -38,18 +27,19 @@ pub struct KeyActorHandle<A> {
     actor: PhantomData<fn() -> A>,
 }
 
+/// What is known of a call when it times out.
+#[derive(Default)]
+struct Progress {
+    /// The last result of each node.
+    attempts: Vec<Attempt>,
+    may_have_acted: bool,
+}
+
 impl Client {
     /// Returns a handle to the actor of type `A` for `key`.
     #[must_use]
     pub fn actor<A: KeyActor>(&self, key: &Key) -> KeyActorHandle<A> {
         KeyActorHandle { client: self.clone(), key: key.clone(), actor: PhantomData }
-    }
-
-    /// Returns how often this node has logged that the state of key actors was lost. The death of another host counts
-    /// once for each actor type, because only that node knew which actors it ran.
-    #[must_use]
-    pub fn actor_state_losses(&self) -> u64 {
-        self.shared().context.services.actor_state_losses.load(Ordering::Relaxed)
     }
 }
 
@@ -65,41 +55,63 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        let context = &self.client.shared().context;
-        let mut attempts = Vec::new();
-        let asked = Box::pin(self.ask_host(request, &mut attempts));
-        match context.stop.run_until_cancelled(tokio::time::timeout(context.config.request_patience, asked)).await {
-            Some(Ok(reply)) => reply,
-            Some(Err(_)) => Err(failed(&self.key, attempts)),
-            None => Err(RouteError::stopped(&self.key, &context.name).into()),
-        }
+        self.ask_until(request, |_| true).await.map_err(|unanswered| unanswered.error)
     }
 
-    /// Follows the actor until it replies. `attempts` has the last result of each node.
-    async fn ask_host(&self, request: A::Request, attempts: &mut Vec<Attempt>) -> Result<A::Reply, MessageError> {
+    /// Like [`KeyActorHandle::ask`], but repeats the request until a reply `is_final`.
+    pub(crate) async fn ask_until(
+        &self,
+        request: A::Request,
+        is_final: fn(&A::Reply) -> bool,
+    ) -> Result<A::Reply, Unanswered> {
+        let context = &self.client.shared().context;
+        let mut progress = Progress::default();
+        let asked = Box::pin(self.ask_host(request, is_final, &mut progress));
+        let error = match context
+            .stop
+            .run_until_cancelled(tokio::time::timeout(context.config.request_patience, asked))
+            .await
+        {
+            Some(Ok(Ok(reply))) => return Ok(reply),
+            Some(Ok(Err(error))) => error,
+            Some(Err(_)) => failed(&self.key, progress.attempts),
+            None => RouteError::stopped(&self.key, &context.name).into(),
+        };
+        Err(Unanswered { error, may_have_acted: progress.may_have_acted })
+    }
+
+    /// Follows the actor until it replies.
+    async fn ask_host(
+        &self,
+        request: A::Request,
+        is_final: fn(&A::Reply) -> bool,
+        progress: &mut Progress,
+    ) -> Result<A::Reply, MessageError> {
         let shared = self.client.shared();
+        let attempts = &mut progress.attempts;
         let mut retry = Retry::default();
         let mut order = Order::<A>::Ask(request);
         loop {
-            let group = Group::new(self.client.view(), &service_id::<A>());
-            let Some(node) = group.hosts(&self.key).next().cloned() else {
+            let group = attempt::group::<A>(&self.client);
+            let Some(node) = group.hosts(&self.key).next() else {
                 self.check_type(&group)?;
                 note(attempts, &shared.context.name, AttemptError::Refused(format!("no node hosts {}", A::NAME)));
                 retry.pause(shared).await;
                 continue;
             };
-            let has_window = node != shared.context.name && !group.legacy.contains(&node);
-            let confirms = has_window || node == shared.context.name && deadlock::is_in_task();
+            let delivery =
+                Delivery { client: &self.client, group: &group, node, key: &self.key, deferred: Notify::new() };
+            let confirms = delivery.has_window() || (deadlock::is_in_task() && !group.legacy.contains(node));
             order = match order {
                 Order::Ask(request) if confirms => Order::Deliver(request),
                 Order::Deliver(request) if !confirms => Order::Ask(request),
                 order => order,
             };
-            note(attempts, &node, AttemptError::Timeout);
-            let deferred = Notify::new();
-            let sent = Box::pin(self.send(&group, &node, self.client.encode(&order)?, has_window, &deferred));
+            note(attempts, node, AttemptError::Timeout);
+            let sent = pin!(delivery.send::<A>(self.client.encode(&order)?));
             let target = || (node.clone(), task_id::<A>(&self.key));
-            let is_deferred = pin!(deferred.notified());
+            let is_deferred = pin!(delivery.deferred.notified());
+            progress.may_have_acted = true;
             let outcome =
                 match deadlock::watch(shared, target, select(sent, is_deferred)).await.map_err(MessageError::Cycle)? {
                     Either::Left((outcome, _)) => outcome,
@@ -107,55 +119,24 @@ impl<A: KeyActor> KeyActorHandle<A> {
                     Either::Right(((), sent)) => sent.await,
                 };
             match outcome {
-                Ok(Ok(Outcome::Reply(reply))) => return Ok(reply),
-                Ok(Ok(_)) => note(attempts, &node, AttemptError::Refused("the actor is moving".to_owned())),
+                Ok(Ok(Outcome::Reply(reply))) if is_final(&reply) => return Ok(reply),
+                Ok(Ok(_)) => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
                 // The node has restarted without this actor type.
-                Ok(Err(MessageError::Unknown { .. })) if group.legacy.is_empty() => {}
-                Ok(Err(error)) => return Err(error),
+                Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) if group.legacy.is_empty() => {}
+                Ok(Err(Unanswered { error, may_have_acted })) => {
+                    progress.may_have_acted = may_have_acted;
+                    return Err(error);
+                }
                 Err(Undelivered { error, may_have_acted }) => {
-                    note(attempts, &node, error);
+                    note(attempts, node, error);
                     if may_have_acted && !A::REPEATABLE {
                         return Err(failed(&self.key, std::mem::take(attempts)));
                     }
                 }
             }
+            progress.may_have_acted = A::REPEATABLE;
             retry.pause(shared).await;
         }
-    }
-
-    /// Sends one attempt. With `has_window`, only a few requests per actor queue at `node`, where each takes a stream.
-    async fn send(
-        &self,
-        group: &Group,
-        node: &NodeName,
-        text: Bytes,
-        has_window: bool,
-        deferred: &Notify,
-    ) -> Result<Result<Outcome<A>, MessageError>, Undelivered> {
-        let window = &self.client.shared().context.services.actor_requests;
-        let mut place = if has_window { Some(window.enter((A::NAME, self.key.clone())).await) } else { None };
-        let view = self.client.view();
-        let has_changed = !Arc::ptr_eq(&view, &group.view);
-        if has_changed && Group::new(view, &service_id::<A>()).hosts(&self.key).next() != Some(node) {
-            return Ok(Ok(Outcome::Elsewhere));
-        }
-        let mut outcomes = self.client.stream_at::<Order<A>>(node, &self.key, text, Some(ACTORS)).await?;
-        while let Some(outcome) = outcomes.next().await {
-            match outcome {
-                Ok(Outcome::Delivered) => drop(place.take()),
-                Ok(Outcome::Deferred) => deferred.notify_one(),
-                Err(MessageError::Reply { .. }) if !self.is_connected(group, node) => break,
-                outcome => return Ok(outcome),
-            }
-        }
-        Err(Undelivered { error: AttemptError::Unreachable("the connection broke".to_owned()), may_have_acted: true })
-    }
-
-    /// Returns whether the incarnation of `node` that is in `group` can still be reached.
-    fn is_connected(&self, group: &Group, node: &NodeName) -> bool {
-        let shared = self.client.shared();
-        let now = Group::new(self.client.view(), &service_id::<A>());
-        *node == shared.context.name || (now.on(node) == group.on(node) && shared.peers.is_connected(node))
     }
 
     /// Fails if no member has this actor type, counting those that may be restarting.

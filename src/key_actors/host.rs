@@ -2,11 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
@@ -15,12 +19,9 @@ use super::{
     surrendered::Surrendered,
 };
 use crate::{
-    core::{
-        membership::MemberState,
-        services::{
-            Group,
-            handoff::{Handoff, Place, Slot},
-        },
+    core::services::{
+        Group, Silences,
+        handoff::{Handoff, Place, Slot, Vote},
     },
     key::Key,
     services::{CurrentGroup, Home},
@@ -41,6 +42,15 @@ pub(super) struct Host<A: KeyActor> {
     pub(super) home: Home,
     pub(super) make: Make<A>,
     pub(super) claims: Semaphore,
+    /// For claims that callers wait for, so that they pass those of a large move.
+    pub(super) urgent_claims: Semaphore,
+    /// How many claims this node has made.
+    pub(super) claimed: AtomicU64,
+    /// Notified when another node has taken a state.
+    pub(super) handed_off: Notify,
+    /// Cancelled when a departing node gives up its handoffs.
+    pub(super) overdue: CancellationToken,
+    silences: Mutex<Silences>,
     pub(super) offers: Semaphore,
     pub(super) surrendered: Surrendered,
     drive: Drive<A>,
@@ -56,9 +66,22 @@ pub(super) struct Entry<A: KeyActor> {
     pub(super) callers: Vec<oneshot::Sender<Located<A>>>,
     /// Wakes the driver.
     pub(super) changed: Arc<Notify>,
+    /// Set when it is this key's turn to move. The mover waits until it is dropped.
+    pub(super) turn: Option<oneshot::Sender<()>>,
 }
 
 impl<A: KeyActor> Entry<A> {
+    /// Has the instance stop now, if it belongs elsewhere. Returns `None` if it was told so before.
+    pub(super) fn hurry(&mut self) -> Option<oneshot::Receiver<()>> {
+        if self.turn.is_some() {
+            return None;
+        }
+        let (turn, ended) = oneshot::channel();
+        self.turn = Some(turn);
+        self.changed.notify_one();
+        Some(ended)
+    }
+
     pub(super) fn answer_callers(&mut self, located: &Located<A>) {
         for caller in self.callers.drain(..) {
             let _ = caller.send(located.clone());
@@ -68,8 +91,17 @@ impl<A: KeyActor> Entry<A> {
 
 impl<A: KeyActor> Host<A> {
     pub(super) fn new(home: Home, make: Make<A>, drive: Drive<A>) -> Self {
+        let config = &home.shared.context.config;
+        // A claim is repeated within the time to settle.
+        let grace = home.grace_period.min((config.request_patience / 2).saturating_sub(config.profile.settle()));
+        let group = CurrentGroup::new(&home.shared, service_id::<A>());
         Self {
-            group: CurrentGroup::new(&home.shared, service_id::<A>()),
+            silences: Silences::new(service_id::<A>().name, grace, group.load(&home.shared)).into(),
+            group,
+            urgent_claims: Semaphore::new(CONCURRENT_MOVES),
+            claimed: AtomicU64::new(0),
+            handed_off: Notify::new(),
+            overdue: CancellationToken::new(),
             home,
             make,
             drive,
@@ -80,21 +112,41 @@ impl<A: KeyActor> Host<A> {
         }
     }
 
-    /// Reports each host that ends without a goodbye. Only that node knew which actors it ran.
-    pub(super) async fn report_deaths(self: Arc<Self>) {
+    /// Follows the other hosts, and tells them while this one has no actors. Only types with state need that.
+    pub(super) async fn watch_hosts(self: Arc<Self>) {
+        let context = &self.home.shared.context;
         let mut views = self.home.shared.lookup.view.subscribe();
-        let mut before = self.group();
-        while views.changed().await.is_ok() {
-            let now = self.group();
-            for gone in before.rivals().filter(|rival| !now.participants.contains(rival)) {
-                let has_restarted = before.is(&gone.node, MemberState::Serving) && now.view.is_alive(&gone.node);
-                if Self::has_state() && (has_restarted || now.is(&gone.node, MemberState::Dead)) {
-                    warn!(actor = A::NAME, node = %gone.node, "a host has died; the state of its actors is lost");
-                    self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-            before = now;
+        loop {
+            drop(self.silences());
+            self.announce_idleness();
+            let _ = tokio::time::timeout(context.config.profile.gossip_interval, views.changed()).await;
         }
+    }
+
+    fn announce_idleness(&self) {
+        let entries = self.entries();
+        let mut idle_types = self.home.shared.context.services.idle_types.lock().expect("no panic under this lock");
+        if entries.is_empty() {
+            idle_types.insert(service_id::<A>(), self.claimed.load(Ordering::Relaxed));
+        } else {
+            idle_types.remove(&service_id::<A>());
+        }
+    }
+
+    /// Returns the silent hosts as of now, and reports those that are lost.
+    pub(super) fn silences(&self) -> MutexGuard<'_, Silences> {
+        let context = &self.home.shared.context;
+        let mut silences = self.silences.lock().expect("no panic under this lock");
+        for node in silences.observe(context.uptime(), &self.group()) {
+            warn!(actor = A::NAME, %node, "a host has died; the state of its actors is lost, unless it returns");
+            context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+        }
+        silences
+    }
+
+    /// Returns this node's vote on a key that it does not have.
+    pub(super) fn vacancy(&self, key: &Key) -> Vote {
+        if Self::has_state() { self.silences().vote(key) } else { Vote::Vacant }
     }
 
     /// Logs and counts that the state of `key` is lost, if this actor type hands over any.
@@ -107,12 +159,12 @@ impl<A: KeyActor> Host<A> {
 
     /// Drops state that will have no successor.
     pub(super) fn discard(&self, key: &Key, handoff: Option<Handoff>, reason: &str) {
-        if handoff.is_some_and(|handoff| handoff.memory.is_some()) {
+        if handoff.is_some_and(|handoff| handoff.memory.is_some() && !handoff.is_blank) {
             self.report_loss(key, reason);
         }
     }
 
-    fn has_state() -> bool {
+    pub(super) fn has_state() -> bool {
         A::hand_over(oneshot::channel().0.into()).is_some()
     }
 
@@ -134,7 +186,7 @@ impl<A: KeyActor> Host<A> {
             let changed = Arc::<Notify>::default();
             let driver = (self.drive)(self.clone(), key.clone(), changed.clone());
             shared.context.spawn(shared.context.services.holders.track_future(driver));
-            Entry { slot: Slot::default(), instance: None, callers: Vec::new(), changed }
+            Entry { slot: Slot::default(), instance: None, callers: Vec::new(), changed, turn: None }
         }))
     }
 

@@ -4,11 +4,14 @@
 //! affects only the request in progress, and a request whose caller has given up is never processed.
 
 use std::{
-    sync::{Arc, Mutex},
+    future::poll_fn,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll},
     time::Duration,
 };
 
-use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use futures::FutureExt;
+use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent, message::SerializedMessage};
 use tokio::{
     sync::{oneshot, watch},
     task::JoinHandle,
@@ -24,7 +27,7 @@ use crate::{
     services::{Home, deadlock::Task, isolated},
 };
 
-/// How often a stopping instance without a handoff message is checked for unfinished requests.
+/// How long a stopping instance with deferred replies must be at rest.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 /// The shortest pause between two checks for idleness.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +36,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Instance<A: KeyActor> {
     actor: ActorRef<A::Msg>,
     progress: watch::Sender<Progress>,
+    ending: Arc<Mutex<Ending<A::Memory>>>,
     /// The queue of callers, first come first served.
     turn: tokio::sync::Mutex<()>,
     /// When the last request ended. Each request in progress holds a clone.
@@ -51,10 +55,33 @@ struct Progress {
     failure: Option<String>,
 }
 
-impl Progress {
-    fn is_ready(&self) -> bool {
-        !self.is_pending && self.started == self.finished
+/// Keeps messages from an actor that has handed over its state.
+struct Ending<M> {
+    /// The reply to `hand_over`, while that is awaited.
+    state: Option<oneshot::Receiver<M>>,
+    is_over: bool,
+    dropped: u64,
+}
+
+impl<M> Ending<M> {
+    fn poll_state(&mut self, cx: &mut Context<'_>) -> Poll<Option<M>> {
+        let Some(receiver) = &mut self.state else { return Poll::Ready(None) };
+        let state = std::task::ready!(receiver.poll_unpin(cx));
+        self.state = None;
+        self.is_over = true;
+        Poll::Ready(state.ok())
     }
+
+    /// Returns whether the next message may be handled, and otherwise counts it.
+    fn admit(&mut self) -> bool {
+        self.is_over |= self.state.as_ref().is_some_and(|state| !state.is_empty());
+        self.dropped += u64::from(self.is_over);
+        !self.is_over
+    }
+}
+
+fn lock<M>(ending: &Mutex<Ending<M>>) -> MutexGuard<'_, Ending<M>> {
+    ending.lock().expect("no panic under this lock")
 }
 
 /// A request that is in the actor's mailbox.
@@ -74,13 +101,14 @@ impl<A: KeyActor> Instance<A> {
     ) -> Result<(Arc<Self>, JoinHandle<()>), BoxError> {
         let progress = watch::Sender::default();
         let task = Task::new(&home.shared, &home.waits, task_id::<A>(&activation.key));
-        let observed = Observed { actor, task, progress: progress.clone() };
+        let ending = Arc::new(Mutex::new(Ending { state: None, is_over: false, dropped: 0 }));
+        let observed = Observed { actor, ending: ending.clone(), task, progress: progress.clone() };
         let (actor, ended) = match Actor::spawn_linked(None, observed, activation, home.supervisor.clone()).await {
             Err(SpawnErr::StartupFailed(error)) => return Err(error),
             spawned => spawned?,
         };
         let used = Arc::new(Mutex::new(Instant::now()));
-        Ok((Arc::new(Self { actor, progress, turn: tokio::sync::Mutex::default(), used }), ended))
+        Ok((Arc::new(Self { actor, progress, ending, turn: tokio::sync::Mutex::default(), used }), ended))
     }
 
     /// Waits until the actor is free, and delivers `request`. Returns `None` if the instance stops first.
@@ -88,7 +116,7 @@ impl<A: KeyActor> Instance<A> {
         let _turn = self.turn.lock().await;
         let mut progress = self.progress.subscribe();
         progress.wait_for(|progress| !progress.is_pending || progress.is_closed).await.ok()?;
-        // Not `is_ready`: an actor that keeps sending itself messages would starve its callers.
+        // It does not wait for an empty mailbox: an actor that keeps sending itself messages would starve its callers.
         let running = progress.borrow().started;
         progress.wait_for(|progress| progress.finished >= running || progress.is_closed).await.ok()?;
         let (port, reply) = oneshot::channel();
@@ -125,21 +153,57 @@ impl<A: KeyActor> Instance<A> {
     /// Asks a closed instance for its state. Returns `None` if it has none to hand over, or does not reply.
     pub(super) async fn state(&self) -> Option<A::Memory> {
         let (port, state) = oneshot::channel();
-        self.actor.send_message(A::hand_over(port.into())?).ok()?;
-        state.await.ok()
+        let message = A::hand_over(port.into())?;
+        lock(&self.ending).state = Some(state);
+        self.actor.send_message(message).ok()?;
+        poll_fn(|cx| lock(&self.ending).poll_state(cx)).await
     }
 
-    /// Waits until a closed instance has handled its requests, because ractor's stop signal overtakes the mailbox.
-    /// Replies that the actor has deferred are not awaited.
-    pub(super) async fn drain(&self) {
-        while self.has_requests() {
-            let before = self.progress.borrow().started;
-            tokio::time::sleep(DRAIN_INTERVAL).await;
+    /// Waits until a closed instance has handled its mailbox, and for up to `limit` what it sends itself in doing so. Replies that it
+    /// has deferred are not awaited.
+    pub(super) async fn come_to_rest(&self, limit: Duration) {
+        let mut first_pass = None;
+        loop {
+            let finished = self.progress.borrow().finished;
+            if self.has_requests() {
+                tokio::time::sleep(DRAIN_INTERVAL).await;
+            }
+            self.flush().await;
             let progress = self.progress.borrow();
-            if progress.has_ended || (progress.is_ready() && progress.started == before) {
+            if progress.started == finished
+                || progress.has_ended
+                || progress.failure.is_some()
+                || first_pass.get_or_insert_with(Instant::now).elapsed() >= limit
+            {
                 return;
             }
         }
+    }
+
+    /// Drops and counts the remaining messages, which ractor's stop signal would overtake.
+    pub(super) async fn drop_messages(&self) {
+        lock(&self.ending).is_over = true;
+        // The second pass finds what a handler that was still running has sent.
+        self.flush().await;
+        self.flush().await;
+    }
+
+    pub(super) fn dropped(&self) -> u64 {
+        lock(&self.ending).dropped
+    }
+
+    /// Waits until the messages that are in the mailbox now have been handled. ractor does not tell a mailbox's length, but it drops a
+    /// serialized call that the actor cannot decode when its turn comes, and that closes the call's reply port.
+    async fn flush(&self) {
+        let (port, closed) = oneshot::channel::<Vec<u8>>();
+        let marker = SerializedMessage::Call {
+            variant: "datad-gossip/flush".to_owned(),
+            args: Vec::new(),
+            reply: port.into(),
+            metadata: None,
+        };
+        drop(self.actor.send_serialized(marker));
+        let _ = closed.await;
     }
 
     pub(super) fn actor(&self) -> &ActorRef<A::Msg> {
@@ -158,6 +222,12 @@ impl<A: KeyActor> Instance<A> {
 
     fn has_requests(&self) -> bool {
         Arc::strong_count(&self.used) > 1
+    }
+}
+
+impl<A: KeyActor> Drop for Instance<A> {
+    fn drop(&mut self) {
+        self.actor.kill();
     }
 }
 
@@ -198,13 +268,14 @@ impl<A: KeyActor> Drop for Delivery<A> {
 }
 
 /// Wraps the application's actor to record its progress, its failure and what it waits for.
-struct Observed<A> {
+struct Observed<A: KeyActor> {
+    ending: Arc<Mutex<Ending<A::Memory>>>,
     actor: A,
     task: Arc<Task>,
     progress: watch::Sender<Progress>,
 }
 
-impl<A> Observed<A> {
+impl<A: KeyActor> Observed<A> {
     async fn run<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
         self.task.run(isolated(work)).await.map_err(|failure| {
             self.progress.send_modify(|progress| {
@@ -216,7 +287,7 @@ impl<A> Observed<A> {
     }
 }
 
-impl<A> Drop for Observed<A> {
+impl<A: KeyActor> Drop for Observed<A> {
     fn drop(&mut self) {
         self.progress.send_modify(|progress| {
             progress.is_closed = true;
@@ -242,6 +313,9 @@ impl<A: KeyActor> Actor for Observed<A> {
     }
 
     async fn handle(&self, me: ActorRef<A::Msg>, message: A::Msg, state: &mut Self::State) -> Result<(), BoxError> {
+        if !lock(&self.ending).admit() {
+            return Ok(());
+        }
         self.progress.send_modify(|progress| {
             progress.is_pending = false;
             progress.started += 1;

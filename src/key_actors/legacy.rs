@@ -35,7 +35,7 @@ impl<A: KeyActor> Host<A> {
         self.surrendered.insert(&self.home.shared, key, to);
         while began.elapsed() < GIVE_UP_TIMEOUT {
             let stopped = self.with_entry(key, |entry| {
-                entry.changed.notify_one();
+                entry.hurry();
                 (entry.slot.vote(false) != Vote::Busy).then(|| entry.slot.take())
             });
             if let Some(handoff) = stopped {
@@ -94,7 +94,7 @@ impl<A: KeyActor> Host<A> {
         let memory = memory.inspect_err(|error| self.report_loss(key, error)).unwrap_or_default();
         let superseded = self.with_entry(key, |entry| {
             entry.changed.notify_one();
-            entry.slot.receive(Handoff { fence, version: A::VERSION, memory })
+            entry.slot.receive(Handoff { fence, version: A::VERSION, memory, is_blank: false })
         });
         self.discard(key, superseded, SUPERSEDED);
     }

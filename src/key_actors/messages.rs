@@ -5,11 +5,17 @@ use serde_json::Value;
 
 use super::actor::KeyActor;
 use crate::{
-    core::services::handoff::{Verdict, Vote},
+    core::services::{
+        Participant,
+        handoff::{Verdict, Vote},
+    },
     key::NodeName,
     provider::Message,
     services::calls::Call,
 };
+
+/// The start of the error for a call that a host refuses, because too many wait.
+pub(super) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
 
 /// A JSON message under the actor type's own name. Release 0.3.0 knows all variants but `Deliver`.
 #[derive(Serialize, Deserialize)]
@@ -63,6 +69,9 @@ pub(super) struct Claim {
     /// The digest of the claimant's group. If it differs, the claimant may not be asking the node that has the state.
     pub(super) group: u64,
     pub(super) version: u16,
+    /// The claimant, and the number of this claim. Release 0.4.0 sends none, and knows no votes about silent hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) from: Option<(Participant, u64)>,
 }
 
 impl Call for Claim {
@@ -99,9 +108,9 @@ mod tests {
 
     #[test]
     fn the_wire_form_is_pinned() {
-        assert_eq!(encode(&Claim { group: 7, version: 1 }), &b"\xa2egroup\x07gversion\x01"[..]);
+        assert_eq!(encode(&Claim { group: 7, version: 1, from: None }), &b"\xa2egroup\x07gversion\x01"[..]);
         assert_eq!(encode(&(Offer { fence: 7 }, Release { fence: 7 })), &b"\x82\xa1efence\x07\xa1efence\x07"[..]);
-        let parked = Vote::Parked(Handoff { fence: 7, version: 1, memory: Some("x".into()) });
+        let parked = Vote::Parked(Handoff { fence: 7, version: 1, is_blank: false, memory: Some("x".into()) });
         assert_eq!(encode(&parked), &b"\xa1fParked\xa3efence\x07gversion\x01fmemoryAx"[..]);
         assert_eq!(encode(&[Vote::Vacant, Vote::Busy, Vote::OtherVersion]), &b"\x83fVacantdBusylOtherVersion"[..]);
         assert_eq!(encode(&[Verdict::Keep, Verdict::Taken, Verdict::Superseded]), &b"\x83dKeepeTakenjSuperseded"[..]);

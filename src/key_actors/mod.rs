@@ -14,28 +14,32 @@
 //! | --- | --- |
 //! | `actor` | the public trait |
 //! | `messages` | the messages to an instance's host |
-//! | `handle` | routes requests to an instance |
+//! | `handle`, `attempt` | routes requests to an instance |
 //! | `host` | the local keys of one actor type |
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
+//! | `mover` | moves the actors that belong elsewhere, some at a time |
+//! | `hosting` | the application's switch and counters |
 //! | `instance` | one running actor and the queue of its callers |
 //! | `legacy`, `surrendered` | handoffs with members of release 0.3.0 |
 //!
-//! **Requests wait outside an actor's mailbox**, and mostly on the caller's node. So a move waits for one request, and
-//! a busy actor takes few streams.
+//! **Requests wait outside an actor's mailbox**, so a move waits for only one of them.
 
 mod actor;
+mod attempt;
 mod driver;
 mod handle;
 mod host;
+mod hosting;
 mod instance;
 mod legacy;
 mod messages;
+mod mover;
 mod service;
 mod surrendered;
 
-pub(crate) use self::service::ActorType;
 pub use self::{
     actor::{Activation, KeyActor},
     handle::KeyActorHandle,
 };
+pub(crate) use self::{attempt::Unanswered, service::ActorType};

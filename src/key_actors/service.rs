@@ -13,15 +13,16 @@ use super::{
     driver::Driver,
     host::{Host, Make},
     instance::Delivery,
-    messages::{Claim, Offer, Order, Outcome, Release},
+    messages::{Claim, Offer, Order, Outcome, Release, TOO_MANY_CALLS},
 };
 use crate::{
     core::{
         membership::ServiceId,
-        services::handoff::{Place, Verdict, Vote},
+        services::handoff::{MeetingRule, Place, Verdict, Vote},
     },
     key::Key,
     provider::{BoxError, Handlers},
+    runtime::context::ACTOR_CALLS_MAX,
     services::{
         Home, Service,
         calls::{Link, linked, serve},
@@ -63,7 +64,12 @@ impl<A: KeyActor> Service for ActorType<A> {
     fn start(self: Box<Self>, home: Home) {
         let host = Arc::new(Host::new(home, self.make, |host, key, changed| Driver::new(host, key, changed).run()));
         let _ = self.link.set(Arc::downgrade(&host));
-        host.home.shared.context.spawn(host.clone().report_deaths());
+        let context = &host.home.shared.context;
+        context.spawn(host.clone().keep_moving());
+        context.spawn(host.clone().limit_departure());
+        if Host::<A>::has_state() {
+            context.spawn(host.clone().watch_hosts());
+        }
     }
 }
 
@@ -74,11 +80,14 @@ impl<A: KeyActor> Host<A> {
             let (request, confirms) = match order {
                 Order::Ask(request) => (request, false),
                 Order::Deliver(request) => (request, true),
-                Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).await)),
+                Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).boxed().await)),
                 Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
             };
+            let Ok(permit) = self.home.shared.context.services.actor_calls.clone().try_acquire_owned() else {
+                return only(Err(format!("{TOO_MANY_CALLS}; the limit is {ACTOR_CALLS_MAX}").into()));
+            };
             let (handled, mut outcome) = match self.deliver(&key, request).await {
-                Ok(Some(delivery)) => (delivery.handled(), delivery.outcome().boxed()),
+                Ok(Some(delivery)) => (delivery.handled(), delivery.outcome().inspect(move |_| drop(permit)).boxed()),
                 Ok(None) => return only(Ok(Outcome::Elsewhere)),
                 Err(error) => return only(Err(error.into())),
             };
@@ -126,19 +135,39 @@ impl<A: KeyActor> Host<A> {
         }
         let keeps_version =
             claim.version != A::VERSION && !matches!(self.place(&key), Place::At(_, version) if version != A::VERSION);
-        self.entries().get(&key).map_or(Vote::Vacant, |entry| entry.slot.vote(keeps_version))
+        if let Some((host, number)) = claim.from.clone().filter(|_| Self::has_state()) {
+            self.silences().note_claim(host, number);
+        }
+        if let Some(entry) = self.entries().get_mut(&key) {
+            if entry.instance.is_some() {
+                entry.hurry();
+            }
+            match entry.slot.vote(keeps_version) {
+                Vote::Vacant => {}
+                vote => return vote,
+            }
+        }
+        match self.vacancy(&key) {
+            Vote::Awaited if claim.from.is_none() => Vote::Busy,
+            Vote::GivenUp if claim.from.is_none() => Vote::Vacant,
+            vote => vote,
+        }
     }
 
     async fn on_offer(self: Arc<Self>, key: Key, offer: Offer) -> Verdict {
         self.with_entry(&key, |entry| {
             entry.changed.notify_one();
-            entry.slot.offered(offer.fence)
+            entry.slot.offered(
+                offer.fence,
+                if Self::has_state() { MeetingRule::BothStates } else { MeetingRule::HigherFence },
+            )
         })
     }
 
     async fn on_release(self: Arc<Self>, key: Key, release: Release) {
         if let Some(entry) = self.entries().get_mut(&key) {
             entry.slot.release(release.fence);
+            self.handed_off.notify_one();
             entry.changed.notify_one();
         }
     }

@@ -12,6 +12,7 @@ use crate::{
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
     core::membership::Services,
+    durable_actors::{Durable, DurableActor, Store},
     key::NodeName,
     key_actors::{ActorType, KeyActor},
     net::identity::Credentials,
@@ -31,6 +32,7 @@ pub struct NodeBuilder {
     handlers: Handlers,
     services: Vec<Box<dyn Service>>,
     handoff_timeout: Duration,
+    grace_period: Duration,
     clients: LazyClients,
     world: Option<Arc<dyn World>>,
     folder: Option<PathBuf>,
@@ -50,6 +52,7 @@ impl NodeBuilder {
             services: Vec::new(),
             clients: LazyClients::default(),
             handoff_timeout: Node::HANDOFF_TIMEOUT,
+            grace_period: Node::GRACE_PERIOD,
             world: None,
             folder: None,
             http: None,
@@ -121,8 +124,23 @@ impl NodeBuilder {
         self
     }
 
+    /// Hosts [durable actors](Durable) of type `D`. All nodes must use the same database for them.
+    #[must_use]
+    pub fn durable<D: Durable>(self, store: impl Store) -> Self {
+        let store: Arc<dyn Store> = Arc::new(store);
+        self.actor(move || DurableActor::<D>::new(store.clone()))
+    }
+
+    /// Sets how long actors with state wait for a silent host, before they start empty. Default [`Node::GRACE_PERIOD`]. The wait is
+    /// at most half the request timeout. Use the same value on all nodes, because the longest one applies.
+    #[must_use]
+    pub fn grace_period(mut self, period: Duration) -> Self {
+        self.grace_period = period;
+        self
+    }
+
     /// Sets how long a key actor may take to finish its request, hand over its state and run `post_stop`, before it is
-    /// killed. A stopping node allows as long again for the transfer. Default [`Node::HANDOFF_TIMEOUT`]; keep it below
+    /// killed. A stopping node gives up when no actor has moved for twice as long. Default [`Node::HANDOFF_TIMEOUT`]; keep it below
     /// the request timeout, because callers wait during the handoff.
     #[must_use]
     pub fn handoff_timeout(mut self, timeout: Duration) -> Self {
@@ -245,7 +263,8 @@ impl NodeBuilder {
         let node = Node::new(plan.launch().await?);
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();
-        let home = Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout };
+        let home =
+            Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout, grace_period: self.grace_period };
         for service in self.services {
             service.start(home.clone());
         }

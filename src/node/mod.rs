@@ -47,6 +47,8 @@ impl Node {
 
     /// The default of [`NodeBuilder::handoff_timeout`].
     pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(30);
+    /// The default of [`NodeBuilder::grace_period`].
+    pub const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
     fn new(running: Running) -> Self {
         mounts::attach(&running.shared);

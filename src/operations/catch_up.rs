@@ -72,7 +72,11 @@ pub(crate) async fn deliver_hints(shared: Arc<Shared>) {
             missed.remove(&done).await;
         }
         backoff = if has_failed { (backoff * 2 + interval).min(BACKOFF_MAX) } else { Duration::ZERO };
-        sleep(pause + backoff).await;
+        // Another holder may be back.
+        if tokio::time::timeout(backoff, shared.lookup.view.subscribe().changed()).await.is_ok() {
+            backoff = Duration::ZERO;
+        }
+        sleep(pause).await;
     }
 }
 

@@ -254,12 +254,17 @@ fn line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: A
     match message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX) {
         Ok(cbor) if message::is_cbor(&cbor) => [&[0][..], &(cbor.len() as u32).to_be_bytes(), &cbor].concat(),
         Ok(json) => [&json[..], b"\n"].concat(),
-        Err(error) => failure(&format!("the reply cannot be sent: {error}")),
+        Err(error) => failure(&format!("the reply {error}")),
     }
 }
 
 fn failure(reason: &str) -> Vec<u8> {
     format!("{}\n", serde_json::json!({ "Err": reason })).into()
+}
+
+/// Decodes one whole reply, with its delimiter.
+pub(crate) fn reply<R: DeserializeOwned>(line: &[u8]) -> Result<Result<R, String>, String> {
+    message::decode(if message::is_cbor(line) { line.get(1 + size_of::<u32>()..).unwrap_or_default() } else { line })
 }
 
 /// Decodes the replies in a response.

@@ -76,7 +76,7 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::FRESH,
     header_names::BLOCK_MAP,
-    messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies},
+    messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
     mount::{Answer, Cluster, FetchQuota, HEADER, MountError, QUERY},
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
     update::Progress,

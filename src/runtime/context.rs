@@ -14,8 +14,8 @@ use futures::future::BoxFuture;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::services::RunningCache;
 use self::services::ServiceState;
+pub(crate) use self::services::{ACTOR_CALLS_MAX, RunningCache};
 use crate::{
     config::{Changeable, NodeConfig},
     core::membership::SharedSettings,
@@ -106,7 +106,7 @@ impl Context {
         match &self.provider {
             Some(provider) => SharedSettings::of(&self.config, &self.present.borrow().refresh)
                 .with_origins(provider.origin_settings())
-                .with_capabilities(self.services.announced.capabilities()),
+                .with_capabilities(self.services.capabilities()),
             None => SharedSettings::default(),
         }
     }

@@ -165,7 +165,7 @@ pub(crate) async fn watch<T>(
     tokio::select! {
         biased;
         output = wait => Ok(output),
-        cycle = task.deadlocked(&edge) => Err(task.describe(&cycle)),
+        cycle = Box::pin(task.deadlocked(&edge)) => Err(task.describe(&cycle)),
     }
 }
 

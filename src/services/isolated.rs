@@ -13,8 +13,13 @@ pub(crate) async fn isolated<T>(work: impl Future<Output = Result<T, BoxError>>)
         Ok(Err(error)) => error,
         Err(panic) => return Err(format!("panicked: {}", panic_message(&*panic))),
     };
-    let causes = std::iter::successors(Some(&*error as &(dyn Error + 'static)), |error| (*error).source());
-    Err(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    Err(describe(&*error))
+}
+
+/// Returns an error with all its causes.
+pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {

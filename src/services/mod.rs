@@ -18,6 +18,8 @@ mod isolated;
 mod retry;
 mod service;
 
+#[cfg(feature = "postgres")]
+pub(crate) use self::isolated::describe;
 pub(crate) use self::{
     isolated::isolated,
     retry::Retry,

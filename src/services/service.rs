@@ -29,6 +29,7 @@ pub(crate) struct Home {
     pub(crate) supervisor: ActorCell,
     pub(crate) waits: Arc<deadlock::Waits>,
     pub(crate) handoff_timeout: Duration,
+    pub(crate) grace_period: Duration,
 }
 
 /// Computes the group of a service once for each view.

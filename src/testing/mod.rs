@@ -27,6 +27,7 @@ mod crash;
 mod opened;
 pub(crate) mod peers;
 mod rules;
+mod store;
 mod suite;
 
 use std::{fmt, future::IntoFuture, path::PathBuf, sync::Arc, time::Duration};
@@ -35,6 +36,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http::Request;
 
+pub use self::store::store_suite;
 pub use self::{
     cluster::Cluster,
     rules::{BrokenRule, Rule},

@@ -121,9 +121,15 @@ async fn full_mailboxes_block_no_other_actor() {
 async fn every_kind_of_loss_is_counted() {
     let probe = probe(0, 0);
     let (shared, _closed) = (probe.clone(), probe.gate.write().await);
-    let setup = move |_, node| hosting::<1, false>(node, &shared).handoff_timeout(Duration::from_millis(500));
+    let setup = move |_, node| {
+        hosting::<1, false>(node, &shared)
+            .handoff_timeout(Duration::from_millis(500))
+            .grace_period(Duration::from_millis(500))
+    };
     let mut cluster = Cluster::with_config(2, patient(), setup).await.unwrap();
     let client = cluster.client(0);
+    let mut theirs = keys(100).skip(2).filter(|key| client.view().ring().owners(key, 1).eq([cluster.node(1).name()]));
+    client.actor::<Counter>(&theirs.next().unwrap()).ask(Request::Add(1)).await.unwrap();
     cluster.kill(1).await;
     eventually("the death is counted", || async { client.actor_state_losses() == 1 }).await;
 

@@ -34,12 +34,16 @@ mod cache;
 mod cache_outages;
 mod client;
 mod counter;
+mod durable;
 mod handoff;
+mod hosts;
 mod kept;
 mod key_actors;
 mod loaders;
 mod messages;
 mod missed_updates;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod processes;
 mod provider_suite;
 mod service;

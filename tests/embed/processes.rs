@@ -1,5 +1,7 @@
 //! Actors and caches in separate processes. The test program starts itself as each node.
 
+#[cfg(feature = "postgres")]
+mod bank;
 #[path = "../fixtures/released/counter_node.rs"]
 mod counter_node;
 
@@ -15,7 +17,7 @@ use tokio::{
 use crate::{
     common::DEADLINE,
     counter::{Counter, Load, Probe, add, patient},
-    durable_actor::{Account, deposit},
+    durable_actor::{Account, Sqlite, deposit},
 };
 
 const COUNTERS: usize = 12;
@@ -25,13 +27,13 @@ const COUNTERS: usize = 12;
 #[ignore = "the other tests run it as a child process"]
 async fn node() {
     let Some(folder) = std::env::var_os("TEST_FOLDER").map(PathBuf::from) else { return };
-    let account = Account::open(&folder.join("accounts.db")).unwrap();
+    let store = Sqlite::open(&folder.join("accounts.db")).unwrap();
     let files = Cache::<String, String>::builder("files")
         .loader(move |name, _| std::future::ready(std::fs::read_to_string(folder.join(name)).map(Some)));
     let [handle_time, stop_time] = [100, 1_200].map(Duration::from_millis);
     let probe = Arc::new(Probe { handle_time, stop_time, ..Probe::default() });
     let builder = Node::from_env().unwrap().configure(|config| config.profile = patient().profile).cache(&files);
-    let builder = builder.actor(move || account.clone());
+    let builder = builder.durable::<Account>(store);
     let builder = match std::env::var("DATAD_NAME").unwrap().as_str() {
         "newer" => builder.actor(move || Counter::<2>(probe.clone())),
         "without" => builder,
@@ -118,6 +120,11 @@ impl Site {
 
     async fn three_of(program: PathBuf, test: &'static str) -> (Self, [Process; 3]) {
         let site = Self { secret: ClusterKey::generate(), folder: tempfile::tempdir().unwrap(), program, test };
+        site.with_three().await
+    }
+
+    async fn with_three(self) -> (Self, [Process; 3]) {
+        let site = self;
         let first = site.start("n0", "").await;
         let (second, third) = tokio::join!(site.start("n1", &first.address), site.start("n2", &first.address));
         let mut nodes = [first, second, third];
@@ -211,4 +218,22 @@ async fn a_paused_process_does_not_serve_what_was_invalidated_meanwhile() {
     paused.send("get file").await;
     paused.signal(Signal::CONT);
     assert_eq!(paused.reply().await, "new");
+}
+
+#[tokio::test]
+async fn actors_that_are_only_read_keep_their_state_through_a_pause_beyond_the_grace_period() {
+    let (_site, [mut first, mut paused, _third]) = Site::three().await;
+    first.ask("load").await;
+    first.ask("sum").await;
+    let acknowledged = first.ask("finish").await;
+    paused.signal(Signal::STOP);
+    first.ask("members 2").await;
+    assert_ne!(first.ask("sum").await, acknowledged, "stand-ins answer after the grace period");
+    paused.signal(Signal::CONT);
+    first.ask("members 3").await;
+    paused.ask("members 3").await;
+    // A stand-in has met its original by the time that its node has stopped.
+    drop(first.child.stdin.take());
+    first.child.wait().await.unwrap();
+    assert_eq!(paused.ask("sum").await, acknowledged);
 }

@@ -11,7 +11,7 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors --power --app=cache; do
+  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable}; do
     sweep --seeds "$2" "$kind"
   done
   sweep --seeds "$2" --guided --check-determinism-every 20
@@ -26,6 +26,8 @@ check_histories() { # check_histories COUNT
   folder=$(mktemp -d)
   seq "${LONG_HISTORIES:-$1}" | xargs -P "$(nproc)" -I{} \
     "$simulator" run --seed {} --history "$folder/{}.jsonl" >"$folder/out"
+  seq "${LONG_HISTORIES:-$1}" | xargs -P "$(nproc)" -I{} \
+    "$simulator" run --app durable --seed {} --history "$folder/durable-{}.jsonl" >"$folder/out"
   cargo run --quiet --release --manifest-path tests/histories/Cargo.toml -- "$folder"/*.jsonl
   rm -r "$folder"
 }
@@ -63,7 +65,7 @@ builds() {
   cargo clippy --quiet "${all[@]}" --lib --bench '*' -- -D warnings
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
   # The first is a node alone, as programs embed it.
-  for feature in '' gateway metrics git files exec cli otlp etcd cli,exec,files,gateway,git; do
+  for feature in '' gateway metrics git files exec cli otlp etcd postgres cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
   RUSTFLAGS=-Cdebuginfo=0 cargo check --quiet --all-features
@@ -169,9 +171,9 @@ bugs() {
   SEEDS=1000 sim/bugs/run find
 }
 
-# Hundreds of observers that come and go, and the gossip of a hundred members.
+# Hundreds of observers that come and go, the gossip of a hundred members, and the limit on waiting calls.
 observers() {
-  ignored_tests 'test(gossip_of_a_hundred)'
+  ignored_tests 'test(gossip_of_a_hundred) | test(calls_beyond_the_limit)'
   target/debug/examples/observers 900
 }
 

@@ -20,7 +20,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 31] = [
+const LIBRARY: [&str; 32] = [
     "syntax",
     "encoding",
     "key",
@@ -42,6 +42,7 @@ const LIBRARY: [&str; 31] = [
     "client",
     "services",
     "key_actors",
+    "durable_actors",
     "cache",
     "actors",
     "etcd",

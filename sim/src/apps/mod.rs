@@ -1,6 +1,8 @@
 //! Built-in applications, which use the library as its guide says and check what `docs/guarantees.md` promises.
 
 mod cache;
+mod carts;
+mod durable;
 
 use crate::{
     env::Application,
@@ -10,5 +12,7 @@ use crate::{
 pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
     match app {
         BuiltinApp::Cache => cache::application(script),
+        BuiltinApp::Carts => carts::application(script),
+        BuiltinApp::Durable => durable::application(),
     }
 }

@@ -174,8 +174,8 @@ impl Data for FileCaches {
         };
         let files = Files::keep_on(origin, FOLDER, self.disks[machine].files()).map_err(io::Error::other)?;
         self.crashed.remove(&machine);
-        // Without a memory cache, each response depends on the disk.
-        Ok(Arc::new(files.with_memory_bytes(0)))
+        // Half of the nodes serve from memory. At the others, each response depends on the disk.
+        Ok(Arc::new(files.with_memory_bytes(if machine.is_multiple_of(2) { 512 << 10 } else { 0 })))
     }
 
     fn holds(&self, machine: usize, key: &Key) -> bool {

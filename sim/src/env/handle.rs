@@ -267,6 +267,10 @@ impl Surroundings {
         lock(&self.disturbances).observe(self.clock.now(), present);
     }
 
+    pub(crate) fn take_record<T: Default + Send + 'static>(&self) -> T {
+        std::mem::take(&mut lock(&self.records.get_or_insert(Mutex::<T>::default)))
+    }
+
     pub(crate) fn verdict(&self) -> Result<(), Violation> {
         lock(&self.violation).take().map_or(Ok(()), Err)
     }

@@ -3,12 +3,13 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `handle` | `Env`, one process's view of the run |
-//! | `store` | the database |
+//! | `store`, `durable` | the database, also for durable actors |
 //! | `program` | the application's code |
 //! | `disturbances` | when each kind of fault was last present |
 //! | `logs` | log lines for the timeline |
 
 mod disturbances;
+mod durable;
 mod handle;
 pub(crate) mod logs;
 mod program;

@@ -60,6 +60,7 @@ pub(crate) mod s38_readiness;
 pub(crate) mod s39_stops_compose;
 pub(crate) mod s40_members_kept;
 pub(crate) mod s41_cache;
+pub(crate) mod s50_durable;
 
 use std::time::Duration;
 
@@ -118,4 +119,7 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (45, "cache expiry: an expired value is served only while the database or the cluster fails"),
     (46, "stale reads: a read that has a stale value succeeds within the stale timeout"),
     (47, "changing types: a reader gets all fields of its own type, for its own key"),
+    (48, "actor state: deployments and short pauses lose nothing, and every other loss is counted"),
+    (49, "actor calls: values arrive unchanged, waiting calls delay no others, and hand_over is the last message"),
+    (50, "durable actors: calls are linearizable, and one that was not applied leaves no trace"),
 ];

@@ -45,6 +45,11 @@ impl Violation {
         Self { class: Class::Safety, property, detail: detail.into(), onset: Onset::Now }
     }
 
+    /// Returns a violation of a safety property, unless that `holds`.
+    pub(crate) fn unless(holds: bool, property: u8, detail: impl FnOnce() -> String) -> Result<(), Self> {
+        if holds { Ok(()) } else { Err(Self::safety(property, detail())) }
+    }
+
     /// A violation of a liveness property.
     pub fn liveness(property: u8, detail: impl Into<String>) -> Self {
         Self { class: Class::Liveness, property, detail: detail.into(), onset: Onset::Unknown }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster::Cluster,
+    invariants::s50_durable::{End, History},
     model::{CoreSeen, Intended, RequestKind, covers},
 };
 
@@ -63,6 +64,9 @@ pub(super) fn collect(
     intents: &[Intended],
 ) -> Vec<Operation> {
     let mut operations = reads.to_vec();
+    if let Some(deployment) = &cluster.deployment {
+        operations.extend(of_counters(&deployment.surroundings.take_record()));
+    }
     for key in keys {
         let written = cluster.data.upstream().map(|upstream| upstream.written(key)).unwrap_or_default();
         let write = |(at, value)| operation(format!("data {key}"), true, value, (at, Some(at)));
@@ -82,6 +86,27 @@ pub(super) fn collect(
         }
     }
     operations.sort_by_key(|operation| operation.began);
+    operations
+}
+
+/// Returns the calls to durable counters. An increment is a read of one count and a write of the next. One with an unknown outcome
+/// is left out unless the counter has it in the end.
+fn of_counters(history: &History) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    for (id, call) in &history.calls {
+        let place = history.applied.get(&call.counter).and_then(|applied| applied.iter().position(|other| other == id));
+        let (count, ended) = match (call.end, place) {
+            (End::Counted { count, at }, _) => (count, Some(Duration::from_nanos(at))),
+            (End::Unknown, Some(place)) => (place + 1, None),
+            _ => continue,
+        };
+        let register = format!("counter {}", call.counter);
+        let time = (Duration::from_nanos(*id), ended);
+        if call.increments && ended.is_some() {
+            operations.push(operation(register.clone(), false, count - 1, time));
+        }
+        operations.push(operation(register, call.increments, count, time));
+    }
     operations
 }
 

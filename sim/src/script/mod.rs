@@ -117,6 +117,10 @@ impl Default for Script {
 pub enum BuiltinApp {
     /// Typed caches in front of a database.
     Cache,
+    /// Key actors that keep their state in memory.
+    Carts,
+    /// Durable actors.
+    Durable,
 }
 
 impl BuiltinApp {

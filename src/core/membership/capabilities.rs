@@ -26,6 +26,10 @@ impl Capability<'static> {
     pub(crate) const CBOR: Self = Self("cbor");
     /// Understands a cache's calls for many keys, its refreshes and its retries.
     pub(crate) const BATCHES: Self = Self("batches");
+    /// Places no actor on a member with [`Capability::NO_ACTORS`], and takes calls to actors on a shared stream.
+    pub(crate) const HOSTING: Self = Self("hosting");
+    /// Its application has taken it out of hosting. This changes while the node runs.
+    pub(crate) const NO_ACTORS: Self = Self("no-actors");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
@@ -44,6 +48,7 @@ impl Capability<'static> {
         Self::DENY,
         Self::CBOR,
         Self::BATCHES,
+        Self::HOSTING,
     ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[

@@ -18,6 +18,13 @@ impl fmt::Display for ServiceId {
     }
 }
 
+impl ServiceId {
+    /// Returns the capability which says that a node has no actor of this type, after so many claims.
+    pub(crate) fn idle_capability(&self, claims: impl fmt::Display) -> String {
+        format!("idle:{self}:{claims}").replace('/', ":")
+    }
+}
+
 /// The services of this node. They do not change while it runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Services {
@@ -34,6 +41,12 @@ impl Services {
 }
 
 impl Member {
+    /// Returns the number in its [`ServiceId::idle_capability`], if it announces one.
+    pub(crate) fn idle_after(&self, service: &ServiceId) -> Option<u64> {
+        let prefix = service.idle_capability("");
+        self.capabilities.0.split(',').find_map(|capability| capability.strip_prefix(&prefix)?.parse().ok())
+    }
+
     /// Lists the names and versions of its services.
     pub(crate) fn services(&self) -> impl Iterator<Item = (&str, u16)> {
         let ids = self.capabilities.0.split(',').filter_map(|capability| capability.rsplit_once('/'));

@@ -7,7 +7,7 @@ use siphasher::sip::SipHasher13;
 
 use super::handoff::Place;
 use crate::{
-    core::membership::{Member, MemberState, ServiceId, View},
+    core::membership::{Capability, Member, MemberState, ServiceId, View},
     key::{Key, NodeName},
 };
 
@@ -35,6 +35,8 @@ pub(crate) struct Group {
     pub(crate) legacy: Vec<NodeName>,
     /// Equal on two nodes if they see the same participants.
     pub(crate) digest: u64,
+    /// The members that are out of hosting. It is empty if that would leave no host, or if a member would not respect it.
+    excused: Vec<NodeName>,
     version: u16,
 }
 
@@ -53,7 +55,18 @@ impl Group {
             digest.write(&incarnation.to_be_bytes());
             digest.write(&version.to_be_bytes());
         }
-        Self { view, participants, legacy, digest: digest.finish(), version: id.version }
+        let has = |participant: &Participant, capability| view.supports(&participant.node, capability);
+        let may_excuse = legacy.is_empty()
+            && participants.iter().all(|it| has(it, Capability::HOSTING))
+            && participants
+                .iter()
+                .any(|it| it.version == id.version && view.is_staying(&it.node) && !has(it, Capability::NO_ACTORS));
+        let excused = participants
+            .iter()
+            .filter(|it| may_excuse && has(it, Capability::NO_ACTORS))
+            .map(|it| it.node.clone())
+            .collect();
+        Self { view, excused, participants, legacy, digest: digest.finish(), version: id.version }
     }
 
     /// Returns the participant with this group's own version on `node`.
@@ -80,7 +93,9 @@ impl Group {
     /// actor type, so all nodes assume that while one is alive.
     pub(crate) fn hosts(&self, key: &Key) -> impl Iterator<Item = &NodeName> {
         let knows_members = !self.is(self.view.me(), MemberState::Joining);
-        self.serving(key).filter(move |node| knows_members && (!self.legacy.is_empty() || self.on(node).is_some()))
+        self.serving(key).filter(move |node| {
+            knows_members && !self.excused.contains(node) && (!self.legacy.is_empty() || self.on(node).is_some())
+        })
     }
 
     /// Decides where the actor of `key` belongs. Its state goes to another version only if its own has no host left.
@@ -115,7 +130,9 @@ impl Group {
     /// Returns whether both groups have the same participants, and the same of them serve.
     pub(crate) fn has_same_owners(&self, other: &Self) -> bool {
         let agree = |node| self.is(node, MemberState::Serving) == other.is(node, MemberState::Serving);
-        self.digest == other.digest && self.participants.iter().all(|participant| agree(&participant.node))
+        self.digest == other.digest
+            && self.excused == other.excused
+            && self.participants.iter().all(|participant| agree(&participant.node))
     }
 
     fn serving(&self, key: &Key) -> impl Iterator<Item = &NodeName> {

@@ -18,10 +18,12 @@
 //!
 //! A claim copies the state and only a release deletes it, so every message may be lost or repeated. No timeout counts
 //! as a reply: a silent participant is asked until membership declares it dead. If it was only cut off, two instances
-//! meet afterwards, and the one with the higher fence survives.
+//! meet afterwards, and both stop. Unless their states can be merged, the one with the higher fence survives, but not if it is blank.
 
 #[cfg(test)]
 mod tests;
+
+use std::cmp::Reverse;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -47,6 +49,9 @@ pub(crate) struct Handoff {
     /// The version of the actor type that wrote `memory`.
     pub(crate) version: u16,
     pub(crate) memory: Option<Bytes>,
+    /// Whether it has started empty in place of a silent host's instance, and has not changed since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_blank: bool,
 }
 
 /// A participant's reply to a claim.
@@ -60,6 +65,10 @@ pub(crate) enum Vote {
     Busy,
     /// Refused, because the actor stays with another version of its type.
     OtherVersion,
+    /// Granted only if another node has state: a silent host may have it, and is within its grace period.
+    Awaited,
+    /// Granted, although a silent host may still return with the state.
+    GivenUp,
 }
 
 /// The host's reply to an offer.
@@ -71,6 +80,14 @@ pub(crate) enum Verdict {
     Taken,
     /// An unrelated instance with a higher fence is running, so the state is lost.
     Superseded,
+}
+
+/// What decides between a running instance and an offered state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MeetingRule {
+    HigherFence,
+    /// The instance stops, and the next claim finds both states.
+    BothStates,
 }
 
 /// What a node does next for a key that has no local instance.
@@ -93,8 +110,10 @@ pub(crate) enum Step {
 pub(crate) struct Grant {
     pub(crate) fence: u64,
     pub(crate) predecessor: Option<Handoff>,
-    /// Local state that has lost against a higher fence.
-    pub(crate) superseded: Option<Handoff>,
+    /// The other states that were found, best first.
+    pub(crate) rivals: Vec<Handoff>,
+    /// Whether it starts empty in place of a silent host's instance.
+    pub(crate) is_stand_in: bool,
 }
 
 /// One node's part in the protocol for one key.
@@ -116,7 +135,7 @@ enum Phase {
     /// From the grant until the instance has stopped completely.
     Active {
         fence: u64,
-        predecessor: Option<u64>,
+        predecessors: Vec<u64>,
     },
 }
 
@@ -154,24 +173,30 @@ impl Slot {
         let mut states: Vec<&Handoff> = self.parked.iter().collect();
         for vote in votes {
             match vote {
-                Vote::Vacant => {}
+                Vote::Vacant | Vote::Awaited | Vote::GivenUp => {}
                 Vote::Parked(handoff) => states.push(handoff),
                 Vote::Busy | Vote::OtherVersion => return None,
             }
         }
-        let predecessor = states.into_iter().max_by_key(|handoff| handoff.fence).cloned();
-        let before = predecessor.as_ref().map(|handoff| handoff.fence);
-        let fence = unix_ms.max((before.unwrap_or(0) >> 16) + 1) << 16 | u64::from(random);
-        let superseded = self.parked.take().filter(|own| Some(own.fence) != before);
-        *self = Self { phase: Phase::Active { fence, predecessor: before }, ..Self::default() };
-        Some(Grant { fence, predecessor, superseded })
+        if states.is_empty() && votes.contains(&Vote::Awaited) {
+            return None;
+        }
+        states.sort_by_key(|state| Reverse((state.memory.is_some() && !state.is_blank, state.fence)));
+        states.dedup_by_key(|state| state.fence);
+        let predecessors: Vec<u64> = states.iter().map(|state| state.fence).collect();
+        let fence = unix_ms.max((predecessors.iter().max().unwrap_or(&0) >> 16) + 1) << 16 | u64::from(random);
+        let is_stand_in = states.is_empty() && votes.contains(&Vote::GivenUp);
+        let mut states = states.into_iter().cloned();
+        let grant = Grant { fence, predecessor: states.next(), rivals: states.collect(), is_stand_in };
+        *self = Self { phase: Phase::Active { fence, predecessors }, ..Self::default() };
+        Some(grant)
     }
 
     /// Answers an offer of the state with this fence.
-    pub(crate) fn offered(&mut self, offered: u64) -> Verdict {
-        match self.phase {
-            Phase::Active { predecessor, .. } if predecessor == Some(offered) => Verdict::Taken,
-            Phase::Active { fence, .. } if fence > offered => Verdict::Superseded,
+    pub(crate) fn offered(&mut self, offered: u64, rule: MeetingRule) -> Verdict {
+        match &self.phase {
+            Phase::Active { predecessors, .. } if predecessors.contains(&offered) => Verdict::Taken,
+            Phase::Active { fence, .. } if *fence > offered && rule == MeetingRule::HigherFence => Verdict::Superseded,
             _ => {
                 self.is_offered = true;
                 Verdict::Keep
@@ -179,9 +204,9 @@ impl Slot {
         }
     }
 
-    /// Returns whether the running instance has to stop: it belongs elsewhere, or a higher fence was offered.
-    pub(crate) fn must_stop(&self, place: &Place) -> bool {
-        *place != Place::Here || self.is_offered
+    /// Returns whether the running instance has to stop, because another state was offered.
+    pub(crate) fn has_rival(&self) -> bool {
+        self.is_offered
     }
 
     /// Records that the instance has stopped. Returns state that has lost against a higher fence.
@@ -199,7 +224,7 @@ impl Slot {
 
     /// Accepts state that a legacy member has pushed. Returns state that has lost against a higher fence.
     pub(crate) fn receive(&mut self, handoff: Handoff) -> Option<Handoff> {
-        match self.offered(handoff.fence) {
+        match self.offered(handoff.fence, MeetingRule::HigherFence) {
             Verdict::Keep => self.park(handoff),
             Verdict::Taken => None,
             Verdict::Superseded => Some(handoff),

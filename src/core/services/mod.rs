@@ -4,13 +4,17 @@
 //! | --- | --- |
 //! | `group` | which members run a service, and which of them is responsible for a key |
 //! | `handoff` | when an actor may start, and with which state |
+//! | `silence` | how long it waits for a host that may only be paused |
+//! | `commits` | when a durable actor saves and replies |
 //! | `coherence` | whether a member has missed an invalidation of a cache |
 //! | `reload` | when a stale value is served |
 
 mod coherence;
+pub(crate) mod commits;
 mod group;
 pub(crate) mod handoff;
 mod reload;
+mod silence;
 mod usage;
 
 pub use self::usage::CacheUsage;
@@ -18,4 +22,5 @@ pub(crate) use self::{
     coherence::Coherence,
     group::{Group, Participant},
     reload::{Reload, ReloadStep},
+    silence::Silences,
 };

@@ -244,6 +244,12 @@ const COUNTERS: &[Metric] = &[
     ("actor_state_losses", "Times that key actors lost their state; the log has the reasons", |now| {
         one(now.node.actor_state_losses as usize)
     }),
+    ("actor_idle_stops", "Key actors with state that stopped because they were idle", |now| {
+        exactly(now.node.actor_idle_stops as f64)
+    }),
+    ("actor_messages_dropped", "Messages that were in a key actor's mailbox when it stopped", |now| {
+        exactly(now.node.actor_messages_dropped as f64)
+    }),
     ("actor_restarts", "Restarts of failed actors", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.restarts as f64)))
     }),

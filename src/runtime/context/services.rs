@@ -3,21 +3,27 @@
 use std::{
     any::Any,
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
+use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     core::{
-        membership::{ServiceId, Services},
-        services::CacheUsage,
+        membership::{Capability, ServiceId, Services},
+        services::{CacheUsage, Group},
     },
     key::Key,
     util::keyed_window::KeyedWindow,
 };
 
-/// How many of this node's requests may queue at other nodes beyond one per actor: in total, and for one actor.
+/// The most calls that may wait for one node's actors. Each takes a few kilobytes.
+pub(crate) const ACTOR_CALLS_MAX: usize = 200_000;
+/// How many of this node's requests may queue at members of release 0.4.0 beyond one per actor: in total, and for one actor.
 const QUEUED_REQUESTS_MAX: usize = 128;
 const QUEUED_PER_ACTOR_MAX: usize = 32;
 
@@ -30,6 +36,15 @@ pub(crate) struct ServiceState {
     pub(crate) holders: TaskTracker,
     /// How often the state of key actors was lost.
     pub(crate) actor_state_losses: AtomicU64,
+    pub(crate) actor_idle_stops: AtomicU64,
+    pub(crate) actor_messages_dropped: AtomicU64,
+    /// The calls that wait for this node's actors.
+    pub(crate) actor_calls: Arc<Semaphore>,
+    pub(crate) is_hosting: AtomicBool,
+    /// The actor types without an instance, each with its number of claims so far.
+    pub(crate) idle_types: Mutex<BTreeMap<ServiceId, u64>>,
+    /// The latest group of each actor type that this node calls, by name and version.
+    pub(crate) actor_groups: Mutex<BTreeMap<(&'static str, u16), Arc<Group>>>,
     /// Limits the requests that queue at other nodes, by actor type and key.
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
@@ -49,6 +64,12 @@ impl Default for ServiceState {
             departing: CancellationToken::new(),
             holders: TaskTracker::new(),
             actor_state_losses: AtomicU64::new(0),
+            actor_idle_stops: AtomicU64::new(0),
+            actor_messages_dropped: AtomicU64::new(0),
+            actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
+            is_hosting: AtomicBool::new(true),
+            idle_types: Mutex::default(),
+            actor_groups: Mutex::default(),
             caches: Mutex::default(),
             actor_requests: KeyedWindow::new(QUEUED_REQUESTS_MAX, QUEUED_PER_ACTOR_MAX),
         }
@@ -56,6 +77,14 @@ impl Default for ServiceState {
 }
 
 impl ServiceState {
+    /// Returns what the node announces about its services now.
+    pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
+        let idle_types = self.idle_types.lock().expect("no panic under this lock").clone();
+        let idle = idle_types.into_iter().map(|(service, claims)| service.idle_capability(claims));
+        let excused = (!self.is_hosting.load(Ordering::Relaxed)).then(|| Capability::NO_ACTORS.0.to_owned());
+        self.announced.capabilities().chain(idle).chain(excused)
+    }
+
     pub(crate) fn caches(&self) -> MutexGuard<'_, BTreeMap<ServiceId, RunningCache>> {
         self.caches.lock().expect("no panic under this lock")
     }

@@ -7,7 +7,7 @@ use super::*;
 const NODES: usize = 3;
 
 fn state(fence: u64, count: u64) -> Handoff {
-    Handoff { fence, version: 1, memory: Some(count.to_string().into()) }
+    Handoff { fence, version: 1, is_blank: false, memory: Some(count.to_string().into()) }
 }
 
 fn start(slot: &mut Slot, votes: &[Vote], unix_ms: u64) -> Grant {
@@ -63,7 +63,7 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
                     assert!(!activities.iter().any(|other| matches!(other, Activity::Running(_))), "seed {seed}");
                     let expected = state(0, count).memory.filter(|_| count > 0);
                     assert_eq!(grant.predecessor.and_then(|handoff| handoff.memory), expected, "seed {seed}");
-                    assert!(grant.fence > last_fence && grant.superseded.is_none(), "seed {seed}");
+                    assert!(grant.fence > last_fence && grant.rivals.is_empty(), "seed {seed}");
                     count += 1;
                     last_fence = grant.fence;
                     starts += 1;
@@ -83,15 +83,15 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
 fn after_a_partition_the_higher_fence_survives() {
     let mut host = Slot::default();
     let own = start(&mut host, &[], 10).fence;
-    assert_eq!(host.offered(own - 1), Verdict::Superseded);
-    assert!(!host.must_stop(&Place::Here));
+    assert_eq!(host.offered(own - 1, MeetingRule::HigherFence), Verdict::Superseded);
+    assert!(!host.has_rival());
 
-    assert_eq!(host.offered(own + 1), Verdict::Keep);
-    assert!(host.must_stop(&Place::Here));
+    assert_eq!(host.offered(own + 1, MeetingRule::HigherFence), Verdict::Keep);
+    assert!(host.has_rival());
     host.stopped(Some(state(own, 1)));
     let grant = start(&mut host, &[Vote::Parked(state(own + 1, 2))], 0);
-    assert_eq!((grant.predecessor, grant.superseded), (Some(state(own + 1, 2)), Some(state(own, 1))));
-    assert_eq!(host.offered(own + 1), Verdict::Taken);
+    assert_eq!((grant.predecessor, grant.rivals), (Some(state(own + 1, 2)), vec![state(own, 1)]));
+    assert_eq!(host.offered(own + 1, MeetingRule::HigherFence), Verdict::Taken);
 }
 
 #[test]
@@ -103,4 +103,17 @@ fn a_failed_start_keeps_the_state_and_waits_for_a_caller() {
     assert_eq!(host.next(&Place::Here, false), Step::Wait);
     assert_eq!(host.vote(true), Vote::OtherVersion);
     assert_eq!(host.next(&Place::Nowhere, false), Step::Abandon(kept));
+}
+
+#[test]
+fn a_stand_in_waits_for_the_grace_period_and_loses_while_it_is_blank() {
+    let mut host = Slot::default();
+    assert_eq!(host.claimed(&[Vote::GivenUp, Vote::Awaited], 10, 0), None);
+    let stand_in = start(&mut host, &[Vote::GivenUp], 10);
+    assert!(stand_in.is_stand_in);
+    assert_eq!(host.offered(7, MeetingRule::BothStates), Verdict::Keep);
+    host.stopped(Some(Handoff { is_blank: true, ..state(stand_in.fence, 0) }));
+    let grant = start(&mut host, &[Vote::Parked(state(7, 5)), Vote::Awaited], 0);
+    assert_eq!(grant.predecessor, Some(state(7, 5)));
+    assert!(grant.fence > stand_in.fence);
 }

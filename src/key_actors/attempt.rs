@@ -1,0 +1,140 @@
+//! Sends a request to an actor's host once.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
+use http::HeaderValue;
+use tokio::sync::Notify;
+
+use super::{
+    actor::{KeyActor, service_id},
+    messages::{Order, Outcome, TOO_MANY_CALLS},
+};
+use crate::{
+    client::{Client, MessageError},
+    core::{membership::Capability, services::Group},
+    key::{Key, NodeName},
+    net::{
+        CallError,
+        wire::{Rejection, multiplex::ServiceCall},
+    },
+    provider::{self, path_of},
+    request::{Undelivered, service},
+    route_error::AttemptError,
+};
+
+/// The client that requests to actors count as if each takes a stream, so that they cannot take all streams to a peer.
+const ACTORS: HeaderValue = HeaderValue::from_static("actors");
+
+/// A call without a reply.
+pub(crate) struct Unanswered {
+    pub(crate) error: MessageError,
+    /// Whether the actor may have got the request, or may still get it.
+    pub(crate) may_have_acted: bool,
+}
+
+/// The host's outcome or error, or why it has sent none.
+type Sent<A> = Result<Result<Outcome<A>, Unanswered>, Undelivered>;
+
+/// One attempt.
+pub(super) struct Delivery<'a> {
+    pub(super) client: &'a Client,
+    pub(super) group: &'a Group,
+    pub(super) node: &'a NodeName,
+    pub(super) key: &'a Key,
+    /// Notified when the handler has returned without a reply.
+    pub(super) deferred: Notify,
+}
+
+impl Delivery<'_> {
+    /// Returns whether each request takes a stream, as with release 0.4.0. Only a few for each actor may then queue at the host.
+    pub(super) fn has_window(&self) -> bool {
+        !self.group.view.supports(self.node, Capability::HOSTING) && !self.group.legacy.contains(self.node)
+    }
+
+    pub(super) async fn send<A: KeyActor>(&self, order: Bytes) -> Sent<A> {
+        let shared = self.client.shared();
+        let call = ServiceCall { path: path_of::<Order<A>>(), key: self.key.clone(), body: order.clone() };
+        let Some(mut replies) = service::start(shared, self.node, call).await else {
+            return self.send_as_message(order).boxed().await;
+        };
+        loop {
+            let reply = tokio::select! {
+                biased;
+                reply = replies.next() => reply,
+                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if A::REPEATABLE => None,
+            };
+            let node = self.node.clone();
+            let line = match reply {
+                Some(Ok(line)) => line,
+                Some(Err(CallError::Refused(rejection))) => return refused(node, rejection),
+                Some(Err(_)) | None => return Err(broken()),
+            };
+            match provider::reply::<Outcome<A>>(&line) {
+                Ok(Ok(Outcome::Delivered)) => {}
+                Ok(Ok(Outcome::Deferred)) => self.deferred.notify_one(),
+                Ok(outcome) => return Ok(outcome.map_err(|reason| of_host(MessageError::Handler { node, reason }))),
+                Err(reason) => return Ok(Err(of_host(MessageError::Reply { node, reason }))),
+            }
+        }
+    }
+
+    async fn send_as_message<A: KeyActor>(&self, order: Bytes) -> Sent<A> {
+        let window = &self.client.shared().context.services.actor_requests;
+        let mut place = if self.has_window() { Some(window.enter((A::NAME, self.key.clone())).await) } else { None };
+        if group::<A>(self.client).hosts(self.key).next() != Some(self.node) {
+            return Ok(Ok(Outcome::Elsewhere));
+        }
+        let mut outcomes = self.client.stream_at::<Order<A>>(self.node, self.key, order, Some(ACTORS)).await?;
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                Ok(Outcome::Delivered) => drop(place.take()),
+                Ok(Outcome::Deferred) => self.deferred.notify_one(),
+                Err(MessageError::Reply { .. }) if !self.is_connected::<A>() => break,
+                outcome => return Ok(outcome.map_err(of_host)),
+            }
+        }
+        Err(broken())
+    }
+
+    /// Returns whether the same incarnation of the host can still be reached.
+    fn is_connected<A: KeyActor>(&self) -> bool {
+        group::<A>(self.client).on(self.node) == self.group.on(self.node)
+            && self.client.shared().peers.is_connected(self.node)
+    }
+}
+
+/// Returns the current group of an actor type, which this node need not host.
+pub(super) fn group<A: KeyActor>(client: &Client) -> Arc<Group> {
+    let view = client.view();
+    let mut groups = client.shared().context.services.actor_groups.lock().expect("no panic under this lock");
+    if let Some(group) = groups.get(&(A::NAME, A::VERSION)).filter(|group| Arc::ptr_eq(&group.view, &view)) {
+        return group.clone();
+    }
+    let group = Arc::new(Group::new(view, &service_id::<A>()));
+    groups.insert((A::NAME, A::VERSION), group.clone());
+    group
+}
+
+fn of_host(error: MessageError) -> Unanswered {
+    let is_refusal = matches!(&error, MessageError::Handler { reason, .. } if reason.starts_with(TOO_MANY_CALLS));
+    Unanswered { error, may_have_acted: !is_refusal }
+}
+
+fn refused<A: KeyActor>(node: NodeName, rejection: Rejection) -> Sent<A> {
+    let error = match rejection {
+        Rejection::Malformed(reason) => {
+            MessageError::Handler { node, reason: format!("the message cannot be read: {reason}") }
+        }
+        Rejection::NotHeld => {
+            MessageError::Unknown { node, message: path_of::<Order<A>>(), known: "other types".to_owned() }
+        }
+        rejection => return Err(Undelivered { error: rejection.into(), may_have_acted: false }),
+    };
+    Ok(Err(Unanswered { error, may_have_acted: false }))
+}
+
+fn broken() -> Undelivered {
+    Undelivered { error: AttemptError::Unreachable("the connection broke".to_owned()), may_have_acted: true }
+}

@@ -1,0 +1,108 @@
+//! Durable actors of three processes on PostgreSQL.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use datad_gossip::{ClusterKey, DurableError, Node, durable_actors::PostgresStore, testing::store_suite};
+use rustix::process::Signal;
+
+use super::Site;
+use crate::{
+    common::eventually,
+    counter::patient,
+    durable::{Ledger, Request},
+    postgres::Postgres,
+};
+
+const ACCOUNTS: u64 = 12;
+
+/// Deposits until it is killed, and appends each deposit to the file for its result.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "another test runs it as a child process"]
+async fn node() {
+    let Some(folder) = std::env::var_os("TEST_FOLDER").map(PathBuf::from) else { return };
+    let store = PostgresStore::connect(&fs::read_to_string(folder.join("url")).unwrap()).await.unwrap();
+    let builder = Node::from_env().unwrap().configure(|config| config.profile = patient().profile);
+    let node = builder.durable::<Ledger>(store).start().await.unwrap();
+    for account in 0..ACCOUNTS {
+        let ledger = node.client().durable::<Ledger>(&account);
+        let folder = folder.clone();
+        tokio::spawn(async move {
+            loop {
+                let id = rand::random();
+                let result = match ledger.ask(Request::Add(id)).await {
+                    Ok(_) => "acknowledged",
+                    Err(DurableError::Unknown(_)) => "unknown",
+                    Err(_) => "refused",
+                };
+                let mut file = fs::File::options().create(true).append(true).open(folder.join(result)).unwrap();
+                file.write_all(format!("{id}\n").as_bytes()).unwrap();
+                tokio::time::sleep(Duration::from_millis(id % 400)).await;
+            }
+        });
+    }
+    println!("reply {}", node.address());
+    for line in std::io::stdin().lines() {
+        let count: usize = line.unwrap().trim_start_matches("members ").parse().unwrap();
+        node.client().view_when(|view| view.alive().count() == count).await;
+        println!("reply {count}");
+    }
+}
+
+fn deposits(folder: &Path, result: &str) -> BTreeSet<u64> {
+    fs::read_to_string(folder.join(result)).unwrap_or_default().lines().map(|line| line.parse().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn postgres_keeps_the_contract_of_a_store() {
+    let server = Postgres::start();
+    let url = server.url();
+    let stores = futures::future::try_join_all([(); 4].map(|()| PostgresStore::connect(&url))).await.unwrap();
+    store_suite(stores[0].clone()).await.unwrap();
+}
+
+#[tokio::test]
+async fn no_acknowledged_deposit_is_lost_by_a_kill_a_pause_or_a_crash_of_the_database() {
+    let server = Postgres::start();
+    let site = Site {
+        secret: ClusterKey::generate(),
+        folder: tempfile::tempdir().unwrap(),
+        program: std::env::current_exe().unwrap(),
+        test: "processes::bank::node",
+    };
+    fs::write(site.folder.path().join("url"), server.url()).unwrap();
+    let (site, [mut first, paused, killed]) = site.with_three().await;
+    let folder = site.folder.path();
+    let mut work_with = async |members| {
+        first.ask(&format!("members {members}")).await;
+        let before = deposits(folder, "acknowledged").len();
+        eventually("deposits go on", || async { deposits(folder, "acknowledged").len() > before + 200 }).await;
+    };
+    work_with(3).await;
+    paused.signal(Signal::STOP);
+    work_with(2).await;
+    paused.signal(Signal::CONT);
+    work_with(3).await;
+    server.crash();
+    work_with(3).await;
+    killed.signal(Signal::KILL);
+    work_with(2).await;
+    for mut process in [first, paused] {
+        process.child.kill().await.unwrap();
+    }
+
+    let reader = crate::durable::host::<Ledger>(PostgresStore::connect(&server.url()).await.unwrap()).await;
+    let mut stored = BTreeSet::new();
+    for account in 0..ACCOUNTS {
+        for id in reader.client(0).durable::<Ledger>(&account).ask(Request::Read).await.unwrap() {
+            assert!(stored.insert(id), "deposit {id} was applied twice");
+        }
+    }
+    assert!(stored.is_superset(&deposits(folder, "acknowledged")));
+    assert!(stored.is_disjoint(&deposits(folder, "refused")));
+}
