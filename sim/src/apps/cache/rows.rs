@@ -108,13 +108,13 @@ pub(super) async fn read(client: Client, env: Env) {
 pub(super) async fn write(client: Client, env: Env) {
     let cache = rows(&client);
     loop {
-        env.think(Duration::from_millis(1_500)).await;
+        env.think(Duration::from_millis(700)).await;
         let key = env.random(0..HOT_KEYS);
         let Ok(version) = env.store().put(&row_name(key), &()).await else { continue };
         let began = env.elapsed();
-        let invalidated = match env.random(0..60) {
+        let invalidated = match env.random(0..120) {
             0 => clear(&cache, &env).await,
-            1..20 => cache.invalidate_many(&[env.random(0..HOT_KEYS), key]).await,
+            1..40 => cache.invalidate_many(&[env.random(0..HOT_KEYS), key]).await,
             _ => cache.invalidate(&key).await,
         };
         match invalidated {

@@ -52,7 +52,18 @@ pub fn draw_builtin(app: BuiltinApp, seed: u64) -> Script {
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(43));
     let faults = if rng.random_bool(0.15) { Faults::Deployments } else { Faults::All };
     let shape = AppShape { machines: rng.random_range(3..=4), faults, ..AppShape::default() };
-    Script { name: format!("{app:?}").to_lowercase(), app: Some(app), ..draw_app(seed, &shape) }
+    let mut script = Script { name: format!("{app:?}").to_lowercase(), app: Some(app), ..draw_app(seed, &shape) };
+    if rng.random_bool(0.6) {
+        // A retransmission lets a message arrive after several later ones on other links.
+        script.network.loss = 0.04;
+    }
+    if rng.random_bool(0.15) {
+        // Some guarantees hold only if a pause is the only fault.
+        let kind = FaultKind::Pause { node: format!("n{}", rng.random_range(1..=shape.machines)) };
+        script.faults.retain(|fault| matches!(fault.kind, FaultKind::Join { .. }));
+        script.faults.push(Fault { at: ms(rng, 10_000..30_000), lasts: Some(ms(rng, 1_000..10_000)), kind });
+    }
+    script
 }
 
 /// Returns the script of a seed.
