@@ -2,17 +2,18 @@
 
 use std::{
     any::{Any, TypeId},
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Display},
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join_all, select};
 use rand::{
     RngExt, SeedableRng,
     distr::uniform::{SampleRange, SampleUniform},
@@ -41,6 +42,11 @@ thread_local! {
     static PROCESSES: RefCell<Vec<(runtime::Id, Weak<Process>)>> = const { RefCell::new(Vec::new()) };
 }
 
+tokio::task_local! {
+    /// Whether the workload has called `is_running`, and so will return by itself.
+    static IS_COOPERATIVE: Cell<bool>;
+}
+
 /// What one process of an [`App`](crate::App) gets from the simulator. Cheap to clone.
 #[derive(Clone)]
 pub struct Env(Arc<Process>);
@@ -51,8 +57,6 @@ struct Process {
     place: Place,
     locals: ByType,
     is_stopping: watch::Sender<bool>,
-    /// Whether a workload has called `is_running`, and so will return by itself.
-    is_cooperative: AtomicBool,
 }
 
 /// What outlives the processes of a run.
@@ -107,7 +111,7 @@ impl Env {
     /// then. Others are cancelled at once.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        self.0.is_cooperative.store(true, Ordering::Relaxed);
+        let _ = IS_COOPERATIVE.try_with(|flag| flag.set(true));
         !*self.0.is_stopping.borrow()
     }
 
@@ -193,21 +197,18 @@ impl Env {
 
     /// Runs the workloads after `start`, until they end or have to.
     pub(crate) async fn work(self, start: impl Future<Output = ()>, workloads: Vec<BoxFuture<'static, ()>>) {
+        self.until_stopped(start).await;
+        join_all(workloads.into_iter().map(|workload| self.until_stopped(workload))).await;
+    }
+
+    async fn until_stopped(&self, work: impl Future<Output = ()>) {
         let deadline = async {
             let _ = self.0.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
-            if self.0.is_cooperative.load(Ordering::Relaxed) {
+            if IS_COOPERATIVE.with(Cell::get) {
                 tokio::time::sleep(FINISH_TIMEOUT).await;
             }
         };
-        let work = async {
-            start.await;
-            join_all(workloads).await;
-        };
-        tokio::select! {
-            biased;
-            () = deadline => {}
-            () = work => {}
-        }
+        IS_COOPERATIVE.scope(Cell::new(false), select(pin!(deadline), pin!(work))).await;
     }
 
     pub(crate) fn stop_workloads(&self) {
@@ -259,7 +260,6 @@ impl Surroundings {
             place,
             locals: ByType::default(),
             is_stopping: watch::Sender::new(false),
-            is_cooperative: AtomicBool::new(false),
         }))
     }
 
