@@ -179,7 +179,7 @@ mod tests {
             SharedSettings::of(&NodeConfig::default(), &(0..100).map(every).collect())
         };
         let [one, same, other] = [1, 1, 2].map(settings);
-        assert!(one.to_text().len() < 220 && one == same);
+        assert!(one.0[REFRESH].len() < 80 && one == same);
         let found = one.differences(&NodeName::new("n2").unwrap(), &other);
         assert!(found.len() == 1 && !found[0].is_about_owners());
     }
