@@ -22,7 +22,7 @@ use crate::{
     client::Client,
     core::services::{
         Participant,
-        handoff::{Grant, Handoff, Place, Step, Verdict, Vote},
+        handoff::{Grant, Handoff, Place, Step, Verdict, Vote, needs_second_round},
     },
     encoding::value,
     key::{Key, NodeName},
@@ -131,13 +131,15 @@ impl<A: KeyActor> Driver<A> {
         let number = self.host.claimed.fetch_add(1, Relaxed) + 1;
         let from = group.on(group.view.me()).map(|me| (me.clone(), number));
         let claim = Claim { from, group: group.digest, version: A::VERSION };
-        let votes = join_all(rivals.iter().map(|rival| self.call(&rival.node, rival.version, &claim))).await;
+        let mut votes = self.collect_votes(&rivals, &claim).await;
+        if needs_second_round(&votes) {
+            votes = self.collect_votes(&rivals, &claim).await;
+        }
         drop(permit);
         let is_host =
             self.host.place(&self.key) == Place::Here && !is_blind && self.host.group().digest == group.digest;
         let own_vote = if is_host { self.host.vacancy(&self.key) } else { Vote::Busy };
-        let votes = votes.into_iter().map(|vote| vote.unwrap_or(Vote::Busy));
-        let votes: Vec<Vote> = votes.chain([legacy_vote, own_vote]).collect();
+        votes.extend([legacy_vote, own_vote]);
         if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
             let name = A::NAME;
             let Participant { node, version, .. } = rival;
@@ -158,6 +160,12 @@ impl<A: KeyActor> Driver<A> {
             }
         }
         Some(grant)
+    }
+
+    /// Returns the vote of each rival. One that does not reply has refused.
+    async fn collect_votes(&self, rivals: &[&Participant], claim: &Claim) -> Vec<Vote> {
+        let replies = join_all(rivals.iter().map(|rival| self.call(&rival.node, rival.version, claim))).await;
+        replies.into_iter().map(|reply| reply.unwrap_or(Vote::Busy)).collect()
     }
 
     /// Merges the other states that a claim has found into the best one, or reports them as lost.

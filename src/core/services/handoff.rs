@@ -18,7 +18,8 @@
 //!
 //! A claim copies the state and only a release deletes it, so every message may be lost or repeated. No timeout counts
 //! as a reply: a silent participant is asked until membership declares it dead. If it was only cut off, two instances
-//! meet afterwards, and both stop. Unless their states can be merged, the one with the higher fence survives, but not if it is blank.
+//! meet afterwards, and both stop. Unless their states can be merged, the one with the higher fence survives, but not
+//! if it is blank.
 
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,16 @@ pub(crate) enum Vote {
     Awaited,
     /// Granted, although a silent host may still return with the state.
     GivenUp,
+}
+
+/// Returns whether a claim has to ask again, because one of the states that it found may have continued from another.
+///
+/// An instance can take over a state and stop between two votes. None can start after all have granted the claim, so
+/// the second round finds only states that are still parked.
+pub(crate) fn needs_second_round(votes: &[Vote]) -> bool {
+    let is_refused = votes.iter().any(|vote| matches!(vote, Vote::Busy | Vote::OtherVersion));
+    let states = votes.iter().filter(|vote| matches!(vote, Vote::Parked(_))).count();
+    states > 1 && !is_refused
 }
 
 /// The host's reply to an offer.

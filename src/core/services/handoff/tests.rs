@@ -17,7 +17,8 @@ fn start(slot: &mut Slot, votes: &[Vote], unix_ms: u64) -> Grant {
 
 enum Activity {
     Idle,
-    Claiming(Vec<Vote>),
+    /// The votes so far, and the round.
+    Claiming(Vec<Vote>, u8),
     Releasing(Grant, usize),
     Running(u64),
 }
@@ -40,13 +41,14 @@ fn any_interleaving_has_one_instance_with_the_latest_state() {
                 Activity::Idle if rng.random_bool(0.85) => Activity::Idle,
                 Activity::Idle => {
                     assert_eq!(slots[me].next(&Place::Here, true), Step::Claim);
-                    Activity::Claiming(Vec::new())
+                    Activity::Claiming(Vec::new(), 1)
                 }
-                Activity::Claiming(mut votes) if votes.len() < NODES - 1 => {
+                Activity::Claiming(mut votes, round) if votes.len() < NODES - 1 => {
                     votes.push(if rng.random_bool(0.1) { Vote::Busy } else { slots[other(votes.len())].vote(false) });
-                    Activity::Claiming(votes)
+                    Activity::Claiming(votes, round)
                 }
-                Activity::Claiming(votes) => {
+                Activity::Claiming(votes, 1) if needs_second_round(&votes) => Activity::Claiming(Vec::new(), 2),
+                Activity::Claiming(votes, _) => {
                     slots[me].claimed(&votes, 0, 0).map_or(Activity::Idle, |grant| Activity::Releasing(grant, 0))
                 }
                 Activity::Releasing(grant, done) if done < NODES - 1 => {
