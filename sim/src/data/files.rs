@@ -163,7 +163,7 @@ impl Data for FileCaches {
 
     fn provider(&mut self, machine: usize) -> io::Result<Arc<dyn Provider>> {
         if let Some(web) = &self.web {
-            let mirror = web.mirror(FOLDER, self.disks[machine].files())?;
+            let mirror = web.mirror(FOLDER, memory_bytes(machine), self.disks[machine].files())?;
             self.crashed.remove(&machine);
             return Ok(Arc::new(mirror));
         }
@@ -174,8 +174,7 @@ impl Data for FileCaches {
         };
         let files = Files::keep_on(origin, FOLDER, self.disks[machine].files()).map_err(io::Error::other)?;
         self.crashed.remove(&machine);
-        // Half of the nodes serve from memory. At the others, each response depends on the disk.
-        Ok(Arc::new(files.with_memory_bytes(if machine.is_multiple_of(2) { 512 << 10 } else { 0 })))
+        Ok(Arc::new(files.with_memory_bytes(memory_bytes(machine))))
     }
 
     fn holds(&self, machine: usize, key: &Key) -> bool {
@@ -259,4 +258,10 @@ impl Data for FileCaches {
     fn may_lack(&self, key: &Key, within: Duration) -> bool {
         self.upstream.lacked(key, within)
     }
+}
+
+/// Returns the size of a machine's memory cache. Half of them have none, so that each response depends on the disk.
+/// The others must never evict, because a randomly seeded hash picks the victims, and the run would not repeat.
+fn memory_bytes(machine: usize) -> u64 {
+    if machine.is_multiple_of(2) { 4 << 30 } else { 0 }
 }

@@ -49,15 +49,15 @@ pub(crate) struct WebOrigin {
 }
 
 impl WebOrigin {
-    /// Opens a mirror with the smallest blocks, and a memory cache that only holds the small files.
-    pub(super) fn mirror(&self, folder: &str, disk: Arc<dyn FileSystem>) -> io::Result<Mirror> {
+    /// Opens a mirror with the smallest blocks.
+    pub(super) fn mirror(&self, folder: &str, memory_bytes: u64, disk: Arc<dyn FileSystem>) -> io::Result<Mirror> {
         let mut config = MirrorConfig::new(MirrorKind::Files, FilesConfig::new("https://origin.example", folder));
         let mut blocks = BlockConfig::default();
         config.name = None;
         blocks.threshold_bytes = Some(0);
         blocks.block_bytes = BlockConfig::BLOCK_BYTES_MIN;
         let mirror = Mirror::open_on(config, disk, Some(Arc::new(self.clone()))).map_err(io::Error::other)?;
-        Ok(mirror.with_storage(|files| files.with_blocks(blocks).with_memory_bytes(512 << 10)))
+        Ok(mirror.with_storage(|files| files.with_blocks(blocks).with_memory_bytes(memory_bytes)))
     }
 }
 
