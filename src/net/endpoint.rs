@@ -1,7 +1,7 @@
 //! The endpoint of one node: how it starts and stops, and its counters.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex, OnceLock, Weak,
@@ -68,6 +68,8 @@ pub(crate) struct Net {
     pub(super) closing: CancellationToken,
     pub(super) open: TaskTracker,
     pub(super) gossip_in_flight: Arc<Semaphore>,
+    /// The addresses for which a gossip message waits for a connection.
+    pub(super) gossip_dials: Mutex<BTreeSet<SocketAddr>>,
     pub(super) gossip_messages: AtomicU64,
     pub(super) gossip_bytes: AtomicU64,
     pub(super) gossip_largest: AtomicU64,
@@ -176,6 +178,7 @@ impl Net {
             closing: CancellationToken::new(),
             open: TaskTracker::new(),
             gossip_in_flight: Arc::new(Semaphore::new(GOSSIP_IN_FLIGHT_MAX)),
+            gossip_dials: Mutex::default(),
             gossip_messages: AtomicU64::new(0),
             gossip_bytes: AtomicU64::new(0),
             gossip_largest: AtomicU64::new(0),

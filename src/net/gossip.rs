@@ -1,6 +1,11 @@
 //! Outgoing gossip messages: each has a stream of its own, and may be lost.
 
-use std::{net::SocketAddr, sync::Arc, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{Arc, MutexGuard, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -18,6 +23,11 @@ impl Net {
         let Ok(permit) = self.gossip_in_flight.clone().try_acquire_owned() else {
             return;
         };
+        // One message is enough to start an exchange. Otherwise each round would add a task for a member that is down.
+        let awaits_dial = !self.is_connected(address);
+        if awaits_dial && !self.gossip_dials().insert(address) {
+            return;
+        }
         self.gossip_largest.fetch_max(message.len() as u64, Ordering::Relaxed);
         let net = self.clone();
         self.tasks.spawn(async move {
@@ -36,6 +46,13 @@ impl Net {
                 _ = tokio::time::timeout(GOSSIP_TIMEOUT, sent) => {}
                 () = net.stop.cancelled() => {}
             }
+            if awaits_dial {
+                net.gossip_dials().remove(&address);
+            }
         });
+    }
+
+    fn gossip_dials(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
+        self.gossip_dials.lock().expect("no panic under this lock")
     }
 }
