@@ -49,6 +49,8 @@ struct State {
     commands: VecDeque<Command>,
     waiting: BTreeMap<CallId, Waiter>,
     has_stream: bool,
+    /// The number of replies in the latest frame. Their callers may be about to call again.
+    last_replies: usize,
 }
 
 #[derive(Debug)]
@@ -117,6 +119,7 @@ impl Multiplexer {
 
     async fn read(&self, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
         while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
+            self.state().last_replies = parts.len();
             for (id, part) in parts {
                 self.state().receive(id, part)?;
             }
@@ -131,8 +134,10 @@ impl Multiplexer {
             let batch = self.state().take_batch();
             if batch.is_empty() {
                 if timeout(PROBE_INTERVAL, self.queued.notified()).await.is_ok() {
-                    // Other tasks that are ready may add their calls.
-                    tokio::task::yield_now().await;
+                    if self.state().has_several_callers() {
+                        // Other tasks that are ready may add their calls.
+                        tokio::task::yield_now().await;
+                    }
                     continue;
                 }
                 if self.state().close_if_idle() {
@@ -149,6 +154,10 @@ impl Multiplexer {
 }
 
 impl State {
+    fn has_several_callers(&self) -> bool {
+        self.waiting.len() > 1 || self.last_replies > 1
+    }
+
     fn take_batch(&mut self) -> Vec<Command> {
         let mut batch = Vec::new();
         let mut bytes = 0;

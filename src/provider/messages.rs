@@ -253,7 +253,11 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
 fn line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: Accepted) -> Vec<u8> {
     match message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX) {
         Ok(cbor) if message::is_cbor(&cbor) => [&[0][..], &(cbor.len() as u32).to_be_bytes(), &cbor].concat(),
-        Ok(json) => [&json[..], b"\n"].concat(),
+        Ok(json) => {
+            let mut line = Vec::from(json);
+            line.push(b'\n');
+            line
+        }
         Err(error) => failure(&format!("the reply {error}")),
     }
 }

@@ -4,6 +4,7 @@
 //! length is checked before anything is allocated for it, and garbage is an error and never a panic.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::{enc::write::SizeWriter, error::EncodeError};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -55,11 +56,15 @@ fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecEr
 
 /// A whole frame: little-endian `u32` length, then the value.
 pub(crate) fn frame<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = vec![0; PREFIX_BYTES];
-    let written = bincode::serde::encode_into_std_write(value, &mut bytes, CONFIG)
-        .map_err(|error| CodecError::Malformed(error.to_string()))?;
-    let prefix = u32::try_from(written).map_err(|_| CodecError::TooLong { bytes: written, limit: FRAME_BYTES_MAX })?;
-    bytes[..PREFIX_BYTES].copy_from_slice(&prefix.to_le_bytes());
+    let malformed = |error: EncodeError| CodecError::Malformed(error.to_string());
+    // Measuring is cheaper than growing the buffer.
+    let mut size = SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, CONFIG).map_err(malformed)?;
+    let length = size.bytes_written;
+    let prefix = u32::try_from(length).map_err(|_| CodecError::TooLong { bytes: length, limit: FRAME_BYTES_MAX })?;
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.extend_from_slice(&prefix.to_le_bytes());
+    bincode::serde::encode_into_std_write(value, &mut bytes, CONFIG).map_err(malformed)?;
     Ok(bytes)
 }
 
@@ -78,6 +83,7 @@ pub(crate) async fn write_frame<T: Serialize>(stream: &mut quinn::SendStream, va
 pub(crate) async fn write(stream: &mut quinn::SendStream, bytes: Bytes) -> Result<(), quinn::WriteError> {
     let stopped = stream.stopped();
     tokio::select! {
+        biased;
         written = stream.write_chunk(bytes) => written,
         stopped = stopped => Err(match stopped {
             Ok(Some(code)) => quinn::WriteError::Stopped(code),
