@@ -120,7 +120,7 @@ pub(crate) async fn read_frame_with<T: DeserializeOwned, M: DeserializeOwned + D
     Ok(Some((value, more)))
 }
 
-async fn read_bytes(stream: &mut quinn::RecvStream, limit: usize) -> Result<Option<Vec<u8>>, CodecError> {
+async fn read_bytes(stream: &mut quinn::RecvStream, limit: usize) -> Result<Option<Bytes>, CodecError> {
     let mut prefix = [0; PREFIX_BYTES];
     match stream.read_exact(&mut prefix).await {
         Ok(()) => {}
@@ -131,9 +131,21 @@ async fn read_bytes(stream: &mut quinn::RecvStream, limit: usize) -> Result<Opti
     if bytes > limit {
         return Err(CodecError::TooLong { bytes, limit });
     }
-    let mut buffer = vec![0; bytes];
-    stream.read_exact(&mut buffer).await.map_err(|error| CodecError::Broken(error.to_string()))?;
-    Ok(Some(buffer))
+    let mut buffer = Vec::new();
+    while buffer.len() < bytes {
+        let chunk = stream
+            .read_chunk(bytes - buffer.len(), true)
+            .await
+            .map_err(|error| CodecError::Broken(error.to_string()))?;
+        let chunk = chunk.ok_or_else(|| CodecError::Broken("it ended within a frame".to_owned()))?.bytes;
+        // Most frames arrive in one packet, and need no copy.
+        if chunk.len() == bytes {
+            return Ok(Some(chunk));
+        }
+        buffer.reserve_exact(bytes - buffer.len());
+        buffer.extend_from_slice(&chunk);
+    }
+    Ok(Some(buffer.into()))
 }
 
 #[cfg(test)]
