@@ -16,6 +16,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -25,6 +26,7 @@ use http_body_util::BodyExt;
 use tokio_util::io::poll_read_buf;
 use tracing::{Instrument, Span};
 
+use super::wire::REVISION_CONCERNS;
 use super::{
     errors::{CallError, code},
     graceful_close::has_answered_all,
@@ -35,7 +37,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{self, Body, BoxError, CLIENT},
+    provider::{self, Body, BoxError, CLIENT, heartbeat::Heartbeat},
     util::{
         codec::{self, CodecError, OPENING_BYTES_MAX},
         trace,
@@ -46,6 +48,8 @@ use crate::{
 const CHUNK_BYTES: usize = 64 << 10;
 /// The first read of a body: most bodies are no longer than this.
 const FIRST_CHUNK_BYTES: usize = 8 << 10;
+/// A quicker response needs no report of progress. It is well below the shortest delay of a hedge.
+const FIRST_REPORT_DELAY: Duration = Duration::from_millis(3);
 
 /// Why a request has no response from this peer.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -131,31 +135,48 @@ impl Peer {
             );
         }
         codec::write(&mut send, head.into()).await.map_err(|error| CallError::Broken(error.to_string()))?;
+        let head = read_head(&mut recv, parts.extensions.get());
         let head = if body.is_end_stream() {
             let _ = send.finish();
-            codec::read_frame::<ResponseHead>(&mut recv, OPENING_BYTES_MAX).await
+            head.await?
         } else {
             // The peer may answer before it has read everything, so both directions run at once.
             let mut sending = Box::pin(send_body(send, body));
+            let mut head = std::pin::pin!(head);
             tokio::select! {
-                head = codec::read_frame::<ResponseHead>(&mut recv, OPENING_BYTES_MAX) => {
+                head = &mut head => {
                     tokio::spawn(sending);
-                    head
+                    head?
                 }
                 sent = &mut sending => {
                     sent?;
-                    codec::read_frame::<ResponseHead>(&mut recv, OPENING_BYTES_MAX).await
+                    head.await?
                 }
             }
         };
-        let head = head?;
         self.note_answer();
         match head {
             Some(ResponseHead::Answer { status, headers }) => {
                 response(status, headers, recv, room).map_err(|error| CallError::Broken(error).into())
             }
             Some(ResponseHead::Refused(refusal)) => Err(refusal.into()),
-            None => Err(CallError::Broken("the peer ended the stream without a response".into()).into()),
+            Some(ResponseHead::Working) | None => {
+                Err(CallError::Broken("the peer ended the stream without a response".into()).into())
+            }
+        }
+    }
+}
+
+/// Returns the final head of a response, and passes on the reports of progress before it.
+async fn read_head(
+    recv: &mut quinn::RecvStream,
+    heartbeat: Option<&Heartbeat>,
+) -> Result<Option<ResponseHead>, CodecError> {
+    loop {
+        match (codec::read_frame(recv, OPENING_BYTES_MAX).await?, heartbeat) {
+            (Some(ResponseHead::Working), Some(heartbeat)) => heartbeat.beat(),
+            (Some(ResponseHead::Working), None) => {}
+            (head, _) => return Ok(head),
         }
     }
 }
@@ -212,13 +233,27 @@ async fn respond(
     recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
     let outcome = match request(&head, recv) {
-        Ok(request) => {
-            let given_up = send.stopped();
+        Ok(mut request) => {
+            let mut given_up = std::pin::pin!(send.stopped());
+            let heartbeat = Heartbeat::default();
+            if from.revision >= REVISION_CONCERNS {
+                request.extensions_mut().insert(heartbeat.clone());
+            }
             let span = trace::span!("serve", peer = %from.name, key = %head.key);
             trace::continue_from(&span, request.headers());
-            tokio::select! {
-                outcome = inbound.exchange(&from.name, head, request).instrument(span) => outcome,
-                _ = given_up => return Ok(()),
+            let mut served = inbound.exchange(&from.name, head, request).instrument(span);
+            let mut delay = FIRST_REPORT_DELAY;
+            loop {
+                let report = async {
+                    heartbeat.next().await;
+                    tokio::time::sleep(delay).await;
+                };
+                tokio::select! {
+                    outcome = &mut served => break outcome,
+                    _ = &mut given_up => return Ok(()),
+                    () = report => codec::write_frame(&mut send, &ResponseHead::Working).await?,
+                }
+                delay = Heartbeat::INTERVAL;
             }
         }
         Err(reason) => Err(Rejection::Malformed(reason)),

@@ -114,7 +114,9 @@ pub(crate) async fn report(shared: &Shared) -> Report {
 pub(crate) fn too_large(shared: &Shared) -> Vec<Key> {
     let total = shared.disk.watermarks().capacity().map_or(u64::MAX, |capacity| capacity.total);
     let refusals = shared.disk.space.refusals().into_iter();
-    refusals.filter(|(_, need)| matches!(need, Need::Bytes(bytes) if *bytes > total)).map(|(key, _)| key).collect()
+    let files = refusals.filter(|(_, need)| matches!(need, Need::Bytes(bytes) if *bytes > total)).map(|(key, _)| key);
+    let repositories = shared.disk.space.oversized_keys().into_iter();
+    files.chain(repositories.filter(|key| shared.lookup.ready_holders(key).is_empty())).collect()
 }
 
 /// Dials the serving members without a connection, and returns those that have none after `wait`.

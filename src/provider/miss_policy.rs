@@ -35,6 +35,8 @@ pub enum MissPolicy {
     },
     /// Begin the response, and wait for its rest for as long as the fetch makes progress.
     Begin,
+    /// Like [`MissPolicy::Part`], and like [`MissPolicy::Begin`] if that takes long.
+    PartOrBegin,
 }
 
 /// Queries the bytes that the running update has received.

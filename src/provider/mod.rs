@@ -20,11 +20,13 @@ pub(crate) mod expiry;
 mod freshness;
 pub(crate) mod handover;
 pub(crate) mod header_names;
+pub(crate) mod heartbeat;
 mod lane;
 mod messages;
 mod metric;
 mod miss_policy;
 mod mount;
+pub(crate) mod origin_gate;
 mod outcome;
 mod ownership;
 mod plan;
@@ -79,7 +81,7 @@ pub(crate) use self::{
     messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
     mount::{Answer, Cluster, FetchQuota, HEADER, MountError, QUERY},
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
-    update::Progress,
+    update::{NoPeers, Progress},
     version::AskedAt,
 };
 // Former names. Unlike a type alias, a re-export also works in `use Meanwhile::*`.

@@ -11,7 +11,7 @@ use super::{UpdateContext, UpdateError, Validation, version::DataVersion};
 use crate::key::Key;
 
 /// A set of names within a key, given by their prefixes. These are sorted, and none starts with another.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Scope(Vec<String>);
 
 impl Scope {

@@ -45,6 +45,16 @@ pub trait PeerFetch: Send + Sync + 'static {
     async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError>;
 }
 
+/// For an update that reads only from the origin.
+pub(crate) struct NoPeers;
+
+#[async_trait]
+impl PeerFetch for NoPeers {
+    async fn fetch(&self, _: &NodeName, _: &Key, _: Request<Body>) -> Result<Response<Body>, BoxError> {
+        Err("this update reads only from the origin".into())
+    }
+}
+
 /// The inputs of an update, and its means of reporting to the node.
 #[derive(Clone)]
 pub struct UpdateContext {

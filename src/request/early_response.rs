@@ -20,23 +20,20 @@ use tracing::debug;
 
 use super::{
     fetch_on_miss::fetching,
-    local::serve_part,
+    partial::{EARLY_DELAY, part_of},
     policy::is_prefetch,
     restart::restartable,
     route::{Router, Waiting},
 };
 use crate::{
     key::{Key, NodeName},
-    net::wire::{Purpose, calls::Progress},
-    provider::{self, Body, CacheOutcome, MissPolicy, PendingResponse, ServedBy},
+    net::wire::calls::Progress,
+    provider::{Body, CacheOutcome, MissPolicy, PendingResponse, ServedBy},
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
 };
 
-/// The delay before an early response without a notification, which older nodes and most providers do not send. It lets a
-/// quick fetch respond normally, and a quick error keep its status.
-const EARLY_DELAY: Duration = Duration::from_millis(500);
-/// The same for a range, which the fetching node may request by itself if the origin is slow.
+/// The same as [`EARLY_DELAY`] for a range, which the fetching node may request by itself if the origin is slow.
 const RANGE_DELAY: Duration = Duration::from_millis(100);
 /// The delay doubles up to this limit while the fetching node is unreachable or refuses.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -64,17 +61,24 @@ async fn respond(
         routed = &mut routing => return routed,
         Ok(waiting) = waits => waiting,
     };
-    match policy {
-        MissPolicy::Wait | MissPolicy::WaitOn => routing.await,
-        MissPolicy::Part { .. } => tokio::select! {
-            biased;
-            routed = &mut routing => routed,
-            response = Box::pin(part(shared, key, &request, readable)) => Ok(response),
-        },
-        MissPolicy::Begin => match timeout(EARLY_DELAY, &mut routing).await {
-            Ok(routed) => routed,
-            Err(_) => begin(shared, key, &request, routing).await,
-        },
+    if matches!(policy, MissPolicy::Part { .. } | MissPolicy::PartOrBegin) {
+        let shared = shared.clone();
+        let key = key.clone();
+        let request = request.clone();
+        routing = Box::pin(async move {
+            tokio::select! {
+                biased;
+                routed = routing => routed,
+                response = part(&shared, &key, &request, readable) => Ok(response),
+            }
+        });
+    }
+    if !matches!(policy, MissPolicy::Begin | MissPolicy::PartOrBegin) {
+        return routing.await;
+    }
+    match timeout(EARLY_DELAY, &mut routing).await {
+        Ok(routed) => routed,
+        Err(_) => begin(shared, key, &request, routing).await,
     }
 }
 
@@ -137,16 +141,6 @@ async fn part(
 /// response for a complete one. A prefetch relies on `Cache-Status`, and only the end shows whether such a download fits.
 fn needs_length(request: &Request<Bytes>) -> bool {
     request.version() == Version::HTTP_10 || is_prefetch(request.headers())
-}
-
-async fn part_of(shared: &Arc<Shared>, key: &Key, node: &NodeName, request: &Request<Bytes>) -> Option<Response<Body>> {
-    let request = request.clone().map(provider::full);
-    if *node == shared.context.name {
-        return serve_part(shared, key, request).await.ok();
-    }
-    let peer = shared.peers.peer(node).await.ok()?;
-    let response = shared.peers.exchange(&peer, key, Purpose::Part, request).await;
-    response.inspect_err(|error| debug!(%key, %node, %error, "no partial data yet")).ok()
 }
 
 /// Returns the bytes that the update of `key` on `node` has received, if one is running.

@@ -18,6 +18,7 @@ use tracing::{Instrument, debug, error};
 
 use super::{
     fetch_missing::{has, lacks},
+    origin_gate::gate_of,
     replay::all_of,
     served_body::observed,
 };
@@ -187,7 +188,8 @@ pub(crate) async fn serve_part(
     let (parts, body) = request.into_parts();
     let body = all_of(body).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
     let mut readable = shared.routing.running_updates.readable(key).ok_or(Rejection::NotHeld)?;
-    let request = Request::from_parts(parts, body);
+    let mut request = Request::from_parts(parts, body);
+    request.extensions_mut().insert(gate_of(shared, key));
     let mut interval = PART_INTERVAL.start;
     let asked = AssertUnwindSafe(async {
         loop {

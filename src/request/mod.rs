@@ -47,6 +47,8 @@ mod holders;
 pub(crate) mod local;
 mod loop_check;
 mod message;
+mod origin_gate;
+mod partial;
 mod pass_through;
 mod policy;
 mod prebuffer;

@@ -2,15 +2,15 @@
 //!
 //! The request goes through the provider's `serve`, so wrappers, verification and rewriting apply as to a stored copy.
 
-use std::time::Duration;
-
 use http::{Method, Request, Response, request::Parts};
 use tokio::time::timeout;
 
+use super::origin_gate::admit;
 use crate::{
     key::Key,
     provider::{
-        self, Body, CacheOutcome, PassThrough, ServeError, ServedBy, UpdateError,
+        Body, CacheOutcome, PassThrough, ServeError, ServedBy, ToHandler, UpdateError,
+        origin_gate::Cost,
         tier::{LowerTier, OriginCall},
     },
     route_error::{FailureKind, RouteError},
@@ -23,15 +23,23 @@ pub(super) fn is_possible(shared: &Shared, key: &Key, request: &Parts) -> bool {
     matches!(request.method, Method::GET | Method::HEAD) && shared.disk.space.can_pass_through(key)
 }
 
+/// Returns whether `request` is for a repository that no node holds. Unlike a file, it first waits for an eviction.
+fn is_relayed(shared: &Shared, key: &Key, request: &Parts) -> bool {
+    shared.disk.space.can_relay(key)
+        && request.extensions.get::<ToHandler>().is_none()
+        && shared.lookup.ready_holders(key).is_empty()
+}
+
 /// Passes `request` through if that helps against `error`, and returns `error` otherwise.
 pub(super) async fn after(
     error: RouteError,
     shared: &Shared,
     key: &Key,
     request: Parts,
+    body: Body,
 ) -> Result<Response<Body>, RouteError> {
     let outcome = match error.kind() {
-        _ if !is_possible(shared, key, &request) => return Err(error),
+        _ if !is_possible(shared, key, &request) && !is_relayed(shared, key, &request) => return Err(error),
         FailureKind::NoStore => CacheOutcome::Bypass,
         FailureKind::NoRoom | FailureKind::NodeFull => CacheOutcome::NotStored,
         _ => return Err(error),
@@ -41,7 +49,7 @@ pub(super) async fn after(
     }
     let node = shared.context.name.clone();
     let waited = shared.context.config.request_patience;
-    let read = timeout(waited, read(shared, key, request))
+    let read = timeout(waited, read(shared, key, request, body))
         .await
         .map_err(|_| RouteError::Pending { key: key.clone(), waited })?;
     let mut response = read.map_err(|failure| failure.at(node.clone(), key.clone()))?.ok_or(error)?;
@@ -50,19 +58,18 @@ pub(super) async fn after(
 }
 
 /// Reads from the origin within its limits. Returns `None` if the provider cannot do that.
-async fn read(shared: &Shared, key: &Key, mut request: Parts) -> Result<Option<Response<Body>>, UpdateError> {
+async fn read(
+    shared: &Shared,
+    key: &Key,
+    mut request: Parts,
+    body: Body,
+) -> Result<Option<Response<Body>>, UpdateError> {
     let (Some(provider), origins) = (&shared.context.provider, &shared.routing.origins) else { return Ok(None) };
-    let later = |after| UpdateError::Later { reason: "the origin's rate limit is reached".to_owned(), after };
-    origins.rate_limit(key).map_or(Ok(()), |after| Err(later(after)))?;
-    let ticket = origins.limits().ticket(key);
-    let permit = match ticket {
-        Some(ticket) => Some(shared.ports.updater.acquire(ticket).await.map_err(|_| later(Duration::from_secs(1)))?),
-        None => None,
-    };
+    let permit = admit(shared, key, Cost::Download).await?;
     let LowerTier { chain, max_age } = LowerTier::of(&request).cloned().unwrap_or_default();
     let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).bypassing();
     request.extensions.insert(PassThrough);
-    match call.clone().run(provider.serve(key, Request::from_parts(request, provider::empty()))).await {
+    match call.clone().run(provider.serve(key, Request::from_parts(request, body))).await {
         (Ok(mut response), upstream) if response.extensions().get::<PassThrough>().is_some() => {
             origins.record(key, None);
             upstream.mark(response.headers_mut());

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use http::{Request, Response};
 use tokio::{sync::oneshot, time::timeout};
 use tracing::Instrument;
 
@@ -14,9 +13,9 @@ use crate::{
         registry::{ClaimState, HolderState},
         updater::{FETCH_MAX, OriginAccess},
     },
-    key::{Key, NodeName},
+    key::Key,
     net::wire::Ensured,
-    provider::{AskedAt, Body, BoxError, DataVersion, PeerFetch, Scoped, UpdateContext, UpdateError, UpdateReason},
+    provider::{AskedAt, DataVersion, NoPeers, Scoped, UpdateContext, UpdateError, UpdateReason},
     runtime::{Shared, counts::Source, validations::KeyPart},
 };
 
@@ -107,13 +106,4 @@ pub(super) fn reply(shared: &Shared, error: UpdateError) -> Ensured {
 
 fn interrupted<E>(_: E) -> UpdateError {
     UpdateError::Unavailable("the update was interrupted".to_owned())
-}
-
-struct NoPeers;
-
-#[async_trait::async_trait]
-impl PeerFetch for NoPeers {
-    async fn fetch(&self, _: &NodeName, _: &Key, _: Request<Body>) -> Result<Response<Body>, BoxError> {
-        Err("a scoped update reads only from the origin".into())
-    }
 }

@@ -133,7 +133,7 @@ async fn a_fetch_that_outlasts_the_request_is_504_and_goes_on_to_its_end() {
     upstream.create(REPO, &[("file", b"one")]).await;
     let cluster = cluster(&upstream, &QUICK.replace("\"25s\"", "\"1s\"")).await;
     upstream.set_delay(Duration::from_secs(2));
-    for answer in join_all(cluster.nodes.iter().map(|node| get(node.http, REFS))).await {
+    for answer in join_all(cluster.nodes.iter().map(|node| get(node.http, "/some/repo/info/bundle"))).await {
         let answer = answer.unwrap();
         assert_eq!(answer.status, StatusCode::GATEWAY_TIMEOUT, "{}", answer.text());
         assert!(answer.header("retry-after").parse::<u32>().unwrap() >= 1);

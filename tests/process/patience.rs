@@ -42,7 +42,7 @@ fn noise(length: u64) -> Vec<u8> {
 /// Waits until a waiting request was refused on each node: all earlier requests then wait for
 /// longer.
 async fn until_patience_has_passed(cluster: &Cluster) {
-    for answer in join_all(cluster.nodes.iter().map(|node| get(node.http, REFS))).await {
+    for answer in join_all(cluster.nodes.iter().map(|node| get(node.http, "/some/repo/info/bundle"))).await {
         let answer = answer.unwrap();
         assert_eq!(answer.status, StatusCode::GATEWAY_TIMEOUT, "{}", answer.text());
         assert!(answer.header("retry-after").parse::<u32>().unwrap() >= 1);
@@ -107,16 +107,14 @@ async fn references_that_clients_get_early_are_in_the_mirror_even_if_they_are_ne
 }
 
 #[tokio::test]
-async fn shallow_clones_wait_as_long_and_clients_of_old_protocols_are_refused_for_now() {
+async fn shallow_clones_and_clients_of_old_protocols_wait_as_long() {
     let (upstream, cluster) = slow().await;
     let shallow = Cloning::start(cluster.nodes[0].http, PATH, &[], &["--depth=1"]);
     let quiet = Cloning::start(cluster.nodes[1].http, PATH, &[], &["--quiet"]);
     let old = Cloning::start(cluster.nodes[2].http, PATH, &["-c", "protocol.version=0"], &[]);
-    let complaint = old.end().await.err().expect("it is not here yet");
-    assert!(complaint.contains("504"), "{complaint}");
     let lets_through = async {
         until_patience_has_passed(&cluster).await;
-        for clone in [&shallow, &quiet] {
+        for clone in [&shallow, &quiet, &old] {
             assert!(!clone.words().contains("fatal"), "{}", clone.words());
         }
         upstream.let_through(usize::MAX);
@@ -126,8 +124,10 @@ async fn shallow_clones_wait_as_long_and_clients_of_old_protocols_are_refused_fo
     updated.unwrap();
     let shallow = shallow.end().await.unwrap();
     assert_eq!(shallow.git(&["rev-list", "--count", "HEAD"]).await.unwrap(), "1");
-    assert_eq!(quiet.end().await.unwrap().read("README"), "hello");
-    assert_eq!(upstream.packs(REPO), 1);
+    for clone in [quiet, old] {
+        assert_eq!(clone.end().await.unwrap().read("README"), "hello");
+    }
+    assert_eq!(upstream.packs(REPO), 2, "the history, and the shallow pack");
 }
 
 #[tokio::test]

@@ -17,9 +17,9 @@ use crate::{
         registry::HolderState,
         updater::{OriginAccess, fetch_plan::Others},
     },
-    key::Key,
+    key::{Key, NodeName},
     operations::disk_watch::measure,
-    provider::{Progress, UpdateError, UpdateReason},
+    provider::{Capacity, Progress, UpdateError, UpdateReason},
     runtime::disk::DiskState,
 };
 
@@ -58,6 +58,10 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
     attempt: impl Fn() -> F,
 ) -> Result<T, UpdateError> {
     let space = &parts.disk.space;
+    if let Some(bytes) = space.oversize(key).filter(|bytes| !may_fit(parts.disk.watermarks().capacity(), *bytes)) {
+        space.refuse(key, Need::Unknown);
+        return Err(UpdateError::NoRoom(format!("No space left for a repository of more than {bytes} bytes")));
+    }
     let mut demand = None;
     let mut evictions = 0..EVICTIONS_MAX;
     loop {
@@ -89,11 +93,37 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             }
         }
         space.refuse(key, need);
-        let is_full = need == Need::Unknown || !is_optional(parts, key, reason);
+        let bytes = progress.bytes().saturating_sub(received);
+        let is_oversized = need == Need::Unknown
+            && space.can_relay(key)
+            && !parts.lookup.own_claim(key).is_some_and(HolderState::has_it)
+            && !may_fit(parts.disk.watermarks().capacity(), bytes);
+        if is_oversized {
+            space.note_oversized(key, bytes);
+        }
+        let is_full = !is_oversized && (need == Need::Unknown || !is_optional(parts, key, reason));
         // This happens before the callers get the failure, so that they retry at a node with space.
         measure(&parts.context, &parts.disk, &parts.membership, is_full).await;
         return result;
     }
+}
+
+/// Returns whether `key` has proved too large for this node, and no other one has more space.
+pub(super) fn fits_nowhere(parts: &Parts, key: &Key) -> bool {
+    let Some(bytes) = parts.disk.space.oversize(key) else { return false };
+    let loads = parts.gossip.loads.load();
+
+    let disk_of = |name: &NodeName| loads.get(name).and_then(|load| load.disk);
+    parts.lookup.fetchers(key).iter().all(|name| *name == parts.context.name || !may_fit(disk_of(name), bytes))
+}
+
+/// Returns whether a key of unknown size, but with more than `bytes`, is worth a download. A download is aborted some way before
+/// the disk is full, so the same space does not count as more.
+fn may_fit(disk: Option<Capacity>, bytes: u64) -> bool {
+    disk.is_none_or(|Capacity { used, total }| {
+        let free = total.saturating_sub(used);
+        bytes < (free - free / 8).max(total / 2)
+    })
 }
 
 /// Wakes the evictor, and counts a miss as a read.

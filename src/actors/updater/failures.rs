@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::Parts;
+use super::{Parts, capacity::fits_nowhere};
 use crate::{
     core::{
         events::{What, Why},
@@ -104,6 +104,9 @@ pub(super) fn fail_over_repair(parts: &Parts, key: Key) {
 fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> (Ensured, Duration) {
     let now = parts.context.uptime();
     let ttl = parts.context.config.not_found_ttl;
+    let is_relayed = *work == Work::Ensure { origin: OriginAccess::Cached }
+        && parts.lookup.policy.pinned(key).is_none()
+        && fits_nowhere(parts, key);
     let mut backoff = parts.routing.origins.backoff();
     // Peers do not speak for the origin.
     let from_origin = work.may_ask_origin();
@@ -117,6 +120,8 @@ fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitt
             (Ensured::Forbidden(reason, kind), ttl, REFUSED_BACKOFF)
         }
         UpdateError::NoStore => (Ensured::Forbidden(error.to_string(), kind), ttl, REFUSED_BACKOFF),
+        // Unlike a failure, this does not make the next nodes download it too.
+        UpdateError::NoRoom(reason) if is_relayed => (Ensured::Forbidden(reason, kind), ttl, REFUSED_BACKOFF),
         // The job has recorded the rate limit itself.
         UpdateError::Later { reason, after } if from_origin => {
             (later(parts, &reason, clamp_retry_after(after)), Duration::ZERO, Duration::ZERO)

@@ -138,6 +138,9 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
         // Many copies for the balancer may wait here, while the disk fills up.
         measure(&parts.context, &parts.disk, &parts.membership, false).await;
     }
+    if origin == OriginAccess::Bypass {
+        parts.disk.space.forget_oversize(key);
+    }
     fetch(parts, provider, task, origin, unreadable).await
 }
 

@@ -90,7 +90,7 @@ impl About<'_> {
     fn data(&mut self, report: &Report, is_repairing: bool) {
         let error_if = |is_open| if is_open { Severity::Error } else { Severity::Note };
         if let Some((count, key)) = &report.too_large {
-            let advice = "give it a larger disk or --cache-size; until then, such keys go to nodes with enough space";
+            let advice = "give it a larger disk or --cache-size; until then, such keys go to nodes with enough space, or are relayed from the origin";
             self.add(
                 Severity::Warning,
                 "too_small",

@@ -71,6 +71,11 @@ pub(crate) struct RequestHead {
 /// The head of an HTTP response, or why there is none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ResponseHead {
-    Answer { status: u16, headers: Vec<(String, Vec<u8>)> },
+    Answer {
+        status: u16,
+        headers: Vec<(String, Vec<u8>)>,
+    },
     Refused(Rejection),
+    /// The request is making progress, and another head follows.
+    Working,
 }

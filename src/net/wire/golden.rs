@@ -140,6 +140,7 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Delta(Some(Box::new(delta))), golden);
     pinned(&ResponseHead::Answer { status: 200, headers: vec![] }, "00c800");
     pinned(&ResponseHead::Refused(Rejection::NotHeld), "0100");
+    pinned(&ResponseHead::Working, "02");
 }
 
 #[test]

@@ -37,7 +37,9 @@ pub(crate) use self::{
     hello::{Hello, HelloRefusal, HelloReply},
     members::{MemberNews, MemberSeen},
     refusal::Rejection,
-    revision::{ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OLDEST, REVISION_PRESUMED, REVISION_VERSIONS},
+    revision::{
+        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_CONCERNS, REVISION_OLDEST, REVISION_PRESUMED, REVISION_VERSIONS,
+    },
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.
 pub(crate) use crate::core::catalog::Record;
@@ -64,7 +66,7 @@ impl StreamHeader {
     pub(crate) fn since(&self) -> u16 {
         match self {
             Self::Hello(_) | Self::Feed(_) | Self::Watch => 0,
-            Self::Multiplex => revision::REVISION_CONCERNS,
+            Self::Multiplex => REVISION_CONCERNS,
             Self::Call(call) => call.since(),
             Self::Exchange(head) => head.purpose.since(),
         }

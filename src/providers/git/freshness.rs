@@ -45,6 +45,8 @@ pub(super) fn is_listing(request: &Parts, body: &[u8]) -> bool {
         GitRequest::UploadPack if speaks_version_2(request) => {
             Command::name_in(request, body).is_none_or(|name| name == "ls-refs")
         }
+        // It is served only while the origin has its history.
+        GitRequest::Bundle => true,
         _ => false,
     }
 }

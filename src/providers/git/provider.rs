@@ -2,10 +2,11 @@
 //!
 //! - **The pack cache stores whole responses.** Unlike with a `pack-objects` hook, a hit starts no process, and a slow
 //!   client holds none.
-//! - **A client's additional git processes run at low priority**, so that CPU time is shared as well as permits.
-//! - **Bitmaps come from a multi-pack index**, because `git repack` rewrites all packs. The first pack doubles as the
-//!   bundle, which costs no space. Old packs are deleted when there are no readers, because git fails if an object
-//!   disappears.
+//! - **A client's additional git processes run at a lower priority**, so that CPU time is shared as well as permits.
+//! - **Bitmaps come from a multi-pack index**, because `git repack` rewrites all packs. The base pack doubles as the
+//!   bundle, which costs no space. Objects are deleted when there are no readers, because git fails if one disappears.
+//! - **Small fetches are relayed while there is no mirror.** A shallow mirror would serve only some of them, and git
+//!   deepens one at great cost to the origin.
 //! - **Each LFS object is a key**, so it is fetched on demand and replicated. Forks share none, which would leak across
 //!   repositories.
 
@@ -13,12 +14,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::{TryStreamExt, stream::BoxStream};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use url::Url;
 
 use super::{
     lfs::{self, Pointer},
+    mirror::maintenance::Cause,
     origin::template::Scheme,
     path::{self, GitRequest},
     push::{PushPolicy, Write},
@@ -30,9 +32,9 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PendingResponse,
-        Provider, ProviderError, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
-        tier::Relocate,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PassThrough,
+        PendingResponse, Provider, ProviderError, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        Validation, tier::Relocate,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
@@ -119,7 +121,12 @@ impl Provider for Git {
     }
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
-        self.mirrors.store.keys(KEY_FILE)
+        let maintain = |key: &Key| {
+            if Pointer::of(key).is_none() {
+                self.mirrors.schedule_maintenance(key, Cause::Found);
+            }
+        };
+        Box::pin(self.mirrors.store.keys(KEY_FILE).inspect_ok(maintain))
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {
@@ -197,9 +204,8 @@ impl Provider for Git {
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
-        let key_dir = self.mirrors.store.key_dir(key);
         let _replacing = self.mirrors.activities.replace(key).await;
-        self.mirrors.indexing.stop(&key_dir);
+
         let removed = self.mirrors.store.remove(key).await;
         self.mirrors.invalidate(key);
         Ok(removed?)
@@ -219,6 +225,9 @@ impl Provider for Git {
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let (head, body) = request.into_parts();
+        if head.extensions.get::<PassThrough>().is_some() && Pointer::of(key).is_none() {
+            return Box::pin(self.pass_through(key, head, body)).await;
+        }
         match self.browser.route(&head) {
             Some(Ok(route)) => {
                 if !route.is_immutable()
@@ -235,7 +244,10 @@ impl Provider for Git {
 
     fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
-            _ if self.browser.split(request.uri.path()).is_some() => MissPolicy::Wait,
+            _ if self.browser.split(request.uri.path()).is_some() => match self.browser.route(request) {
+                Some(Ok(route)) if route.reads_one_tree() => MissPolicy::Part { on: true },
+                _ => MissPolicy::Wait,
+            },
             GitRequest::Object if request.method == Method::GET => MissPolicy::Part { on: true },
             _ => early::miss_policy(request, body),
         }
@@ -263,7 +275,10 @@ impl Provider for Git {
         let running = self.mirrors.program.running();
         let help = "Running git processes, excluding their children";
         let processes = Metric { name: "git_processes", help, value: running, is_total: false };
-        std::iter::once(processes).chain(self.mirrors.pack_cache.measures()).collect()
+        let help = "Mirrors whose repacking or indexing is running or queued";
+        let maintenance =
+            Metric { name: "git_maintenance", help, value: self.mirrors.maintenance.backlog() as u64, is_total: false };
+        [processes, maintenance].into_iter().chain(self.mirrors.pack_cache.measures()).collect()
     }
 
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {

@@ -1,20 +1,27 @@
 //! The operations on the key of a repository.
 
+use std::io;
+
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 
 use super::{
     freshness::is_listing,
     lfs,
-    mirror::replicate::STORED_REFERENCES,
+    mirror::{maintenance::Cause, replicate::STORED_REFERENCES},
     origin::template::{Remote, Scheme, url_encoded},
     path::{self, GitRequest},
-    protocol::{object::ObjectId, packets::wants_in},
+    protocol::{
+        fetch::FetchRequest,
+        object::ObjectId,
+        packets::{speaks_version_2, wants_in},
+    },
     resource::{Caller, Resource},
     serve::{
         backend::PREBUFFER_BYTES_MAX,
         bundle::{self, Bundle},
+        pack_cache::CacheKey,
     },
     setup::Git,
 };
@@ -22,9 +29,13 @@ use crate::{
     key::{Key, NodeName},
     provider::{
         AtLeast, Body, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle, ServeError,
-        Unchecked, UpdateContext, UpdateError, VERSION, Validation, full,
+        Unchecked, UpdateContext, UpdateError, UpdateReason, VERSION, Validation, full,
     },
-    providers::{key_store::KEY_FILE, parts::plain, programs::Bridge},
+    providers::{
+        key_store::KEY_FILE,
+        parts::plain,
+        programs::{Bridge, Priority},
+    },
     util::body::buffer_prefix,
 };
 
@@ -57,6 +68,8 @@ impl Resource for Repository<'_> {
     async fn copy_from(&self, peer: &NodeName, context: &UpdateContext) -> Result<bool, UpdateError> {
         let Self { git, key } = *self;
         let bridge = Bridge::new(git.mirrors.program.tools.listen().await?, context, peer, key);
+        // A request may come to wait for the update of an existing mirror.
+        let is_awaited = context.reason() == UpdateReason::Request || git.mirrors.store.holds(key, KEY_FILE).await?;
         let remote = Remote {
             url: format!("{}{}.git", bridge.origin(), url_encoded(key)),
             origin: bridge.origin(),
@@ -65,6 +78,7 @@ impl Resource for Repository<'_> {
             addresses: Vec::new(),
             proxied: false,
             host_from_key: false,
+            priority: if is_awaited { Priority::Normal } else { Priority::Copy },
         };
         tokio::select! {
             outcome = git.mirrors.update_from(key, Some(peer), &remote, context) => outcome,
@@ -73,7 +87,7 @@ impl Resource for Repository<'_> {
     }
 
     fn updated(&self) {
-        self.git.mirrors.indexing.begin(self.git.mirrors.store.key_dir(self.key));
+        self.git.mirrors.schedule_maintenance(self.key, Cause::Updated);
     }
 
     /// Looks for HEAD, which a repository without commits lacks.
@@ -102,8 +116,8 @@ impl Resource for Repository<'_> {
         {
             return Ok(refusal);
         }
-        let response =
-            self.respond(caller, Request::from_parts(head.clone(), sent.map_or_else(|long| long, full))).await?;
+        let whole = sent.is_ok().then_some(&bytes[..]);
+        let response = self.respond(caller, &head, whole, sent.map_or_else(|long| long, full)).await?;
         if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
             git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
         }
@@ -133,28 +147,45 @@ impl Resource for Repository<'_> {
 }
 
 impl Repository<'_> {
-    async fn respond(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+    /// `whole` is the content of `body`, unless that is long.
+    async fn respond(
+        &self,
+        caller: Caller,
+        head: &Parts,
+        whole: Option<&[u8]>,
+        body: Body,
+    ) -> Result<Response<Body>, ServeError> {
         let Self { git, key } = *self;
+        let request = Request::from_parts(head.clone(), body);
         let key_dir = git.mirrors.store.key_dir(key);
         // Read before the references: they may change in between, but not become older.
         let version = git.mirrors.store.settled_version(key).await;
         let kind = path::classify(request.method(), request.uri().path(), request.uri().query());
         let (backend, named) = match (caller, version, &kind) {
             (Caller::Peer, ..) => (&git.exports, version),
-            (Caller::Client, None, GitRequest::Advertisement | GitRequest::UploadPack) => {
+            (Caller::Client, None, GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle) => {
                 (&git.backend, git.mirrors.unsettled_version(key).await)
             }
             (Caller::Client, ..) => (&git.backend, version),
         };
         let pack_cache = &git.mirrors.pack_cache;
-        let durable = &git.mirrors.store.durable;
+        let cache_key = async { self.cache_key(caller, version, head, whole?).await };
         let mut response = match kind {
-            GitRequest::Advertisement => pack_cache.exchange(backend, key_dir, "/info/refs", version, request).await?,
+            GitRequest::Advertisement => {
+                let response = pack_cache.exchange(backend, key_dir, "/info/refs", cache_key.await, request).await?;
+                let has_bundle = speaks_version_2(head) && self.bundle().await?.is_some_and(|bundle| bundle.is_large());
+                if has_bundle { bundle::offer(response).await? } else { response }
+            }
             GitRequest::UploadPack => match bundle::is_bundle_uri_command(request).await? {
-                (_, true) => bundle::list(Bundle::is_offered(durable, &key_dir).await?),
-                (request, false) => pack_cache.exchange(backend, key_dir, "/git-upload-pack", version, request).await?,
+                (_, true) => match self.bundle().await?.filter(Bundle::is_large) {
+                    Some(bundle) => bundle::list(self.is_current(&bundle).await),
+                    None => bundle::list(false),
+                },
+                (request, false) => {
+                    pack_cache.exchange(backend, key_dir, "/git-upload-pack", cache_key.await, request).await?
+                }
             },
-            GitRequest::Bundle => unchecked(Bundle::respond(durable, &key_dir, &request.into_parts().0).await?),
+            GitRequest::Bundle => self.serve_bundle(caller, head).await?,
             GitRequest::Batch => return git.lfs.batches.respond(key, request).await,
             GitRequest::Object if caller == Caller::Peer => {
                 return Ok(git.lfs.batches.export(key, request.uri().path()));
@@ -168,6 +199,53 @@ impl Repository<'_> {
             GitRequest::Refused(status, text) => return Ok(refusal(status, text)),
         };
         response.headers_mut().extend(named.map(|version| (VERSION, AtLeast::Version(version).to_value())));
+        Ok(response)
+    }
+
+    /// Returns `None` if the response depends on all references, and they are being updated.
+    async fn cache_key(
+        &self,
+        caller: Caller,
+        version: Option<DataVersion>,
+        head: &Parts,
+        body: &[u8],
+    ) -> Option<CacheKey> {
+        let mirrors = &self.git.mirrors;
+        let key_dir = mirrors.store.key_dir(self.key);
+        let Some(fetch) = FetchRequest::read(head, body).filter(|_| head.method == Method::POST) else {
+            let encoding = head.headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes);
+            let cache_key = CacheKey::new(&key_dir, caller, head, body).with(encoding);
+            let lists_capabilities = head.method == Method::GET && speaks_version_2(head);
+            return Some(if lists_capabilities { cache_key } else { cache_key.at_version(version?) });
+        };
+        let cache_key = CacheKey::new(&key_dir, caller, head, &fetch.encode());
+        Some(match fetch.scope() {
+            scope if scope.is_all() => cache_key.at_version(version?),
+            scope => cache_key.reading(scope, &[mirrors.references(self.key).await.ok()?]),
+        })
+    }
+
+    async fn bundle(&self) -> io::Result<Option<Bundle>> {
+        let store = &self.git.mirrors.store;
+        Bundle::of(&store.durable, &store.key_dir(self.key)).await
+    }
+
+    /// A clone works without the bundle, so a failed check only withholds it.
+    async fn is_current(&self, bundle: &Bundle) -> bool {
+        let checked = self.git.mirrors.is_current(self.key, bundle).await;
+        checked
+            .inspect_err(|error| tracing::debug!(key = %self.key, %error, "cannot check the bundle"))
+            .unwrap_or(false)
+    }
+
+    async fn serve_bundle(&self, caller: Caller, head: &Parts) -> io::Result<Response<Body>> {
+        if let Some(bundle) = self.bundle().await?
+            && (caller == Caller::Peer || self.is_current(&bundle).await)
+        {
+            return Ok(unchecked(bundle.respond(head)));
+        }
+        let mut response = plain(StatusCode::NOT_FOUND, "this mirror has no bundle: clone without it\n");
+        response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
         Ok(response)
     }
 }

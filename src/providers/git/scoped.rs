@@ -4,7 +4,8 @@ use async_trait::async_trait;
 use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
 use super::{
-    mirror::sync::Dating,
+    mirror::{maintenance::Cause, sync::Dating},
+    path::{self, GitRequest},
     protocol::{coverage, ls_refs, packets::Command},
     setup::Git,
 };
@@ -19,6 +20,9 @@ impl Scoped for Git {
     fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
         match self.browser.route(request) {
             Some(Ok(route)) => route.scope(),
+            _ if path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::Bundle => {
+                coverage::initial()
+            }
             _ => Command::read(request, body)
                 .filter(|_| request.method == Method::POST)
                 .as_ref()
@@ -46,7 +50,7 @@ impl Scoped for Git {
 
     /// With a maximum age, a client that requires a commit relies on the full update to move the branches too.
     fn fetches_parts(&self, key: &Key) -> bool {
-        self.mirrors.fetch_by_id && self.freshness.max_age(key).is_zero()
+        self.mirrors.fetches_by_id() && self.freshness.max_age(key).is_zero()
     }
 
     async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
@@ -68,9 +72,8 @@ impl Git {
     async fn finish(&self, key: &Key, changed: bool, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
         context.report_changed(changed);
         if changed {
-            self.mirrors.compact(key).await?;
             self.mirrors.store.touch(key).await;
-            self.mirrors.indexing.begin(self.mirrors.store.key_dir(key));
+            self.mirrors.schedule_maintenance(key, Cause::Updated);
         }
         Ok(self.mirrors.data_version(key).await?.unwrap_or_default())
     }

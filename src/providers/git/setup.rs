@@ -1,8 +1,17 @@
 //! Constructs and configures the git provider.
 
-use std::{collections::BTreeMap, fmt, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    num::NonZeroUsize,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use arc_swap::ArcSwap;
 use tokio::sync::{OnceCell, Semaphore};
+use tokio_util::sync::{CancellationToken, DropGuard};
 use url::Url;
 
 use super::{
@@ -12,8 +21,8 @@ use super::{
     freshness::FreshnessPolicy,
     lfs::LfsObjects,
     mirror::{
-        activity::Activities, findings::Findings, indexing::Indexing, objects::Objects, pending::PendingClones,
-        queries::RepoQueries, readers::Readers, store::Mirrors,
+        activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, pending::PendingClones,
+        queries::RepoQueries, readers::Readers, snapshots::Snapshots, store::Mirrors,
     },
     origin::{client::OriginClient, templates::Origins},
     process::{cat_file::CatFilePool, program::Program, system::System, tools::Tools},
@@ -52,7 +61,9 @@ const ORIGINS_MAX: usize = 1_024;
 pub struct Git {
     pub(super) origin: Arc<OriginClient>,
     pub(super) origin_settings: BTreeMap<String, String>,
-    pub(super) mirrors: Mirrors,
+    pub(super) mirrors: Arc<Mirrors>,
+    /// Ends the maintenance of mirrors.
+    _stop: DropGuard,
     pub(super) backend: Arc<Backend>,
     pub(super) exports: Arc<Backend>,
     pub(super) browser: Browser,
@@ -126,24 +137,25 @@ impl Git {
             has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
-        let indexing = Indexing::new(&program, &store, &readers);
+        let stop = CancellationToken::new();
         let pool = CatFilePool::new(program.clone(), config.serving_max / CAT_FILE_SHARE);
         let mirrors = Mirrors {
-            objects: Arc::new(Objects::new(store.clone(), pool)),
+            objects: Arc::new(Objects::new(pool)),
             program,
             store,
             pack_cache,
             readers,
             unreachable_kept,
             origin: origin.clone(),
-            ref_filter: RefFilter::default(),
-            fetch_by_id: true,
+            ref_filter: ArcSwap::default(),
+            fetch_by_id: true.into(),
             pending: PendingClones::default(),
             activities: Activities::default(),
             findings: Findings::default(),
             fetch_permits: Semaphore::new(FETCHES_MAX),
             queries: RepoQueries::default(),
-            indexing,
+            maintenance: Maintenance::new(stop.clone()),
+            snapshots: Snapshots::default(),
         };
         let (freshness, push, empty_repositories) = Default::default();
         let browser = Browser::new(&mirrors, backend.queue.clone());
@@ -151,7 +163,8 @@ impl Git {
         Ok(Self {
             origin,
             origin_settings,
-            mirrors,
+            mirrors: Arc::new(mirrors),
+            _stop: stop.drop_guard(),
             backend,
             exports,
             browser,
@@ -209,8 +222,8 @@ impl Git {
 
     /// Sets whether a requested object that no advertised reference reaches is fetched from the origin by id. On by default.
     #[must_use]
-    pub fn with_fetch_by_id(mut self, enabled: bool) -> Self {
-        self.mirrors.fetch_by_id = enabled;
+    pub fn with_fetch_by_id(self, enabled: bool) -> Self {
+        self.mirrors.fetch_by_id.store(enabled, Ordering::Relaxed);
         self
     }
 
@@ -219,9 +232,11 @@ impl Git {
     ///
     /// # Errors
     /// [`GitError::ExcludedRefs`] if no valid reference name starts with `prefix`.
-    pub fn without_refs(mut self, prefix: &str) -> Result<Self, GitError> {
-        let excluded = self.mirrors.ref_filter.exclude(prefix);
-        excluded.map(|()| self).map_err(|reason| GitError::ExcludedRefs { prefix: prefix.to_owned(), reason })
+    pub fn without_refs(self, prefix: &str) -> Result<Self, GitError> {
+        let mut filter = RefFilter::clone(&self.mirrors.ref_filter.load());
+        filter.exclude(prefix).map_err(|reason| GitError::ExcludedRefs { prefix: prefix.to_owned(), reason })?;
+        self.mirrors.ref_filter.store(Arc::new(filter));
+        Ok(self)
     }
 
     /// Returns the path of the mirror of `key`, which need not exist.

@@ -17,6 +17,7 @@ use std::{
 use http::HeaderValue;
 use tokio::{sync::oneshot, time::Instant};
 
+use super::priority::Priority;
 use crate::provider::ServeError;
 
 /// The maximum time in the queue. It is shorter than the timeout for a holder, so that callers can fail over.
@@ -54,15 +55,6 @@ struct QueueState {
     average: Option<Duration>,
 }
 
-/// The CPU priority of a program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Priority {
-    /// Its client has other programs running.
-    Low,
-    /// It is its client's only program.
-    Normal,
-}
-
 /// A permit or a place in the queue, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
@@ -92,9 +84,8 @@ impl FairQueue {
     pub(crate) fn priority_of(&self, client: Option<&HeaderValue>) -> Priority {
         let state = self.state();
         let waiting = state.waiting.values().map(|(requester, _)| requester);
-        let mut all = state.taken.values().map(|(requester, _)| requester).chain(waiting);
-        let has_others = client.is_some() && all.any(|requester| requester.client.as_ref() == client);
-        if has_others { Priority::Low } else { Priority::Normal }
+        let all = state.taken.values().map(|(requester, _)| requester).chain(waiting);
+        Priority::beside(all.filter(|requester| client.is_some() && requester.client.as_ref() == client).count())
     }
 
     fn enter(&self, requester: &Requester) -> Result<(Permit, oneshot::Receiver<Priority>), ServeError> {
@@ -187,7 +178,7 @@ fn next<'a>(
         let own = of_clients.get(&requester.client).copied().unwrap_or_default();
         let of_mirror = of_mirrors.get(&(&requester.client, &requester.key_dir)).copied().unwrap_or_default();
         let may = requester.client.is_none() || own < client_limit(concurrency);
-        let priority = if own > 0 && requester.client.is_some() { Priority::Low } else { Priority::Normal };
+        let priority = if requester.client.is_some() { Priority::beside(own) } else { Priority::Normal };
         may.then_some(((own, of_mirror, number), priority))
     });
     ranked.min_by_key(|(rank, _)| *rank).map(|((.., number), priority)| (number, priority))

@@ -18,11 +18,6 @@ use tokio::process::{Child, Command};
 
 use super::limits;
 
-/// The nice value of low-priority programs. Each gets 1/70 of the normal CPU weight, so a normal program keeps two
-/// thirds of the CPU against thirty of them.
-#[cfg(feature = "git")]
-const LOW_PRIORITY: i32 = 19;
-
 /// A wrapper process that kills its process group when the node dies. See the `child` command.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
@@ -65,11 +60,12 @@ impl Group {
         Ok(Self { child, id })
     }
 
-    /// Lowers the CPU priority. Call this right after spawning, because existing children are not affected.
+    /// Sets the nice value of all its processes, relative to that of this one.
     #[cfg(feature = "git")]
-    pub(crate) fn lower_priority(&self) {
+    pub(crate) fn lower_priority(&self, niceness: i32) {
+        let own = rustix::process::getpriority_process(None).unwrap_or(0);
         if let Some(id) = self.id
-            && let Err(error) = rustix::process::setpriority_process(Some(id), LOW_PRIORITY)
+            && let Err(error) = rustix::process::setpriority_pgrp(Some(id), own + niceness)
         {
             tracing::debug!(%error, "cannot lower the priority of a program");
         }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `group` | process groups and their supervisor |
 //! | `limits` | resource limits |
+//! | `priority` | nice values |
 //! | `bridge` | a loopback HTTP proxy to a peer |
 //! | `fair_queue` | a concurrency limit that is fair among clients |
 //!
@@ -15,6 +16,7 @@ mod bridge;
 mod fair_queue;
 mod group;
 mod limits;
+mod priority;
 
 pub(crate) use self::{
     bridge::{Bridge, listen},
@@ -27,6 +29,7 @@ pub use self::{
 };
 #[cfg(feature = "git")]
 pub(crate) use self::{
-    fair_queue::{Permit, Priority},
+    fair_queue::Permit,
     limits::{child_memory_limit, default_concurrency},
+    priority::Priority,
 };

@@ -1,10 +1,10 @@
-//! Tries holders one after the other. An idempotent read also goes to the next one when the first is unusually slow (Dean and
+//! Tries holders one after the other. An idempotent read also goes to the next one when the first is slow and silent (Dean and
 //! Barroso, "The tail at scale", 2013).
 
 use std::{collections::VecDeque, time::Duration};
 
 use futures::{FutureExt, StreamExt};
-use http::{Method, Request, Response};
+use http::{Method, Response};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
@@ -15,7 +15,7 @@ use super::{
 use crate::{
     core::{registry::HolderState, router::Verdict},
     key::NodeName,
-    provider::{Body, version_in},
+    provider::{Body, heartbeat::Heartbeat, version_in},
     request::{
         attempt::attempt_at,
         failure::Failure,
@@ -66,6 +66,9 @@ impl Router {
                     }
                 }
                 () = sleep(pause), if may_hedge && !running.is_empty() => {
+                    if self.heartbeats.iter().any(Heartbeat::is_beating) {
+                        continue;
+                    }
                     if waiting.is_empty() {
                         waiting.extend(self.further_candidates(began.elapsed()));
                     }
@@ -110,7 +113,7 @@ impl Router {
         if let (Some(body), Some(node)) = (self.body.take(), waiting.pop_front()) {
             self.shared.routing.counts.began(self.attempts.nature(&node, running.len()));
             self.attempts.started(node.clone());
-            let request = Request::from_parts(self.parts.clone(), body);
+            let request = self.request_with(body);
             let shared = self.shared.clone();
             let key = self.key.clone();
             let target = self.policy.target;

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::BoxFuture;
 use http::Request;
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
-use super::state::{Router, Waiting};
+use super::state::{Router, Served, Waiting};
 use crate::{
     core::updater::{Demand, FETCH_MAX},
     key::{Key, NodeName},
@@ -16,8 +17,9 @@ use crate::{
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
-        loop_check, pass_through,
+        loop_check, partial, pass_through,
         policy::consumer_of,
+        scoped_update,
     },
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
     runtime::{
@@ -51,10 +53,15 @@ impl Router {
         let body = self.body.kept()?;
         let mut policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, body);
         let mut permit = None;
-        if matches!(policy, MissPolicy::Begin | MissPolicy::WaitOn | MissPolicy::Part { on: true }) {
+        if matches!(
+            policy,
+            MissPolicy::Begin | MissPolicy::PartOrBegin | MissPolicy::WaitOn | MissPolicy::Part { on: true }
+        ) {
             permit = self.shared.routing.long_waits.try_acquire(&self.key);
             if permit.is_some() {
                 self.deadline = self.started + FETCH_MAX;
+            } else if policy == MissPolicy::PartOrBegin {
+                policy = MissPolicy::Part { on: false };
             } else if !matches!(policy, MissPolicy::Part { .. }) {
                 policy = MissPolicy::Wait;
             }
@@ -67,6 +74,16 @@ impl Router {
             });
         }
         permit
+    }
+
+    /// Returns the response of a holder that is completing a partial copy, for a request whose validation would wait for that.
+    pub(super) fn early_listing(&self, holders: &[NodeName]) -> Option<BoxFuture<'static, Served>> {
+        let body = self.body.kept().filter(|_| self.policy.max_age.is_some() && !holders.is_empty())?;
+        if !scoped_update::provider(&self.shared, &self.key)?.scope_of(&self.parts, body).is_all() {
+            return None;
+        }
+        let request = Request::from_parts(self.parts.clone(), body.clone());
+        Some(Box::pin(partial::from_any(self.shared.clone(), self.key.clone(), holders.to_vec(), request)))
     }
 
     async fn await_holder(

@@ -13,7 +13,8 @@
 //! response is forwarded whatever its status.
 //!
 //! - **Idempotence is the provider's decision**, because `git-upload-pack` is a POST that only reads.
-//! - **Slow reads are hedged.** Measured latencies can only shorten the delay. A peer's circuit breaker only reorders
+//! - **Slow reads are hedged**, unless their holder reports progress.
+//!   Measured latencies can only shorten the delay. A peer's circuit breaker only reorders
 //!   holders, because one node's view may be wrong. Retries that sent nothing cost no budget.
 //! - **The first 256 KiB of a remote response are buffered**, so that a holder's death costs a retry. Longer bodies are
 //!   resumed only with a strong ETag, so versions never mix.

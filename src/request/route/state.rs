@@ -13,7 +13,7 @@ use tokio::{
 use crate::{
     core::router::{Attempts, Requirement, Selection, StaleReason},
     key::{Key, NodeName},
-    provider::{AT_LEAST, Body, MissPolicy},
+    provider::{AT_LEAST, Body, MissPolicy, heartbeat::Heartbeat},
     request::{attempt::AttemptResult, policy::RequestPolicy, replay::Replay},
     route_error::{Attempt, RouteError, retry_after},
     runtime::Shared,
@@ -41,6 +41,8 @@ pub(in crate::request) struct Router {
     pub(super) restarts: u8,
     /// The attempt of the direct path, if it did not succeed immediately.
     pub(super) local_attempt: Option<BoxFuture<'static, Ended>>,
+    /// The progress of each attempt.
+    pub(super) heartbeats: Vec<Heartbeat>,
 }
 
 /// How far the validation of a request with a maximum age has come.
@@ -106,6 +108,7 @@ impl Router {
             validated_age: Duration::ZERO,
             restarts: 0,
             local_attempt: None,
+            heartbeats: Vec::new(),
             shared,
             key,
             parts,
@@ -121,6 +124,15 @@ impl Router {
         self.selection.requirement = Requirement::SameBytes(self.parts.headers.get(header::IF_RANGE).cloned());
         self.policy.max_age = None;
         self
+    }
+
+    /// Builds the request of one attempt.
+    pub(super) fn request_with(&mut self, body: Body) -> Request<Body> {
+        let mut request = Request::from_parts(self.parts.clone(), body);
+        let heartbeat = Heartbeat::default();
+        request.extensions_mut().insert(heartbeat.clone());
+        self.heartbeats.push(heartbeat);
+        request
     }
 
     /// Forgets all attempts, so that each holder can be tried again.

@@ -6,8 +6,11 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, future::BoxFuture};
-use http::{Request, Response};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
+};
+use http::Response;
 
 use super::state::{Ended, Router, Served};
 use crate::{
@@ -42,7 +45,8 @@ impl Router {
         {
             return None;
         }
-        let request = Request::from_parts(self.parts.clone(), self.body.take()?);
+        let body = self.body.take()?;
+        let request = self.request_with(body);
         let shared = self.shared.clone();
         let key = self.key.clone();
         let target = self.policy.target;
@@ -72,7 +76,10 @@ impl Router {
                 Ok(served) => (served, false),
                 Err(error) => match self.selection.take_fallback() {
                     Some(served) => (served, true),
-                    None => return Box::pin(pass_through::after(error, &self.shared, &self.key, self.parts)).await,
+                    None => {
+                        let Some(body) = self.body.take() else { return Err(error) };
+                        return Box::pin(pass_through::after(error, &self.shared, &self.key, self.parts, body)).await;
+                    }
                 },
             };
             let is_incomplete = response.headers_mut().remove(SECOND_OPINION).is_some();
@@ -119,7 +126,12 @@ impl Router {
                 Step::End => return Err(self.exhausted()),
             };
             self.apply_affinity(&mut candidates);
-            self.validate(&mut candidates).await?;
+            let early = OptionFuture::from(self.early_listing(&candidates));
+            tokio::select! {
+                biased;
+                validated = self.validate(&mut candidates) => validated?,
+                Some(served) = early => return Ok(served),
+            }
             if let Some(served) = self.try_holders(candidates).await? {
                 return Ok(served);
             }

@@ -22,6 +22,8 @@ const METADATA_BYTES: u64 = 512;
 /// How many keys that did not fit are remembered, and for how long.
 const REFUSED_MAX: usize = 16_384;
 const REFUSED_TTL: Duration = Duration::from_secs(900);
+/// How long a repository counts as too large. Each attempt fills the disk.
+const OVERSIZED_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The space of one node.
 pub(crate) struct Space {
@@ -31,6 +33,8 @@ pub(crate) struct Space {
     /// The sum of the sizes and of all reservations.
     used: AtomicU64,
     refused: Mutex<TtlMap<Key, Need>>,
+    /// How much had arrived of each repository that exceeds what this node can free.
+    oversized: Mutex<TtlMap<Key, u64>>,
     /// When a key last arrived that is larger than the gap between the watermarks.
     large_key_at: Mutex<Option<Duration>>,
     /// Held by the update that keys are evicted for, until it has used the space.
@@ -42,7 +46,16 @@ pub(crate) struct Space {
 impl Space {
     pub(super) fn new(context: Arc<Context>) -> Self {
         let (sizes, used, large_key_at, demand, grown) = Default::default();
-        Self { context, sizes, used, refused: Mutex::new(TtlMap::new(REFUSED_MAX)), large_key_at, demand, grown }
+        Self {
+            context,
+            sizes,
+            used,
+            refused: Mutex::new(TtlMap::new(REFUSED_MAX)),
+            oversized: Mutex::new(TtlMap::new(REFUSED_MAX)),
+            large_key_at,
+            demand,
+            grown,
+        }
     }
 
     /// Returns `cache_size`, if it is set.
@@ -63,6 +76,32 @@ impl Space {
         self.context.provider.as_ref().is_some_and(|provider| provider.passes_through(key))
     }
 
+    /// Returns whether `key` is a repository, whose requests can go to the origin if no node has space for it.
+    pub(crate) fn can_relay(&self, key: &Key) -> bool {
+        self.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some())
+    }
+
+    /// Records that a repository has more than `bytes`, which is too much for this node.
+    pub(crate) fn note_oversized(&self, key: &Key, bytes: u64) {
+        self.oversized().insert(key.clone(), bytes, self.context.uptime(), OVERSIZED_TTL);
+    }
+
+    /// Returns the least size of a repository that was too large.
+    pub(crate) fn oversize(&self, key: &Key) -> Option<u64> {
+        self.oversized().get(key, self.context.uptime()).copied()
+    }
+
+    /// Lets the next update try `key` again.
+    pub(crate) fn forget_oversize(&self, key: &Key) {
+        self.oversized().remove(key);
+    }
+
+    /// Returns the repositories that are too large.
+    pub(crate) fn oversized_keys(&self) -> Vec<Key> {
+        let oversized = self.oversized();
+        oversized.keys().filter(|key| oversized.get(key, self.context.uptime()).is_some()).cloned().collect()
+    }
+
     /// Estimates the space that removing `key` frees, given the `average` of all keys.
     pub(crate) async fn estimate(&self, key: &Key, average: u64) -> u64 {
         if let Some(bytes) = self.sizes().get(key) {
@@ -80,6 +119,7 @@ impl Space {
     /// Records that `key` was found or updated.
     pub(crate) async fn stored(&self, key: &Key) {
         self.refused().remove(key);
+        self.forget_oversize(key);
         if self.limit().is_some() {
             let bytes = on_disk(self.content_bytes(key).await.unwrap_or(0));
             self.used.fetch_add(bytes, Ordering::Relaxed);
@@ -132,6 +172,10 @@ impl Space {
 
     fn sizes(&self) -> MutexGuard<'_, BTreeMap<Key, u64>> {
         self.sizes.lock().expect("no panic under this lock")
+    }
+
+    fn oversized(&self) -> MutexGuard<'_, TtlMap<Key, u64>> {
+        self.oversized.lock().expect("no panic under this lock")
     }
 
     fn refused(&self) -> MutexGuard<'_, TtlMap<Key, Need>> {

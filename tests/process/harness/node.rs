@@ -270,6 +270,18 @@ impl Serve {
     /// Runs another command of the program against this node. Returns its output, or its error
     /// output.
     pub(crate) async fn ask(&self, args: &[&str]) -> Result<String, String> {
+        let output = self.run_command(args).await;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    /// The report of `doctor` on one line, whether it finds problems or not.
+    pub(crate) async fn doctor(&self) -> String {
+        let report = self.run_command(&["doctor"]).await.stdout;
+        Vec::from_iter(String::from_utf8_lossy(&report).split_whitespace()).join(" ")
+    }
+
+    async fn run_command(&self, args: &[&str]) -> std::process::Output {
         let at = format!("http://127.0.0.1:{}", self.http);
         let mut asked = tokio::process::Command::new(command());
         asked
@@ -277,9 +289,7 @@ impl Serve {
             .args(["--at", &at])
             .env("DATAD_ADMIN_TOKEN_FILE", self.data.join("admin.token"))
             .kill_on_drop(true);
-        let output = tokio::time::timeout(super::DEADLINE, asked.output()).await.expect("an answer in time").unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+        tokio::time::timeout(super::DEADLINE, asked.output()).await.expect("an answer in time").unwrap()
     }
 
     /// Every file of the keys that it holds, with attributes that change if it is written again, apart

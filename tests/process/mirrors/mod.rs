@@ -8,6 +8,7 @@ mod freshness;
 mod mercurial;
 mod origin_errors;
 mod references;
+mod relay;
 
 use std::path::Path;
 

@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use super::{
-    repository::{Commit, Pack, References, Repository, branch_of, packed},
+    repository::{Commit, References, Repository, branch_of, packed},
     wire::{self, Connection, Content, NEWEST, packet, packets},
 };
 use crate::{
@@ -103,7 +103,7 @@ impl StandIn {
             ["fetch", url] => self.fetch_by_id(url, folder, job, input).await.map(|()| Vec::new())?,
             ["ls-remote", url, ..] => self.theirs(url, job).await.map(|references| listed(&references))?,
             ["config", ..] => Vec::new(),
-            ["repack"] => self.repack(folder, command).await.map(|()| Vec::new())?,
+            ["pack-objects", _] => self.pack_objects(folder, command, input).await?,
             _ => return Err(format!("fatal: {command:?} has no stand-in\n")),
         };
         Ok(stdout)
@@ -175,11 +175,17 @@ impl StandIn {
         Ok(())
     }
 
-    /// Writes a pack in steps, so that a crash can interrupt it.
-    async fn write_pack(&self, folder: &str, commits: &[Commit], since: Option<Vec<SystemTime>>) -> Result<(), String> {
+    /// Writes a pack in steps, so that a crash can interrupt it. Returns its hash.
+    async fn write_pack(
+        &self,
+        folder: &str,
+        commits: &[Commit],
+        since: Option<Vec<SystemTime>>,
+    ) -> Result<String, String> {
         let bytes = Bytes::from(packed(commits));
         let ids: String = commits.iter().map(|(id, _)| id.as_str()).collect();
-        let name = format!("pack-{}", id_of(ids.as_bytes()));
+        let hash = id_of(ids.as_bytes());
+        let name = format!("pack-{hash}");
         let number = self.packs.fetch_add(1, Ordering::Relaxed);
         self.on(folder, move |repository| repository.start_pack(number)).await?;
         for at in (0..bytes.len()).step_by(PIECE_BYTES) {
@@ -188,36 +194,41 @@ impl StandIn {
         }
         let complete = name.clone();
         self.on(folder, move |repository| repository.received(number, &complete)).await?;
-        self.on(folder, move |repository| repository.index(&name, since.as_deref())).await
+        self.on(folder, move |repository| repository.index(&name, since.as_deref())).await.map(|()| hash)
     }
 
-    /// Writes a pack of reachable commits, and a cruft pack of recently unreachable ones.
-    async fn repack(&self, folder: &str, options: &[String]) -> Result<(), String> {
-        let read = |repository: &Repository| Ok((repository.references()?.branches, repository.packs()?));
-        let (branches, packs) = self.on(folder, read).await?;
-        let expires = options.iter().find_map(|option| option.strip_prefix("--cruft-expiration="));
-        let Some(expires) = expires.and_then(|text| text.split('.').next()?.parse().ok()) else {
-            let commits: BTreeMap<String, Bytes> = packs.iter().flat_map(|pack| pack.commits.clone()).collect();
-            self.write_pack(folder, &commits.into_iter().collect::<Vec<_>>(), None).await?;
-            let drop_all = move |repository: &Repository| packs.iter().try_for_each(|pack| repository.drop_pack(pack));
-            return self.on(folder, drop_all).await;
-        };
-        let oldest = self.files.now() - Duration::from_secs(expires);
-        let since = |pack: &Pack, number: usize| match &pack.since {
-            Some(since) => since.get(number).copied().unwrap_or(pack.modified),
-            None => pack.modified,
-        };
-        let all = packs.iter().flat_map(|pack| {
-            pack.commits.iter().enumerate().map(|(number, commit)| (commit.clone(), since(pack, number)))
-        });
-        let (reachable, others): (Vec<_>, Vec<_>) =
-            all.partition(|((id, _), _)| branches.values().any(|newest| newest == id));
-        let reachable: BTreeMap<String, Bytes> = reachable.into_iter().map(|(commit, _)| commit).collect();
-        let reachable: Vec<Commit> = reachable.into_iter().collect();
-        let (others, times): (Vec<Commit>, Vec<SystemTime>) =
-            others.into_iter().filter(|(_, at)| *at >= oldest).unzip();
-        self.write_pack(folder, &reachable, None).await?;
-        if others.is_empty() { Ok(()) } else { self.write_pack(folder, &others, Some(times)).await }
+    /// Packs the commits or packs on stdin, or with `--cruft` the recent commits of the discarded packs.
+    async fn pack_objects(&self, folder: &str, options: &[String], mut input: DuplexStream) -> Result<Vec<u8>, String> {
+        let mut text = String::new();
+        input.read_to_string(&mut text).await.map_err(|error| error.to_string())?;
+        let expires = options
+            .iter()
+            .find_map(|option| option.strip_prefix("--cruft-expiration=")?.split('.').next()?.parse().ok());
+        let oldest = expires.map(|seconds| self.files.now() - Duration::from_secs(seconds));
+        let (include, exclude) = if oldest.is_some() { ("-", "") } else { ("", "^") };
+        let mut included = BTreeMap::new();
+        let mut excluded = Vec::new();
+        for pack in self.on(folder, Repository::packs).await? {
+            let name = format!("{}.pack", pack.path.file_name().unwrap_or_default().to_string_lossy());
+            for (number, (id, value)) in pack.commits.into_iter().enumerate() {
+                let since = pack.since.as_ref().and_then(|since| since.get(number).copied()).unwrap_or(pack.modified);
+                let is_named = |prefix| {
+                    text.lines().filter_map(|line| line.strip_prefix(prefix)).any(|line| line == id || line == name)
+                };
+                if is_named(exclude) {
+                    excluded.push(id);
+                } else if is_named(include) && Some(since) >= oldest {
+                    included.insert(id, (value, since));
+                }
+            }
+        }
+        included.retain(|id, _| !excluded.contains(id));
+        if included.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (commits, times): (Vec<Commit>, Vec<SystemTime>) =
+            included.into_iter().map(|(id, (value, since))| ((id, value), since)).unzip();
+        self.write_pack(folder, &commits, oldest.map(|_| times)).await.map(String::into_bytes)
     }
 
     /// Serves a request as a CGI program.

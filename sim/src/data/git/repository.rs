@@ -144,15 +144,19 @@ impl Repository {
         Ok(all.into_iter().find(|(name, _)| name == id).map(|(_, value)| value))
     }
 
-    /// Reads all complete packs.
+    /// Reads all complete packs, also those of its alternate.
     ///
     /// # Errors
     /// One cannot be read.
     pub(super) fn packs(&self) -> io::Result<Vec<Pack>> {
-        let folder = self.path.join(PACKS);
-        let listed = self.files.list(&folder)?.into_iter().map(|entry| folder.join(entry.name));
+        let alternate = self.read(&self.path.join("objects/info/alternates")).ok();
+        let alternate = alternate.map(|objects| Path::new(&*String::from_utf8_lossy(&objects)).join("pack"));
+        let mut listed = Vec::new();
+        for folder in [self.path.join(PACKS)].into_iter().chain(alternate) {
+            listed.extend(self.files.list(&folder)?.into_iter().map(|entry| folder.join(entry.name)));
+        }
         // git finds a pack by its index.
-        let paths = listed.filter(|path| path.extension().is_some_and(|end| end == "idx"));
+        let paths = listed.into_iter().filter(|path| path.extension().is_some_and(|end| end == "idx"));
         paths.map(|path| self.pack(path.with_extension(""))).collect()
     }
 
@@ -206,15 +210,6 @@ impl Repository {
             self.write(path.with_extension("mtimes"), &sealed(text.into_bytes()))?;
         }
         self.write(path.with_extension("idx"), &sealed(b"index\n".to_vec()))
-    }
-
-    /// Deletes a pack.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub(super) fn drop_pack(&self, pack: &Pack) -> io::Result<()> {
-        self.files.remove_file(&pack.path.with_extension("idx"))?;
-        self.files.remove_file(&pack.path.with_extension("pack"))
     }
 
     /// Makes everything in it durable.

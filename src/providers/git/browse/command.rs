@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::error::{BrowseError, Result};
 use crate::{
     durable::Durable,
-    provider::ServeError,
+    provider::{ServeError, heartbeat::Heartbeat},
     providers::{
         git::{
             mirror::{
@@ -39,7 +39,7 @@ use crate::{
             protocol::object::{Format, ObjectId},
         },
         key_store::{KeyStore, StagingDir},
-        programs::{FairQueue, Permit, Priority, Requester},
+        programs::{FairQueue, Permit, Requester},
     },
 };
 
@@ -115,7 +115,12 @@ impl Runner {
     }
 
     /// Waits for a permit and starts git. Cancel safe.
-    pub(super) async fn start(&self, requester: &Requester, command: Command) -> Result<(Job, BufReader<Output>)> {
+    pub(super) async fn start(
+        &self,
+        requester: &Requester,
+        heartbeat: Option<&Heartbeat>,
+        command: Command,
+    ) -> Result<(Job, BufReader<Output>)> {
         let mut run = self.program.command(command.arguments.iter().map(|argument| OsStr::from_bytes(argument)), None);
         run.set("GIT_DIR", self.git_dir(command.format).await?)
             .set("GIT_OBJECT_DIRECTORY", requester.key_dir.join("objects"))
@@ -130,9 +135,9 @@ impl Runner {
             None => None,
         };
         scratch.as_ref().map(|scratch| run.set("GIT_DIR", scratch.path()));
-        run.gives_way = priority == Priority::Low;
+
         let reading = self.readers.enter(&requester.key_dir);
-        let Running { process, stdout, stderr, .. } = self.program.start(&run)?;
+        let Running { process, stdout, stderr, .. } = self.program.start_for(&run.at_priority(priority), heartbeat)?;
         let stderr = AbortOnDropHandle::new(tokio::spawn(tail(stderr)));
         Ok((
             Job { process, stderr, _permit: permit, _reading: reading, _scratch: scratch },
@@ -141,8 +146,13 @@ impl Runner {
     }
 
     /// Runs git to completion, and returns its output. Cancel safe.
-    pub(super) async fn output(&self, requester: &Requester, command: Command) -> Result<Bytes> {
-        let (job, stdout) = self.start(requester, command).await?;
+    pub(super) async fn output(
+        &self,
+        requester: &Requester,
+        heartbeat: Option<&Heartbeat>,
+        command: Command,
+    ) -> Result<Bytes> {
+        let (job, stdout) = self.start(requester, heartbeat, command).await?;
         let read = async {
             let mut output = Vec::new();
             if stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output).await? as u64 > OUTPUT_BYTES_MAX {

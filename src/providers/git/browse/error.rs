@@ -45,6 +45,10 @@ impl BrowseError {
         ServeError::Suspect(reason.into()).into()
     }
 
+    pub(super) fn unknown(revision: &[u8]) -> Self {
+        Self::NoRevision(format!("no branch, tag or unique commit id matches `{}`", String::from_utf8_lossy(revision)))
+    }
+
     /// Builds the response for the client, unless the request should fail over.
     pub(crate) fn into_response(self) -> Result<Response<Body>, ServeError> {
         let (status, name, title) = match self {

@@ -40,4 +40,4 @@ mod route;
 mod serve;
 mod tree;
 
-pub(super) use self::serve::Browser;
+pub(super) use self::{route::Route, serve::Browser};

@@ -1,6 +1,6 @@
 //! One request's access to a mirror: its objects, git commands, and shared responses.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use futures::{FutureExt, Stream, TryStreamExt, stream};
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, CLIENT, body},
+    provider::{Body, CLIENT, body, heartbeat::Heartbeat},
     providers::{
         git::{
             mirror::{objects::Objects, store::Mirrors},
@@ -52,21 +52,23 @@ pub(super) struct Location {
 }
 
 impl Repo {
-    pub(super) fn new(mirrors: &Mirrors, runner: Arc<Runner>, key: Key, request: Parts) -> Self {
-        let requester =
-            Requester { client: request.headers.get(CLIENT).cloned(), key_dir: mirrors.store.key_dir(&key) };
+    pub(super) fn new(mirrors: &Mirrors, runner: Arc<Runner>, key: Key, key_dir: PathBuf, request: Parts) -> Self {
+        let requester = Requester { client: request.headers.get(CLIENT).cloned(), key_dir };
         Self { key, request, requester, objects: mirrors.objects.clone(), cache: mirrors.pack_cache.clone(), runner }
     }
 
     /// Returns the commit with this abbreviated id.
     pub(super) async fn expand(&self, digits: &[u8]) -> Result<Option<ObjectId>> {
-        Ok(self.objects.expand(&self.key, digits).await?)
+        Ok(self.objects.expand(&self.requester.key_dir, digits).await?)
     }
 
     /// Follows tags from `id` to a commit.
     pub(super) async fn peel(&self, mut id: ObjectId) -> Result<ObjectId> {
         for _ in 0..TAG_DEPTH_MAX {
-            match self.objects.infos(&self.key, &[id]).await?[0].ok_or(BrowseError::MissingCommit(id))?.kind {
+            match self.objects.infos(&self.requester.key_dir, &[id]).await?[0]
+                .ok_or(BrowseError::MissingCommit(id))?
+                .kind
+            {
                 Kind::Commit => return Ok(id),
                 Kind::Tag => id = self.linked(id, "object").await?,
                 Kind::Blob | Kind::Tree => break,
@@ -106,7 +108,10 @@ impl Repo {
 
     /// Returns the types and sizes of objects that the mirror must have.
     pub(super) async fn infos(&self, ids: &[ObjectId]) -> Result<Vec<ObjectInfo>> {
-        let infos = self.objects.infos(&self.key, ids).await?;
+        let infos = self.objects.infos(&self.requester.key_dir, ids).await?;
+        if let Some(heartbeat) = self.heartbeat() {
+            heartbeat.beat();
+        }
         infos.into_iter().zip(ids).map(|(info, id)| info.ok_or_else(|| unreadable(*id))).collect()
     }
 
@@ -120,7 +125,7 @@ impl Repo {
                 OBJECT_BYTES_MAX >> 20
             )));
         }
-        self.objects.content(&self.key, id).await?.ok_or_else(|| unreadable(id))
+        self.objects.content(&self.requester.key_dir, id).await?.ok_or_else(|| unreadable(id))
     }
 
     /// Returns the id in a header of a commit or a tag.
@@ -129,11 +134,15 @@ impl Repo {
     }
 
     pub(super) async fn start(&self, command: Command) -> Result<(Job, BufReader<Output>)> {
-        self.runner.start(&self.requester, command).await
+        self.runner.start(&self.requester, self.heartbeat(), command).await
     }
 
     pub(super) async fn output(&self, command: Command) -> Result<Bytes> {
-        self.runner.output(&self.requester, command).await
+        self.runner.output(&self.requester, self.heartbeat(), command).await
+    }
+
+    fn heartbeat(&self) -> Option<&Heartbeat> {
+        self.request.extensions.get()
     }
 
     /// Returns the URL of another page. `route` names commits by id, so that a push cannot shift the pages.
@@ -149,7 +158,12 @@ impl Repo {
     ) -> Reader {
         let priority = || self.runner.queue.priority_of(self.requester.client.as_ref());
         let produce = produce.map(|result| result.or_else(BrowseError::into_response)).boxed();
-        self.cache.reader(CacheKey::immutable(&self.requester.key_dir, name), priority, produce)
+        self.cache.reader(
+            CacheKey::immutable(&self.requester.key_dir, name),
+            priority,
+            self.heartbeat().cloned(),
+            produce,
+        )
     }
 
     /// Shares the response to `route` with this request's query. A large one waits for slow clients on disk.

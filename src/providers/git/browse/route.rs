@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use http::{Method, request::Parts};
+use http::{Method, Response, request::Parts};
 
 use super::{
     archive, blame, diff,
@@ -12,11 +12,11 @@ use super::{
     raw, refs, tree,
 };
 use crate::{
-    provider::Scope,
+    provider::{Body, Scope},
     providers::git::protocol::{
         coverage,
         object::{ObjectId, split_once},
-        references::{BRANCHES, TAGS},
+        references::{BRANCHES, References, TAGS},
     },
 };
 
@@ -129,6 +129,32 @@ impl Route {
     /// Returns whether all revisions are full ids, so that the response never changes.
     pub(crate) fn is_immutable(&self) -> bool {
         !self.reads_tags() && self.revisions().all(|revision| split_id(revision).is_some())
+    }
+
+    /// Returns whether the response needs only the files of one commit, and no history.
+    pub(crate) fn reads_one_tree(&self) -> bool {
+        matches!(self.operation, Operation::Read(Read::Raw(_) | Read::Tree(_) | Read::Archive(_))) && !self.reads_tags()
+    }
+
+    pub(crate) fn is_raw(&self) -> bool {
+        matches!(self.operation, Operation::Read(Read::Raw(_)))
+    }
+
+    /// Returns the commit or tag that a full id or one of `references` names.
+    pub(crate) fn tip_in(&self, references: &References) -> Option<ObjectId> {
+        let table = refs::RefTable(references.clone());
+        let resolve = |target: &[u8]| match split_id(target) {
+            Some((id, _)) => Some(id),
+            None => Some(references.get(&table.longest_match(target)?.name)?.id),
+        };
+        resolve(&self.target).or_else(|| resolve(&self.gitea_target()?))
+    }
+
+    /// Returns the response if no reference matches, unless the revision may be an abbreviated id.
+    pub(crate) fn unknown_revision(&self) -> Option<Response<Body>> {
+        let target = self.gitea_target().unwrap_or_else(|| self.target.clone());
+        let may_be_id = split_first(&target).0.iter().all(u8::is_ascii_hexdigit);
+        BrowseError::unknown(&target).into_response().ok().filter(|_| !may_be_id)
     }
 
     /// Returns the references that the response depends on.

@@ -13,7 +13,7 @@ use super::{
     grep, log, raw,
     refs::{Match, RefTable},
     repo::{Location, Repo},
-    response::{conditional, etag_of, text},
+    response::{conditional, etag_of},
     route::{BrowsePath, Operation, Read, Route, split_first, split_id},
     tree,
 };
@@ -24,10 +24,14 @@ use crate::{
         header_names::{BASE_COMMIT, COMMIT},
     },
     providers::{
-        git::{mirror::store::Mirrors, protocol::object::ObjectId},
+        git::{
+            mirror::{snapshots::Snapshot, store::Mirrors},
+            protocol::{object::ObjectId, references::References},
+        },
         key_store::KEY_FILE,
         programs::FairQueue,
     },
+    util::body::guarded,
 };
 
 /// Omits `public`, because the gateway adds `private` where rights apply.
@@ -78,25 +82,51 @@ impl Browser {
             None if !is_immutable => mirrors.unsettled_version(key).await,
             version => version,
         };
-        let repo = Arc::new(Repo::new(mirrors, self.runner.clone(), key.clone(), request));
-        let mut headers = HeaderMap::from_iter(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
+        let repo = Repo::new(mirrors, self.runner.clone(), key.clone(), mirrors.store.key_dir(key), request);
+        let headers = HeaderMap::from_iter(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         let result = async {
-            let refs = if is_immutable {
-                RefTable::default()
+            let references = if is_immutable {
+                References::default()
             } else {
-                RefTable(mirrors.references(key).await.map_err(|error| BrowseError::suspect(error.to_string()))?)
+                mirrors.references(key).await.map_err(|error| ServeError::Suspect(error.to_string()))?
             };
-            respond(&repo, &refs, route, &mut headers).await
+            serve_from(repo, references, route, headers).await
         };
-        let mut response = match result.await.or_else(BrowseError::into_response) {
-            Err(_) if !mirrors.store.holds(key, KEY_FILE).await? => return Err(ServeError::NotHeld),
-            result => result?,
-        };
-        let caching = if is_immutable && !response.status().is_client_error() { IMMUTABLE } else { "no-cache" };
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
-        response.headers_mut().extend(headers);
-        Ok(if repo.request.method == Method::HEAD { response.map(|_| empty()) } else { response })
+        match result.await {
+            Err(_) if !mirrors.store.holds(key, KEY_FILE).await? => Err(ServeError::NotHeld),
+            result => result,
+        }
     }
+
+    /// Like [`Self::serve`], from a snapshot and the references that led to it.
+    pub(crate) async fn serve_snapshot(
+        &self,
+        mirrors: &Mirrors,
+        key: &Key,
+        (snapshot, references): (Snapshot, References),
+        route: Route,
+        request: Parts,
+    ) -> Result<Response<Body>, ServeError> {
+        let repo = Repo::new(mirrors, self.runner.clone(), key.clone(), snapshot.path().to_owned(), request);
+        let response = serve_from(repo, references, route, HeaderMap::new()).await?;
+        Ok(response.map(|body| guarded(body, snapshot)))
+    }
+}
+
+async fn serve_from(
+    repo: Repo,
+    references: References,
+    route: Route,
+    mut headers: HeaderMap,
+) -> Result<Response<Body>, ServeError> {
+    let repo = Arc::new(repo);
+    let is_immutable = route.is_immutable();
+    let mut response =
+        respond(&repo, &RefTable(references), route, &mut headers).await.or_else(BrowseError::into_response)?;
+    let caching = if is_immutable && !response.status().is_client_error() { IMMUTABLE } else { "no-cache" };
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
+    response.headers_mut().extend(headers);
+    Ok(if repo.request.method == Method::HEAD { response.map(|_| empty()) } else { response })
 }
 
 /// Runs the operation. The commits go into `headers`, so that an error response names them too.
@@ -146,18 +176,16 @@ async fn locate(repo: &Repo, refs: &RefTable, target: &[u8]) -> Result<Location>
         (id, Some(name), path)
     } else {
         let (digits, path) = split_first(target);
-        (repo.expand(digits).await?.ok_or_else(|| unknown(target))?, None, path)
+        (repo.expand(digits).await?.ok_or_else(|| BrowseError::unknown(target))?, None, path)
     };
     Ok(Location { commit: repo.peel(id).await?, reference, path: path.to_vec() })
 }
 
 /// Resolves a revision that no path may follow.
 async fn resolve(repo: &Repo, refs: &RefTable, revision: &[u8]) -> Result<Location> {
-    Some(locate(repo, refs, revision).await?).filter(|at| at.path.is_empty()).ok_or_else(|| unknown(revision))
-}
-
-fn unknown(target: &[u8]) -> BrowseError {
-    BrowseError::NoRevision(format!("no branch, tag or unique commit id matches `{}`", text(target)))
+    Some(locate(repo, refs, revision).await?)
+        .filter(|at| at.path.is_empty())
+        .ok_or_else(|| BrowseError::unknown(revision))
 }
 
 fn header_value(id: ObjectId) -> HeaderValue {

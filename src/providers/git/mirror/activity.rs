@@ -28,9 +28,9 @@ pub(crate) struct Activities(Mutex<BTreeMap<Key, Weak<Activity>>>);
 pub(super) struct Activity {
     /// Is exclusive while references are read from disk or changed, and shared while they are read from memory.
     pub(super) references: Arc<RwLock<()>>,
-    /// Is shared while there may be temporary files, or objects whose references are still to come.
+    /// Is shared while there may be objects whose references are still to come.
     pub(super) objects: RwLock<()>,
-    pub(super) repacking: tokio::sync::Mutex<()>,
+
     /// Is cancelled and renewed when the mirror is removed or replaced.
     replaced: Mutex<CancellationToken>,
     started: AtomicU64,

@@ -7,12 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::try_join_all;
 
-use super::{
-    queries::Presence,
-    store::Mirrors,
-    sync::Dating,
-    transfer::{Transfer, bases},
-};
+use super::{queries::Presence, store::Mirrors, sync::Dating, transfer::Transfer};
+use crate::providers::git::protocol::bases::bases;
 use crate::{
     key::Key,
     provider::{Scope, UpdateContext, UpdateError},
@@ -46,7 +42,7 @@ impl Mirrors {
         let is_valid = |id: &ObjectId| ours.format().unwrap_or(Format::Sha1) == id.format();
         for id in wanted.iter().filter_map(|id| ObjectId::parse(id.as_bytes())).filter(is_valid) {
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
-            if !self.has_object(key, &id.to_string()).await? && self.fetch_by_id {
+            if !self.has_object(key, &id.to_string()).await? && self.fetches_by_id() {
                 missing.push(id);
             }
         }
@@ -74,7 +70,7 @@ impl Mirrors {
         id: ObjectId,
     ) -> Result<Vec<ObjectId>, UpdateError> {
         let wants = self.findings.take_wants(key, id);
-        let present = self.objects.infos(key, &wants).await.unwrap_or_default();
+        let present = self.objects.infos(transfer.folder, &wants).await.unwrap_or_default();
         let others = wants.into_iter().zip(present).filter(|(other, info)| *other != id && info.is_none());
         let all = Vec::from_iter([id].into_iter().chain(others.map(|(other, _)| other)));
         for ids in Some(all).filter(|all| all.len() > 1).into_iter().chain([vec![id]]) {
@@ -103,9 +99,7 @@ impl Mirrors {
         if edits.is_empty() && fetched.is_empty() {
             return Ok(false);
         }
-        edits.extend(
-            fetched.iter().map(|id| (format!("{HIDDEN_REFS}{}-{id}", now.as_secs()).into_bytes(), Some((*id).into()))),
-        );
+        edits.extend(hidden_refs(fetched, now));
         let version = Dating::Minimal.after(locked.version, context);
         self.commit(key, locked, Plan { edits, ..Plan::default() }, version).await?;
         for id in fetched.iter().rev() {
@@ -113,6 +107,11 @@ impl Mirrors {
         }
         Ok(true)
     }
+}
+
+/// Returns the references that keep `ids`.
+pub(super) fn hidden_refs(ids: &[ObjectId], now: Duration) -> Edits {
+    ids.iter().map(|id| (format!("{HIDDEN_REFS}{}-{id}", now.as_secs()).into_bytes(), Some((*id).into()))).collect()
 }
 
 /// Returns whether a hidden reference has outlived `ttl`. A time far in the future comes from a wrong clock, and counts too.

@@ -9,8 +9,8 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    inspect::LISTING_BYTES_MAX,
     packs::{files_below, packs},
+    pending::Serves,
     store::{Mirrors, path_text},
     transfer::Transfer,
 };
@@ -22,10 +22,7 @@ use crate::{
         git::{
             origin::template::Remote,
             process::{program::Outcome, stderr::is_bad_reference},
-            protocol::{
-                coverage,
-                plan::{Broken, Plan},
-            },
+            protocol::{coverage, plan::Plan},
             serve::bundle::{Bundle, write_record},
         },
         key_store::StagingDir,
@@ -46,17 +43,13 @@ impl Mirrors {
             Some(peer) => self.stage_from_peer(key, peer, remote, context).await?,
             None => self.stage_from_origin(key, remote, context).await?,
         };
-        if let Err(error) = self.make_bundle(staging.path()).await {
-            // The mirror is complete without it.
-            tracing::debug!(%key, %error, "cannot record a bundle");
-        }
         let references = self.read(staging.path()).await?;
         if references.format().is_none() && peer.is_none() {
             self.origin.confirm_repository(remote).await?;
         }
         let version = context.version(references.digest());
         let replacing = self.activities.replace(key).await;
-        self.indexing.stop(&self.store.key_dir(key));
+
         let store = Arc::clone(&self.store);
         let published = key.clone();
         let publish = move |durable: &Durable| {
@@ -75,10 +68,14 @@ impl Mirrors {
         context: &UpdateContext,
     ) -> Result<StagingDir, UpdateError> {
         let scope = if context.may_be_partial { coverage::initial() } else { Scope::all() };
-        let registration = self.pending.register(key, remote, scope.clone());
+        let registration = self.pending.register(key, remote, Serves::All);
+        if remote.scheme.is_http() {
+            context.note_readable();
+        }
         let has_more = async { Ok(context.may_be_partial && self.has_more_than(key, remote, &scope).await) };
         let (staging, has_more) =
             tokio::try_join!(biased; Box::pin(self.stage_scope(key, remote, &scope, context)), Box::pin(has_more))?;
+        self.try_bundle(key, staging.path()).await;
         let transfer = Transfer { mirrors: self, folder: staging.path(), remote, context };
         let ours = self.read(staging.path()).await?;
         match ours.head_id() {
@@ -89,15 +86,8 @@ impl Mirrors {
             }
             None => self.sync_staged(key, &transfer, &Scope::all(), None).await?,
         }
-        let mut served = registration.close();
-        served.retain(|scope, theirs| !Plan::update(&ours, theirs, scope, &Scope::none(), &Broken::new()).is_empty());
-        let behind = Scope::from_iter(served.keys().flat_map(Scope::prefixes));
-        if !served.is_empty()
-            && let Err(error) = self.sync_staged(key, &transfer, &behind, None).await
-        {
-            tracing::debug!(%key, %error, "the new mirror may lack references that clients have seen");
-        }
-        self.sweep(staging.path().to_owned()).await?;
+        Box::pin(self.catch_up(key, &transfer, registration)).await;
+        self.sweep(staging.path().to_owned(), false).await?;
         Ok(staging)
     }
 
@@ -121,7 +111,7 @@ impl Mirrors {
         scope: &Scope,
         context: &UpdateContext,
     ) -> Result<StagingDir, UpdateError> {
-        if !self.ref_filter.is_configured() {
+        if !self.ref_filter.load().is_configured() {
             match self.stage_clone(remote, scope, context).await? {
                 (_, outcome) if !outcome.success && is_bad_reference(&outcome.stderr) => {}
                 (staging, outcome) => return outcome.checked().map(|_| staging),
@@ -176,7 +166,7 @@ impl Mirrors {
         let staging = self.store.staging()?;
         let folder = staging.path();
         let from_bundle = async {
-            if !self.monitored(self.unpack_peer_bundle(key, folder, context), folder, context).await? {
+            if !self.monitored(self.unpack_peer_bundle(key, folder, remote.priority, context), folder, context).await? {
                 return Ok(false);
             }
             let ours = self.read(folder).await?;
@@ -192,7 +182,16 @@ impl Mirrors {
         }
         drop(staging);
         let (staging, outcome) = self.stage_clone(remote, &Scope::all(), context).await?;
-        outcome.checked().map(|_| staging)
+        outcome.checked()?;
+        self.try_bundle(key, staging.path()).await;
+        Ok(staging)
+    }
+
+    async fn try_bundle(&self, key: &Key, folder: &Path) {
+        if let Err(error) = self.make_bundle(folder).await {
+            // The mirror is complete without it.
+            tracing::debug!(%key, %error, "cannot record a bundle");
+        }
     }
 
     /// Records a bundle for the mirror in `folder`, if it has exactly one pack and no bundle yet.
@@ -208,9 +207,7 @@ impl Mirrors {
         if Bundle::of(durable, folder).await?.is_some() {
             return Ok(());
         }
-        if let Some(head) =
-            references.bundle_header().filter(|head| head.len() < LISTING_BYTES_MAX && str::from_utf8(head).is_ok())
-        {
+        if let Some(head) = references.bundle_header() {
             let folder = folder.to_owned();
             durable.run(move |durable| write_record(durable, &folder, &hash, &head)).await?;
         }

@@ -19,6 +19,7 @@ use crate::{
     providers::{
         git::{origin::template::url_encoded, protocol::object::Format, serve::bundle::write_record},
         parts::multi_source::{self, FetchRange},
+        programs::Priority,
     },
 };
 
@@ -42,6 +43,7 @@ impl Mirrors {
         &self,
         key: &Key,
         folder: &Path,
+        priority: Priority,
         context: &UpdateContext,
     ) -> Result<bool, UpdateError> {
         let Some(Offer { etag, bytes, holders }) = offered(key, context).await else { return Ok(false) };
@@ -68,7 +70,8 @@ impl Mirrors {
         // Check connectivity, as a clone does.
         let path = path_text(folder)?;
         let check = "--check-self-contained-and-connected";
-        let unpack = self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None);
+        let unpack =
+            self.program.command(["--git-dir", &path, "index-pack", "--stdin", check], None).at_priority(priority);
         let unpacked = self.program.feed(unpack, stream::once(ready(Ok(begin))).chain(parts)).await?.checked()?;
         let hash = unpacked.stdout.trim().rsplit('\t').next().unwrap_or_default().to_owned();
         let folder = folder.to_owned();

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The longest listing that is held in memory, for bundles and early responses: about 100,000 references.
-pub(super) const LISTING_BYTES_MAX: usize = 8 << 20;
+pub(crate) const LISTING_BYTES_MAX: usize = 8 << 20;
 
 impl Mirrors {
     /// Returns the references of `key`, usually from memory.
@@ -35,7 +35,8 @@ impl Mirrors {
         Ok(self.current(key).await?.1)
     }
 
-    async fn current(&self, key: &Key) -> Result<([u8; 32], References), UpdateError> {
+    /// Also returns their digest.
+    pub(super) async fn current(&self, key: &Key) -> Result<([u8; 32], References), UpdateError> {
         let activity = self.activities.of(key);
         let shared = activity.references.read().await;
         if let Some(cached) = self.cached(key).await {
@@ -132,32 +133,5 @@ impl Mirrors {
         let run = self.program.command(["ls-remote", "--symref", "--", &path_text(folder)?], Some(Scheme::File));
         let listed = ls_remote(&self.program, run, ListingBuilder::new(&Scope::all(), None), &|_| {}).await;
         listed.map_err(|error| UpdateError::Failed(format!("cannot read the mirror: {error}")))
-    }
-
-    /// Returns the origin's current references for `key`, if it is being cloned and they can be served early.
-    pub(crate) async fn pending_references(&self, key: &Key, scope: &Scope) -> Option<References> {
-        let clone = self.pending.get(key)?;
-        let list = async {
-            let listed = self.list_pending(key, &clone.remote, scope).await?;
-            // Other clients would have to wait for what this one is promised. One that wants everything needs the progress messages.
-            let is_cloned = scope.is_all() || listed.iter().all(|one| clone.scope.covers(one.name));
-            (is_cloned && listed.records().len() < LISTING_BYTES_MAX).then_some(listed)
-        };
-        clone.advertise(scope, list).await
-    }
-
-    /// Returns the object format of `key`, if it is being cloned.
-    pub(crate) async fn pending_format(&self, key: &Key) -> Option<Format> {
-        let clone = self.pending.get(key)?;
-        let list = async { self.list_pending(key, &clone.remote, &Scope::from_iter([HEAD])).await?.format() };
-        *clone.format.get_or_init(|| list).await
-    }
-
-    /// Returns `None` if HEAD is unborn, because only the clone learns its target then.
-    async fn list_pending(&self, key: &Key, remote: &Remote, scope: &Scope) -> Option<References> {
-        let listed = self.list(key, remote, scope, &|_| {}).await;
-        let listed =
-            listed.inspect_err(|error| tracing::debug!(%key, %error, "no early listing; clients wait for the clone"));
-        Some(listed.ok()?.references).filter(|listed| listed.head.is_some())
     }
 }

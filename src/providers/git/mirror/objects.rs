@@ -4,7 +4,7 @@
 
 use std::{
     hash::{BuildHasherDefault, DefaultHasher},
-    sync::Arc,
+    path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
@@ -14,14 +14,10 @@ use quick_cache::{
 };
 
 use crate::{
-    key::Key,
     provider::ServeError,
-    providers::{
-        git::{
-            process::cat_file::{CatFilePool, Mode, Object},
-            protocol::object::{Kind, ObjectId, ObjectInfo},
-        },
-        key_store::KeyStore,
+    providers::git::{
+        process::cat_file::{CatFilePool, Mode, Object},
+        protocol::object::{Kind, ObjectId, ObjectInfo},
     },
     util::memory,
 };
@@ -32,23 +28,22 @@ const ENTRY_BYTES: u64 = 200;
 
 /// The objects of all mirrors. Methods fail as [`CatFilePool::query`] does.
 pub(crate) struct Objects {
-    store: Arc<KeyStore>,
     pool: CatFilePool,
     /// The hasher is fixed to keep the simulator deterministic.
-    cache: Cache<(Key, ObjectId), Object, BySize, BuildHasherDefault<DefaultHasher>>,
+    cache: Cache<(PathBuf, ObjectId), Object, BySize, BuildHasherDefault<DefaultHasher>>,
 }
 
 #[derive(Clone)]
 struct BySize;
 
-impl Weighter<(Key, ObjectId), Object> for BySize {
-    fn weight(&self, _: &(Key, ObjectId), object: &Object) -> u64 {
+impl Weighter<(PathBuf, ObjectId), Object> for BySize {
+    fn weight(&self, _: &(PathBuf, ObjectId), object: &Object) -> u64 {
         ENTRY_BYTES + object.content.as_ref().map_or(0, |content| content.len() as u64)
     }
 }
 
 impl Objects {
-    pub(crate) fn new(store: Arc<KeyStore>, pool: CatFilePool) -> Self {
+    pub(crate) fn new(pool: CatFilePool) -> Self {
         let options = OptionsBuilder::new()
             .shards(1)
             .weight_capacity(memory::scaled(CACHE_BYTES) as u64)
@@ -56,55 +51,55 @@ impl Objects {
             .build();
         let options = options.expect("all required options are set");
         let cache = Cache::with_options(options, BySize, BuildHasherDefault::default(), DefaultLifecycle::default());
-        Self { store, pool, cache }
+        Self { pool, cache }
     }
 
     /// Returns the type and size of each object, or `None` for a missing one.
-    pub(crate) async fn infos(&self, key: &Key, ids: &[ObjectId]) -> Result<Vec<Option<ObjectInfo>>, ServeError> {
-        let mut infos: Vec<_> = ids.iter().map(|id| Some(self.cache.get(&(key.clone(), *id))?.info)).collect();
+    pub(crate) async fn infos(&self, folder: &Path, ids: &[ObjectId]) -> Result<Vec<Option<ObjectInfo>>, ServeError> {
+        let mut infos: Vec<_> = ids.iter().map(|id| Some(self.cache.get(&(folder.to_owned(), *id))?.info)).collect();
         let misses: Vec<usize> = (0..ids.len()).filter(|at| infos[*at].is_none()).collect();
         if misses.is_empty() {
             return Ok(infos);
         }
         let names: Vec<String> = misses.iter().map(|at| ids[*at].to_string()).collect();
-        let objects = self.pool.query(&self.store.key_dir(key), Mode::Info, &names).await?;
+        let objects = self.pool.query(folder, Mode::Info, &names).await?;
         for (at, object) in misses.into_iter().zip(objects) {
             // git takes an id of the other hash algorithm for an abbreviation or a reference.
             if let Some(object) = object.filter(|object| object.info.id == ids[at]) {
                 infos[at] = Some(object.info);
-                self.cache.insert((key.clone(), ids[at]), object);
+                self.cache.insert((folder.to_owned(), ids[at]), object);
             }
         }
         Ok(infos)
     }
 
     /// Returns the content of an object whose size the caller has checked.
-    pub(crate) async fn content(&self, key: &Key, id: ObjectId) -> Result<Option<Bytes>, ServeError> {
-        if let Some(content) = self.cache.get(&(key.clone(), id)).and_then(|object| object.content) {
+    pub(crate) async fn content(&self, folder: &Path, id: ObjectId) -> Result<Option<Bytes>, ServeError> {
+        if let Some(content) = self.cache.get(&(folder.to_owned(), id)).and_then(|object| object.content) {
             return Ok(Some(content));
         }
-        let Some(object) = self.query(key, Mode::Content, id.to_string()).await? else { return Ok(None) };
+        let Some(object) = self.query(folder, Mode::Content, id.to_string()).await? else { return Ok(None) };
         if object.info.kind != Kind::Blob {
-            self.cache.insert((key.clone(), id), object.clone());
+            self.cache.insert((folder.to_owned(), id), object.clone());
         }
         Ok(object.content)
     }
 
     /// Expands an unambiguous abbreviation of a commit id.
-    pub(crate) async fn expand(&self, key: &Key, digits: &[u8]) -> Result<Option<ObjectId>, ServeError> {
+    pub(crate) async fn expand(&self, folder: &Path, digits: &[u8]) -> Result<Option<ObjectId>, ServeError> {
         if !(4..64).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
         let name = format!("{}^{{commit}}", String::from_utf8_lossy(digits));
-        Ok(self.query(key, Mode::Info, name).await?.map(|object| object.info.id))
+        Ok(self.query(folder, Mode::Info, name).await?.map(|object| object.info.id))
     }
 
-    pub(super) fn invalidate(&self, key: &Key) {
-        self.pool.invalidate(&self.store.key_dir(key));
-        self.cache.retain(|(cached, _), _| cached != key);
+    pub(super) fn invalidate(&self, folder: &Path) {
+        self.pool.invalidate(folder);
+        self.cache.retain(|(cached, _), _| cached != folder);
     }
 
-    async fn query(&self, key: &Key, mode: Mode, name: String) -> Result<Option<Object>, ServeError> {
-        Ok(self.pool.query(&self.store.key_dir(key), mode, &[name]).await?.pop().flatten())
+    async fn query(&self, folder: &Path, mode: Mode, name: String) -> Result<Option<Object>, ServeError> {
+        Ok(self.pool.query(folder, mode, &[name]).await?.pop().flatten())
     }
 }

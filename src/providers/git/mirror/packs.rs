@@ -9,6 +9,9 @@ use std::{
 
 use crate::durable::Durable;
 
+/// The folder of packs within a repository.
+pub(crate) const PACKS: &str = "objects/pack";
+
 /// Lists the files directly in `dir`, which need not exist. Blocks.
 pub(crate) fn files(durable: &Durable, dir: &Path) -> io::Result<Vec<PathBuf>> {
     if !durable.exists(dir)? {
@@ -51,4 +54,19 @@ pub(crate) fn packs(durable: &Durable, key_dir: &Path) -> io::Result<BTreeMap<St
         }
     }
     Ok(found)
+}
+
+/// Moves all files of the packs `names` out of a repository. Blocks.
+pub(super) fn move_packs(durable: &Durable, key_dir: &Path, names: &[String], target: &Path) -> io::Result<()> {
+    let mut going = files(durable, &key_dir.join(PACKS))?;
+    going.retain(|file| names.iter().any(|name| file.file_stem() == Some(name.as_ref())));
+    going.sort_by_key(|file| file.extension().is_none_or(|end| end != "idx"));
+    move_all(durable, &going, target)
+}
+
+pub(super) fn move_all(durable: &Durable, paths: &[PathBuf], target: &Path) -> io::Result<()> {
+    for path in paths {
+        durable.system().rename(path, &target.join(path.file_name().unwrap_or_default()))?;
+    }
+    Ok(())
 }

@@ -10,26 +10,26 @@
 //! objects are split off. Repacking runs while clients read. The old packs are removed only when the mirror has no
 //! readers, because git fails if an object disappears under it. Before git 2.37, nothing is pruned.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use super::{
-    indexing::move_indexes,
-    packs::{Pack, files, packs},
-    store::{Mirrors, path_text},
+    history::revisions,
+    indexing::Graph,
+    layout::{Layout, move_graph},
+    packs::{files, packs},
+    repack::{POLL_INTERVAL, POLLS_MAX, Packer, Removal},
+    store::Mirrors,
 };
 use crate::{
     durable::{Durable, OpenAs},
     key::Key,
-    provider::{Capacity, UpdateContext, UpdateError},
-    providers::git::{
-        process::progress::has_free_space,
-        protocol::references::{Edits, References},
+    provider::UpdateError,
+    providers::{
+        git::protocol::{
+            plan::Plan,
+            references::{Edits, References, is_cloned},
+        },
+        programs::Priority,
     },
 };
 
@@ -37,125 +37,118 @@ use crate::{
 const MARK: &str = "datad-dropped";
 /// A marked mirror is repacked after 1/N of the grace period: one day by default.
 const REPACK_DELAY_SHARE: u32 = 14;
-/// How many times, and how often, to poll for a moment without readers.
-const POLLS_MAX: u32 = 100;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A change to more references marks the mirror without a look at their history.
 const COMPARED_MAX: usize = 1_000;
 
 impl Mirrors {
     /// Marks the mirror if `edits` delete or rewind references.
-    pub(super) async fn schedule_prune(&self, key: &Key, ours: &References, edits: &Edits) -> io::Result<()> {
-        let old = Vec::from_iter(edits.keys().filter_map(|name| ours.get(name)).map(|tip| tip.id));
-        let key_dir = self.store.key_dir(key);
-        let mark = self.store.key_dir(key).join(MARK);
+    pub(super) async fn schedule_prune(&self, folder: &Path, ours: &References, edits: &Edits) -> io::Result<()> {
+        let old = BTreeSet::from_iter(edits.keys().filter_map(|name| ours.get(name)).map(|tip| tip.id));
+        let mark = folder.join(MARK);
         if old.is_empty() || self.store.durable.run(move |durable| durable.exists(&mark)).await? {
             return Ok(());
         }
-        let mut input = String::from_iter(old.iter().map(|id| format!("{id}\n")));
         let kept = ours.head_id().filter(|_| ours.default_branch().is_some_and(|branch| !edits.contains_key(branch)));
-        input.extend(
-            edits.values().flatten().map(|tip| tip.id).chain(kept).take(COMPARED_MAX).map(|id| format!("^{id}\n")),
-        );
-        let list =
-            self.program.command(["--git-dir", &path_text(&key_dir)?, "rev-list", "--objects", "-1", "--stdin"], None);
-        if old.len() <= COMPARED_MAX
-            && self
-                .program
-                .run_with_input(list, input.into())
-                .await
-                .is_ok_and(|lost| lost.success && lost.stdout.is_empty())
-        {
+        let new = edits.values().flatten().map(|tip| tip.id).chain(kept).take(COMPARED_MAX).collect();
+        if old.len() <= COMPARED_MAX && self.is_reachable(folder, &old, &new, Priority::Normal).await.unwrap_or(false) {
             return Ok(());
         }
-        self.store.durable.run(move |durable| Self::mark(durable, &key_dir)).await
+        let folder = folder.to_owned();
+        self.store.durable.run(move |durable| Self::mark(durable, &folder)).await
     }
 
     fn mark(durable: &Durable, key_dir: &Path) -> io::Result<()> {
         durable.system().open(&key_dir.join(MARK), OpenAs::Log).map(drop)
     }
 
-    /// Prunes the mirror if that is due. A failure is logged and does not fail the update.
-    pub(crate) async fn prune(&self, key: &Key, context: &UpdateContext) {
+    pub(super) async fn is_prune_due(&self, key: &Key) -> io::Result<bool> {
         let key_dir = self.store.key_dir(key);
         let kept = self.unreachable_kept;
-        match self.store.durable.run(move |durable| is_due(durable, &key_dir, kept)).await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => return tracing::warn!(%key, %error, "cannot check whether pruning is due"),
-        }
-        if let Err(error) = self.repack(key, context).await {
-            tracing::warn!(%key, %error, "cannot prune unreachable objects; will retry");
-        }
+        self.store.durable.run(move |durable| is_due(durable, &key_dir, kept)).await
     }
 
-    async fn repack(&self, key: &Key, context: &UpdateContext) -> Result<(), UpdateError> {
+    pub(super) async fn prune(&self, key: &Key) -> Result<(), UpdateError> {
         let key_dir = self.store.key_dir(key);
-        let path = &path_text(&key_dir)?;
-        let activity = self.activities.of(key);
-        let _repacking = activity.repacking.lock().await;
-        // A pack whose references are still to come would look unreachable.
-        let Ok(exclusive) = activity.objects.try_write() else { return Ok(()) };
-        // Postpone the next attempt, even if this one fails.
-        let marked = key_dir.clone();
-        let before = self.store.durable.run(move |durable| {
-            Self::mark(durable, &marked)?;
-            durable.system().touch(&marked.join(MARK))?;
-            touched_packs(durable, &marked)
-        });
-        let before = before.await?;
-        drop(exclusive);
-        let Capacity { used, total } = self.store.capacity().await?;
-        let bytes: u64 = before.values().map(|pack| pack.bytes).sum();
-        if !has_free_space(Capacity { used: used + bytes, total }) {
-            return Err(UpdateError::NoRoom("not enough disk space to repack the mirror".into()));
+        let layout = self.layout(key).await?;
+        let start = move |durable: &Durable| {
+            // Postpone the next attempt, even if this one fails.
+            Self::mark(durable, &key_dir)?;
+            durable.system().touch(&key_dir.join(MARK))?;
+            touch_packs(durable, &key_dir)
+        };
+        self.store.durable.run(start).await?;
+        self.require_space(layout.bytes()).await?;
+        let ours = self.references(key).await?;
+        let mut packer = self.pack_reachable(key, &layout, &ours).await?;
+        packer.pack_cruft(&packer.replaced(layout.packs.keys()), self.unreachable_kept).await?;
+        let old = packer.replaced(layout.packs.keys());
+        packer.publish().await?;
+        if !layout.is_large() || ours.format().is_none() || self.write_graph(key, Graph::All).await.is_err() {
+            let key_dir = self.store.key_dir(key);
+            let trash = self.store.staging()?;
+            self.store.durable.run(move |durable| move_graph(durable, &key_dir, trash.path())).await?;
         }
-        self.indexing.stop(&key_dir);
-        let expiry = format!("--cruft-expiration={}.seconds.ago", self.unreachable_kept.as_secs());
-        let args = ["--git-dir", path, "repack", "-a", "--quiet", "--cruft", &expiry];
-        let outcome = self.monitored(self.program.run(self.program.command(args, None)), &key_dir, context).await?;
-        if !outcome.success {
-            return Err(UpdateError::Failed(outcome.stderr.trim().to_owned()));
-        }
-        let dir = key_dir.clone();
-        let after = self.store.durable.run(move |durable| packs(durable, &dir)).await?;
-        // A new pack may have replaced an old one with the same name.
-        let (old, new): (Vec<_>, Vec<_>) =
-            after.into_iter().partition(|(name, pack)| before.get(name).is_some_and(|old| old.made == pack.made));
-        // Keep the old packs unless git has written a pack of the reachable objects.
-        let is_whole = |(_, pack): &(String, Pack)| !pack.is_cruft;
-        let old = if new.iter().any(is_whole) { old } else { Vec::new() };
-        self.retire(&key_dir, old.into_iter().map(|(name, _)| name).collect()).await?;
-        self.invalidate(key);
-        self.make_bundle(&key_dir).await
+        self.drop_packs(key, &layout, old, &ours).await
     }
 
-    /// Removes packs from a mirror once it has no readers.
-    async fn retire(&self, key_dir: &Path, names: Vec<String>) -> Result<(), UpdateError> {
-        for _ in 0..POLLS_MAX {
-            let readers = self.readers.clone();
-            let store = Arc::clone(&self.store);
-            let key_dir = key_dir.to_owned();
-            let names = names.clone();
-            let retired = self.store.durable.run(move |durable| {
-                let staging = store.staging()?;
-                // Only rename while readers are locked out, because deleting large files is slow. Indexes move first,
-                // because git finds packs through them.
-                let moved = readers.if_idle(&key_dir, || {
-                    move_indexes(durable, &key_dir, staging.path())?;
-                    move_packs(durable, &key_dir.join("objects/pack"), &names, staging.path())
-                });
-                let moved = moved.transpose()?;
-                if moved.is_some() {
-                    durable.sync(&key_dir.join("objects/pack"))?;
-                    durable.system().remove_file(&key_dir.join(MARK))?;
-                }
-                Ok(moved.is_some())
-            });
-            if retired.await? {
-                return Ok(());
+    /// Packs all that `ours` reaches. The base pack, and with it the bitmap, stays if it has lost nothing.
+    async fn pack_reachable<'a>(
+        &'a self,
+        key: &'a Key,
+        layout: &Layout,
+        ours: &References,
+    ) -> Result<Packer<'a>, UpdateError> {
+        let cloned = ours.filtered(is_cloned);
+        if let Some(base) = &layout.base {
+            let tips = base.references().await?.ids();
+            let is_reachable =
+                self.is_reachable(&self.store.key_dir(key), &tips, &cloned.ids(), Priority::Maintenance).await;
+            if is_reachable.unwrap_or(false) && !self.needs_base(key, layout, ours).await.unwrap_or(true) {
+                let mut packer = Packer::new(self, key, layout).await?;
+                packer.kept.push(base.pack_name.clone());
+                packer.pack(&["--revs"], revisions(&ours.ids(), &tips)).await?;
+                return Ok(packer);
             }
+        }
+        let mut packer = Packer::with_base(self, key, layout, &cloned).await?;
+        packer.pack(&["--revs"], revisions(&ours.ids(), &cloned.ids())).await?;
+        Ok(packer)
+    }
+
+    /// Removes the `old` packs at a moment without updates and readers. The others have all that `packed` reaches.
+    async fn drop_packs(
+        &self,
+        key: &Key,
+        layout: &Layout,
+        mut old: Vec<String>,
+        packed: &References,
+    ) -> Result<(), UpdateError> {
+        let key_dir = self.store.key_dir(key);
+        let activity = self.activities.of(key);
+        let mut saved = packed.ids();
+        for _ in 0..POLLS_MAX {
             tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(Ok(_exclusive)) = self.readers.if_idle(&key_dir, || activity.objects.try_write()) else {
+                continue;
+            };
+            // An update may have brought back objects that have expired.
+            let ours = self.references(key).await?;
+            let tips = ours.ids();
+            if !tips.is_subset(&saved) {
+                let mut packer = Packer::new(self, key, layout).await?;
+                // Updates wait for it.
+                packer.priority = Priority::Normal;
+                packer.pack(&["--revs"], revisions(&tips, &saved)).await?;
+                old = packer.replaced(&old);
+                packer.publish().await?;
+                saved.extend(tips);
+            }
+            if self.retire(key, &old, Removal::IfIdle).await? {
+                self.invalidate(key);
+                let mark = key_dir.join(MARK);
+                self.store.durable.run(move |durable| durable.system().remove_file(&mark)).await?;
+                return Ok(self.schedule_prune(&key_dir, packed, &Plan::copy(packed, &ours).edits).await?);
+            }
         }
         Err(UpdateError::Unavailable("the mirror always has readers".into()))
     }
@@ -181,26 +174,11 @@ fn is_due(durable: &Durable, key_dir: &Path, kept: Duration) -> io::Result<bool>
     Ok(false)
 }
 
-/// Touches all packs except cruft packs, and lists the packs.
-fn touched_packs(durable: &Durable, key_dir: &Path) -> io::Result<BTreeMap<String, Pack>> {
+/// Touches all packs except cruft packs.
+fn touch_packs(durable: &Durable, key_dir: &Path) -> io::Result<()> {
     let folder = key_dir.join("objects/pack");
     for (name, _) in packs(durable, key_dir)?.into_iter().filter(|(_, pack)| !pack.is_cruft) {
         durable.system().touch(&folder.join(format!("{name}.pack")))?;
-    }
-    packs(durable, key_dir)
-}
-
-/// Moves all files of the packs `names` from `folder` to `target`.
-fn move_packs(durable: &Durable, folder: &Path, names: &[String], target: &Path) -> io::Result<()> {
-    let of = |file: &Path| {
-        file.file_stem().and_then(|name| name.to_str()).is_some_and(|name| names.iter().any(|n| n == name))
-    };
-    let mut going: Vec<PathBuf> = files(durable, folder)?.into_iter().filter(|file| of(file)).collect();
-    going.sort_by_key(|file| file.extension().is_none_or(|end| end != "idx"));
-    for file in going {
-        if let Some(name) = file.file_name() {
-            durable.system().rename(&file, &target.join(name))?;
-        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
     key::Key,
-    provider::{DataVersion, Description, ProviderError},
+    provider::{DataVersion, Description, ProviderError, UpdateError},
     providers::git::protocol::references::References,
     util::{memory, single_flight::SingleFlight, ttl_map::TtlMap},
 };
@@ -27,6 +27,8 @@ const REFERENCES_TTL: Duration = Duration::from_secs(600);
 const RESULT_TTL: Duration = Duration::from_secs(60);
 /// How long a description is cached. It is short because indexing changes a mirror's size without an update.
 const DESCRIPTION_TTL: Duration = Duration::from_secs(1);
+const VERDICTS_MAX: usize = 4_096;
+const VERDICT_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// The result of an object lookup.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +38,14 @@ pub(super) enum Presence {
     AbsentIn(DataVersion),
 }
 
+/// A check of the bundle with this name. Names and digests are hashes, so a result holds for any mirror and for ever.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Question {
+    IsExact(String),
+    /// From the references with this digest.
+    IsReachable(String, [u8; 32]),
+}
+
 /// A key, and when its mirror was last updated.
 type DescriptionKey = (Key, Option<u64>);
 
@@ -43,6 +53,7 @@ type DescriptionKey = (Key, Option<u64>);
 pub(crate) struct RepoQueries {
     permits: Semaphore,
     descriptions: SingleFlight<DescriptionKey, Result<Description, String>>,
+    verdicts: SingleFlight<Question, Result<bool, UpdateError>>,
     caches: Mutex<Caches>,
 }
 
@@ -50,6 +61,7 @@ struct Caches {
     objects: TtlMap<Key, TtlMap<String, Presence, Instant>, Instant>,
     references: TtlMap<Key, ([u8; 32], References), Instant>,
     descriptions: TtlMap<DescriptionKey, Description, Instant>,
+    verdicts: TtlMap<Question, bool, Instant>,
 }
 
 impl Default for RepoQueries {
@@ -58,8 +70,14 @@ impl Default for RepoQueries {
             objects: TtlMap::new(MIRRORS_MAX),
             references: TtlMap::new(memory::scaled(REFERENCES_CACHE_BYTES)),
             descriptions: TtlMap::new(MIRRORS_MAX),
+            verdicts: TtlMap::new(VERDICTS_MAX),
         };
-        Self { permits: Semaphore::new(CONCURRENCY), descriptions: SingleFlight::default(), caches: Mutex::new(caches) }
+        Self {
+            permits: Semaphore::new(CONCURRENCY),
+            descriptions: SingleFlight::default(),
+            verdicts: SingleFlight::default(),
+            caches: Mutex::new(caches),
+        }
     }
 }
 
@@ -137,6 +155,20 @@ impl RepoQueries {
             Ok(description)
         });
         self.descriptions.join_running(&key, describe).await.map_err(ProviderError::new)
+    }
+
+    /// Returns the cached answer to `question`, or that of `check`. Cancel safe.
+    pub(super) async fn verdict(
+        &self,
+        question: Question,
+        check: impl Future<Output = Result<bool, UpdateError>>,
+    ) -> Result<bool, UpdateError> {
+        if let Some(cached) = self.caches().verdicts.get(&question, Instant::now()) {
+            return Ok(*cached);
+        }
+        let verdict = self.verdicts.join_running(&question, Box::pin(check)).await?;
+        self.caches().verdicts.insert(question, verdict, Instant::now(), VERDICT_TTL);
+        Ok(verdict)
     }
 
     /// Drops the object lookups of `key`. A version identifies the references, but not the unreachable objects.

@@ -6,8 +6,10 @@ use http_body_util::{BodyExt, Limited};
 use super::{
     store::Mirrors,
     sync::{Locked, SyncError, check_format},
-    transfer::{BATCH_IDS, OTHERS_MAX, Transfer, bases},
+    transfer::{BATCH_IDS, Transfer},
 };
+use crate::providers::git::protocol::bases::OTHERS_MAX;
+use crate::providers::git::protocol::bases::bases;
 use crate::{
     key::{Key, NodeName},
     provider::{AtLeast, Body, BoxError, Scope, ServeError, UpdateContext, UpdateError, VERSION, empty, full},

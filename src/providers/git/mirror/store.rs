@@ -1,12 +1,21 @@
 //! The state shared by all mirrors of a node.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::{
-    activity::Activities, findings::Findings, indexing::Indexing, objects::Objects, pending::PendingClones,
-    queries::RepoQueries, readers::Readers,
+    activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, pending::PendingClones,
+    queries::RepoQueries, readers::Readers, snapshots::Snapshots,
 };
 use crate::{
     key::Key,
@@ -28,9 +37,9 @@ pub(crate) struct Mirrors {
     pub(crate) readers: Readers,
     /// How long unreachable objects and hidden references are kept.
     pub(crate) unreachable_kept: Duration,
-    pub(crate) ref_filter: RefFilter,
+    pub(crate) ref_filter: ArcSwap<RefFilter>,
     /// Whether objects that no advertised reference reaches are fetched on request.
-    pub(crate) fetch_by_id: bool,
+    pub(crate) fetch_by_id: AtomicBool,
     pub(crate) pending: PendingClones,
     pub(crate) activities: Activities,
     pub(crate) findings: Findings,
@@ -38,15 +47,20 @@ pub(crate) struct Mirrors {
     pub(crate) fetch_permits: Semaphore,
     pub(crate) queries: RepoQueries,
     pub(crate) objects: Arc<Objects>,
-    pub(crate) indexing: Indexing,
+    pub(crate) maintenance: Maintenance,
+    pub(crate) snapshots: Snapshots,
 }
 
 impl Mirrors {
+    pub(crate) fn fetches_by_id(&self) -> bool {
+        self.fetch_by_id.load(Ordering::Relaxed)
+    }
+
     /// Drops everything that is cached about a mirror, after it was removed or replaced, or has lost objects.
     pub(crate) fn invalidate(&self, key: &Key) {
         self.pack_cache.forget(&self.store.key_dir(key));
-        self.pack_cache.forget_immutable(&self.store.key_dir(key));
-        self.objects.invalidate(key);
+        self.snapshots.forget(key);
+        self.objects.invalidate(&self.store.key_dir(key));
         self.queries.invalidate(key);
     }
 }

@@ -11,13 +11,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use tokio::sync::OwnedRwLockWriteGuard;
 
-use super::{
-    activity::Activity,
-    findings::Listing,
-    ref_files,
-    store::Mirrors,
-    transfer::{Transfer, bases},
-};
+use super::{activity::Activity, findings::Listing, ref_files, store::Mirrors, transfer::Transfer};
+use crate::providers::git::protocol::bases::bases;
 use crate::{
     durable::Durable,
     key::Key,
@@ -217,6 +212,7 @@ impl Mirrors {
     }
 
     pub(super) async fn write_staged(&self, folder: &Path, ours: References, plan: Plan) -> Result<(), UpdateError> {
+        self.schedule_prune(folder, &ours, &plan.edits).await?;
         let folder = folder.to_owned();
         Ok(self.store.durable.run(move |durable| ref_files::write(durable, &folder, &ours, &plan.apply(&ours))).await?)
     }
@@ -230,7 +226,8 @@ impl Mirrors {
     ) -> Result<Listing, UpdateError> {
         let turn = self.activities.of(key).turn(scope.clone());
         let format = self.queries.references(key).and_then(|(_, ours)| ours.format()).unwrap_or(Format::Sha1);
-        let lister = Lister { origin: &self.origin, remote, filter: &self.ref_filter, scope, format, on_name };
+        let lister =
+            Lister { origin: &self.origin, remote, filter: &self.ref_filter.load_full(), scope, format, on_name };
         Ok(Listing { turn, references: Box::pin(lister.list()).await?, upstream: OriginCall::upstream_age() })
     }
 
@@ -256,8 +253,8 @@ impl Mirrors {
         plan: Plan,
         version: DataVersion,
     ) -> Result<Locked, UpdateError> {
-        self.schedule_prune(key, &locked.ours, &plan.edits).await?;
         let key_dir = self.store.key_dir(key);
+        self.schedule_prune(&key_dir, &locked.ours, &plan.edits).await?;
         let pack_cache = self.pack_cache.clone();
         let commit = move |durable: &Durable| {
             let new = plan.apply(&locked.ours);
@@ -269,7 +266,7 @@ impl Mirrors {
                 announce_version(durable, &key_dir, locked.version)?;
                 ref_files::write(durable, &key_dir, &locked.ours, &new)?;
                 // A request that races with this caches the new references under the old digest, which comes back if a push is undone.
-                pack_cache.forget(&key_dir);
+                pack_cache.forget_changed(&key_dir, &plan.edits);
             }
             settle_version(durable, &key_dir, locked.version)?;
             locked.ours = new;

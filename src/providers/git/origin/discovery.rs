@@ -10,7 +10,10 @@ use super::{client::OriginClient, template::Remote};
 use crate::{
     provider::{Admission, Body, UpdateError},
     providers::{
-        git::protocol::advertisement::{AdvertisementParser, MEDIA_TYPE, Stage, is_dumb_advertisement},
+        git::protocol::{
+            advertisement::{AdvertisementParser, MEDIA_TYPE, Stage, is_dumb_advertisement},
+            capabilities::{Capabilities, Protocol},
+        },
         origin::{
             client::{Target, chunks, request},
             error::{OriginError, parse_url, successful},
@@ -72,6 +75,29 @@ impl OriginClient {
             OriginError::NotFound | OriginError::Denied(_) => Ok(Admission::Refused),
             error => Err(error.into()),
         }
+    }
+
+    /// Returns what the origin advertises to a client of `protocol`, or `None` unless it is a smart server.
+    pub(crate) async fn capabilities(
+        &self,
+        remote: &Remote,
+        protocol: Protocol,
+    ) -> Result<Option<Capabilities>, UpdateError> {
+        let headers = HeaderMap::from_iter((protocol == Protocol::V2).then_some(VERSION_2));
+        let response = successful(self.discover_with(remote, headers).await?)?;
+        if !is_smart(&response) {
+            return Ok(None);
+        }
+        let mut body = chunks(response.into_body());
+        let mut parser = AdvertisementParser::default();
+        while let Some(chunk) = body.try_next().await? {
+            match parser.push(&chunk, |_| {}) {
+                Ok(Stage::References | Stage::Complete) => return Ok(Some(parser.capabilities)),
+                Ok(_) => {}
+                Err(_) => return Ok(None),
+            }
+        }
+        Ok(parser.version_2().map(|_| parser.capabilities))
     }
 
     /// Requests the advertisement. Returns the final URL and its response.

@@ -9,13 +9,13 @@
 use std::{sync::MutexGuard, time::Duration};
 
 use futures::TryStreamExt;
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::Response;
 use tokio::time::{Instant, timeout};
 use url::Url;
 
 use super::{
     client::OriginClient,
-    discovery::{INFO_REFS, VERSION_2, is_smart},
+    discovery::{INFO_REFS, is_smart},
     template::Remote,
 };
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
             process::{program::Program, tools::Run},
             protocol::{
                 advertisement::{AdvertisementParser, Stage},
+                capabilities::{Capabilities, Protocol},
                 listing::ListingBuilder,
                 ls_refs,
                 object::Format,
@@ -33,8 +34,8 @@ use crate::{
             },
         },
         origin::{
-            client::{Target, chunks, request},
-            error::{OriginError, parse_url, successful},
+            client::chunks,
+            error::{OriginError, successful},
         },
     },
     util::ttl_map::TtlMap,
@@ -44,8 +45,6 @@ use crate::{
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the protocol version of an origin is remembered.
 const PROTOCOL_TTL: Duration = Duration::from_secs(600);
-const REQUEST_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-request");
-const RESULT_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 
 /// One listing of an origin.
 pub(crate) struct Lister<'a> {
@@ -79,6 +78,14 @@ impl Lister<'_> {
         Ok(listed)
     }
 
+    /// Lists in version 0. Returns `None` unless the origin is a smart HTTP server.
+    pub(crate) async fn with_capabilities(&self) -> Result<Option<(References, Capabilities)>, UpdateError> {
+        let response = successful(self.origin.discover(self.remote).await?)?;
+        let mut parser = AdvertisementParser::default();
+        let listed = if is_smart(&response) { self.read(response, &mut parser).await? } else { None };
+        Ok(listed.map(|listed| (listed, parser.capabilities)))
+    }
+
     /// Lists with `ls-refs`, unless the server lacks it. Returns `None` if git has to do it.
     pub(crate) async fn over_http(&self) -> Result<Option<References>, UpdateError> {
         let Self { origin, remote, .. } = self;
@@ -105,7 +112,7 @@ impl Lister<'_> {
         let response = successful((url.clone(), response))?;
         let mut parser = AdvertisementParser::default();
         let listed = if is_smart(&response) { self.read(response, &mut parser).await? } else { None };
-        if let Some((format, url)) = parser.version_2.zip(url.as_str().strip_suffix(INFO_REFS)) {
+        if let Some((format, url)) = parser.version_2().zip(url.as_str().strip_suffix(INFO_REFS)) {
             return self.ls_refs(url, format).await;
         }
         if listed.is_some() && !self.scope.is_all() {
@@ -115,12 +122,8 @@ impl Lister<'_> {
     }
 
     async fn ls_refs(&self, repository: &str, format: Format) -> Result<Option<References>, UpdateError> {
-        let url = parse_url(&format!("{}/git-upload-pack", repository.trim_end_matches('/')))?;
-        let headers =
-            HeaderMap::from_iter([VERSION_2, (header::CONTENT_TYPE, REQUEST_TYPE), (header::ACCEPT, RESULT_TYPE)]);
-        let request = request(Method::POST, headers).map(|_| ls_refs::request(self.scope, format));
         let (url, response) =
-            self.origin.http(url.clone(), self.remote, Target::Repository).send(&url, request).await?;
+            self.origin.post(self.remote, repository, Protocol::V2, ls_refs::request(self.scope, format)).await?;
         match response.status().as_u16() {
             200 => self.read(response, &mut AdvertisementParser::without_preface()).await,
             401 | 429 | 502.. => Err(OriginError::from_response(&url, response.status(), response.headers()).into()),

@@ -6,3 +6,4 @@ pub(super) mod lister;
 mod operation;
 pub(super) mod template;
 pub(super) mod templates;
+mod upload_pack;

@@ -16,6 +16,7 @@ use crate::{
         credentials::take_user,
         git::config::GitError,
         origin::egress::{REFUSED, is_private_host},
+        programs::Priority,
     },
 };
 
@@ -74,6 +75,8 @@ pub(crate) struct Remote {
     pub(crate) proxied: bool,
     /// Whether the host comes from the key, and so is untrusted.
     pub(crate) host_from_key: bool,
+    /// The priority of the processes that fetch from it.
+    pub(crate) priority: Priority,
 }
 
 impl Template {
@@ -217,6 +220,7 @@ impl Template {
             scheme: self.scheme,
             proxied: true,
             host_from_key: self.host_in_key,
+            priority: Priority::Normal,
         })
     }
 }

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, Span};
 use url::Url;
 
@@ -32,10 +33,11 @@ use super::{
     ssh::Ssh,
     stderr::classify,
     tools::{Process, Run, Running, Tools},
+    usage,
 };
 use crate::{
     durable::Durable,
-    provider::{UpdateError, is_shortage, tier::OriginCall},
+    provider::{UpdateError, header_names::SEC_PURPOSE, heartbeat::Heartbeat, is_shortage, tier::OriginCall},
     providers::{
         credentials::helper,
         git::{
@@ -43,6 +45,7 @@ use crate::{
             origin::template::{Remote, Scheme},
         },
         origin::error::parse_url,
+        programs::Priority,
     },
     util::trace,
 };
@@ -72,6 +75,7 @@ pub(crate) struct Program {
 struct Counted {
     process: Box<dyn Process>,
     running: Arc<AtomicU64>,
+    _reports: Option<AbortOnDropHandle<()>>,
 }
 
 impl Drop for Counted {
@@ -106,9 +110,15 @@ impl Program {
     /// # Errors
     /// It cannot be started.
     pub(crate) fn start(&self, run: &Run) -> io::Result<Running> {
+        self.start_for(run, None)
+    }
+
+    /// Like [`Self::start`], and reports git's progress to the request that waits for it.
+    pub(crate) fn start_for(&self, run: &Run, heartbeat: Option<&Heartbeat>) -> io::Result<Running> {
         let Running { process, stdin, stdout, stderr } = self.tools.start(run)?;
         self.running.fetch_add(1, Ordering::Relaxed);
-        let process = Box::new(Counted { process, running: self.running.clone() });
+        let reports = process.group_id().zip(heartbeat).map(|(group, heartbeat)| usage::report(group, heartbeat));
+        let process = Box::new(Counted { process, running: self.running.clone(), _reports: reports });
         Ok(Running { process, stdin, stdout, stderr })
     }
 
@@ -141,7 +151,7 @@ impl Program {
     /// Builds a git command that connects to `remote`. Credentials go in the environment, which other users cannot
     /// read.
     pub(crate) fn to_remote<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, remote: &Remote) -> Run {
-        let mut run = self.command(args, Some(remote.scheme));
+        let mut run = self.command(args, Some(remote.scheme)).at_priority(remote.priority);
         run.is_proxied = remote.proxied;
         if let Some(bundle) = &self.ca_bundle {
             run.set("GIT_SSL_CAINFO", bundle);
@@ -160,6 +170,9 @@ impl Program {
         if remote.scheme.is_http() {
             // git does not report the age of a response, so it must get a current one.
             OriginCall::annotate(&mut headers, Some(Duration::ZERO));
+        }
+        if remote.priority == Priority::Copy {
+            headers.insert(SEC_PURPOSE, HeaderValue::from_static("prefetch"));
         }
         for (name, value) in &headers {
             let header = format!("{name}: {}", value.to_str().unwrap_or_default());
@@ -316,6 +329,15 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the output of a command that contacts no remote, so that a failure is this node's own.
+    pub(crate) fn local_output(self) -> Result<String, UpdateError> {
+        if self.success {
+            Ok(self.stdout.trim().to_owned())
+        } else {
+            Err(UpdateError::Failed(self.stderr.trim().to_owned()))
+        }
+    }
+
     /// Turns a non-zero exit status into an error.
     pub(crate) fn checked(self) -> Result<Self, UpdateError> {
         if self.success { Ok(self) } else { Err(classify(&self.stderr)) }

@@ -74,6 +74,7 @@ mod tests {
             addresses: Vec::new(),
             proxied: true,
             host_from_key: false,
+            priority: crate::providers::programs::Priority::Normal,
         };
         let ssh = Ssh::new(Some(Path::new("/etc/it's here")));
         assert_eq!(ssh.command(&remote), *format!(r"ssh -F '/etc/it'\''s here' {OPTIONS}"));

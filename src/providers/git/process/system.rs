@@ -88,8 +88,8 @@ impl Tools for System {
             .process_group(0)
             .kill_on_drop(true);
         let mut group = Group::spawn(&mut command)?;
-        if run.gives_way {
-            group.lower_priority();
+        if let Some(niceness) = run.niceness() {
+            group.lower_priority(niceness);
         }
         let stdin = group.child.stdin.take();
         let stdout = group.child.stdout.take().expect("it is piped");
@@ -122,6 +122,10 @@ impl Tools for System {
 impl Process for Group {
     async fn wait(&mut self) -> io::Result<ExitStatus> {
         Self::wait(self).await
+    }
+
+    fn group_id(&self) -> Option<u32> {
+        self.child.id()
     }
 }
 

@@ -7,7 +7,13 @@ use bytes::Bytes;
 use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{provider::Body, providers::programs::Port};
+use crate::{
+    provider::Body,
+    providers::programs::{Port, Priority},
+};
+
+/// The variable with the nice value of a command. A new field of [`Run`] would break its literals.
+const NICENESS: &str = "NICENESS";
 
 /// The processes and network access that a [`Git`](crate::providers::Git) provider uses.
 #[async_trait]
@@ -52,6 +58,16 @@ pub struct Run {
 }
 
 impl Run {
+    pub(crate) fn at_priority(mut self, priority: Priority) -> Self {
+        self.gives_way = priority < Priority::Normal;
+        self.set(NICENESS, priority.niceness().to_string());
+        self
+    }
+
+    pub(super) fn niceness(&self) -> Option<i32> {
+        self.variables.get(NICENESS).filter(|_| self.gives_way)?.to_str()?.parse().ok()
+    }
+
     pub(crate) fn set(&mut self, name: impl Into<String>, value: impl Into<OsString>) -> &mut Self {
         self.variables.insert(name.into(), value.into());
         self
@@ -97,6 +113,11 @@ pub trait Process: fmt::Debug + Send {
     /// # Errors
     /// Its exit status is unavailable.
     async fn wait(&mut self) -> io::Result<ExitStatus>;
+
+    /// Returns its process group on this machine, whose CPU time shows progress. With `None`, the default, a slow request is hedged.
+    fn group_id(&self) -> Option<u32> {
+        None
+    }
 }
 
 /// The resource usage of a process group.

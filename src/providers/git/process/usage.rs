@@ -1,8 +1,52 @@
-//! Reads the resource usage of a fetch from `/proc`.
+//! Reads the resource usage of git from `/proc`.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
+
+use tokio_util::task::AbortOnDropHandle;
 
 use super::tools::Usage;
+use crate::{durable::blocking, provider::heartbeat::Heartbeat};
+
+/// Reports progress now, and whenever a process group has used more CPU time. One that waits for a hung disk uses none.
+pub(super) fn report(group: u32, heartbeat: &Heartbeat) -> AbortOnDropHandle<()> {
+    heartbeat.beat();
+    let heartbeat = heartbeat.downgrade();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut previous = 0;
+        let mut outsiders = BTreeSet::new();
+        loop {
+            tokio::time::sleep(Heartbeat::INTERVAL).await;
+            let Some(heartbeat) = heartbeat.upgrade() else { return };
+            let sample = blocking(move || Ok((ticks_of(group, &mut outsiders), outsiders)));
+            let Ok((ticks, others)) = sample.await else { return };
+            outsiders = others;
+            if ticks > previous {
+                heartbeat.beat();
+            }
+            previous = ticks;
+        }
+    }))
+}
+
+/// Returns the CPU time of a group. It skips the processes that an earlier call has found to be `outsiders`.
+fn ticks_of(group: u32, outsiders: &mut BTreeSet<i32>) -> u64 {
+    let known = std::mem::take(outsiders);
+    let mut ticks = 0;
+    for number in numbers() {
+        let process = if known.contains(&number) { None } else { Process::read(number) };
+        match process {
+            Some(member) if member.group == group.cast_signed() => ticks += member.ticks,
+            _ => {
+                outsiders.insert(number);
+            }
+        }
+    }
+    ticks
+}
+
+fn numbers() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
 
 /// Returns the usage of the process group that clones or fetches into `repository`. Blocks.
 pub(crate) fn of(repository: &Path) -> Option<Usage> {
@@ -12,14 +56,13 @@ pub(crate) fn of(repository: &Path) -> Option<Usage> {
 
 fn group(repository: &Path) -> Option<Process> {
     let wanted = repository.to_str()?;
-    let numbers = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let processes: Vec<Process> = numbers.filter_map(Process::read).collect();
+    let processes: Vec<Process> = numbers().filter_map(Process::read).collect();
     // Programs that serve the repository have its path too.
     let fetches = |process: &&Process| {
         let line = fs::read(format!("/proc/{}/cmdline", process.number)).unwrap_or_default();
         let mut arguments = line.split(|byte| *byte == 0);
         arguments.clone().any(|argument| argument == wanted.as_bytes())
-            && arguments.any(|argument| [&b"clone"[..], b"fetch", b"ls-remote", b"repack"].contains(&argument))
+            && arguments.any(|argument| [&b"clone"[..], b"fetch", b"ls-remote"].contains(&argument))
     };
     let leader = processes.iter().filter(|process| process.number == process.group).find(fetches)?;
     let members = processes.iter().filter(|process| process.group == leader.group);

@@ -8,6 +8,7 @@
 //! Over HTTP, the two parts of version 2 are separate responses.
 
 use super::{
+    capabilities::{Capabilities, Protocol},
     object::{Format, split_once},
     packets::{Packet, first},
 };
@@ -39,14 +40,18 @@ pub(crate) enum Stage {
 pub(crate) struct AdvertisementParser {
     stage: Stage,
     incomplete: Vec<u8>,
-    /// The object format of a server that has announced version 2.
-    pub(crate) version_2: Option<Format>,
+    pub(crate) capabilities: Capabilities,
 }
 
 impl AdvertisementParser {
     /// Creates a parser for input other than the response to `GET info/refs`.
     pub(crate) fn without_preface() -> Self {
         Self { stage: Stage::BeforeReferences, ..Self::default() }
+    }
+
+    /// Returns the object format of a server that has announced version 2.
+    pub(crate) fn version_2(&self) -> Option<Format> {
+        (self.capabilities.protocol == Protocol::V2).then(|| self.capabilities.format())
     }
 
     /// Parses the next chunk of the body, and passes each resulting line to `emit`.
@@ -66,18 +71,24 @@ impl AdvertisementParser {
                 (Stage::Start | Stage::BeforeReferences, Packet::Data(line))
                     if line.trim_ascii_end() == b"version 2" =>
                 {
-                    self.version_2 = Some(Format::Sha1);
+                    self.capabilities.protocol = Protocol::V2;
                     Stage::Capabilities
                 }
                 (Stage::Capabilities, Packet::Data(line)) => {
-                    if line.trim_ascii_end() == b"object-format=sha256" {
-                        self.version_2 = Some(Format::Sha256);
-                    }
+                    self.capabilities.add(line);
                     Stage::Capabilities
                 }
                 (Stage::Service | Stage::Capabilities, Packet::Flush) => Stage::BeforeReferences,
-                (Stage::References, Packet::Data(line)) if line.starts_with(b"shallow ") => Stage::References,
+                (Stage::References, Packet::Data(line)) if line.starts_with(b"shallow ") => {
+                    self.capabilities.is_shallow = true;
+                    Stage::References
+                }
                 (Stage::BeforeReferences | Stage::References, Packet::Data(line)) => {
+                    if self.stage == Stage::BeforeReferences
+                        && let Some((_, names)) = split_once(line, 0)
+                    {
+                        self.capabilities.add(names);
+                    }
                     translate(line.trim_ascii_end(), &mut emit).ok_or(Malformed)?;
                     Stage::References
                 }

@@ -1,8 +1,11 @@
 //! Parsers and encoders for git's wire formats. Pure.
 
 pub(super) mod advertisement;
+pub(super) mod bases;
+pub(super) mod capabilities;
 pub(super) mod cgi;
 pub(super) mod coverage;
+pub(super) mod fetch;
 pub(super) mod listing;
 pub(super) mod ls_refs;
 pub(super) mod object;

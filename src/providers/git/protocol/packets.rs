@@ -11,14 +11,14 @@ use crate::provider::Body;
 
 /// Limits on the decompressed size and the arguments of a parsed request, to bound CPU time. Larger ones go to git
 /// unparsed.
-const REQUEST_BYTES_MAX: u64 = 1 << 20;
+pub(super) const REQUEST_BYTES_MAX: u64 = 1 << 20;
 const ARGUMENTS_MAX: usize = 20_000;
 /// The name of a command is expected within this many bytes.
 const CAPABILITIES_BYTES_MAX: u64 = 4 << 10;
 /// The maximum payload of a packet that the node writes. git allows slightly more.
-const TEXT_BYTES_MAX: usize = 60_000;
+pub(super) const TEXT_BYTES_MAX: usize = 60_000;
 /// The size of a packet's length prefix.
-const LENGTH_BYTES: usize = 4;
+pub(crate) const LENGTH_BYTES: usize = 4;
 
 /// Ends a list of packets.
 pub(crate) const FLUSH: &[u8] = b"0000";
@@ -171,7 +171,7 @@ pub(crate) fn wants_in(request: &Parts, body: &[u8]) -> Vec<ObjectId> {
 }
 
 /// Undoes the content encoding of a body, decompressing at most `limit` bytes.
-fn decode<'a>(request: &Parts, body: &'a [u8], limit: u64) -> Option<Cow<'a, [u8]>> {
+pub(super) fn decode<'a>(request: &Parts, body: &'a [u8], limit: u64) -> Option<Cow<'a, [u8]>> {
     match request.headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes) {
         None => Some(body.into()),
         Some(b"gzip" | b"x-gzip") => {

@@ -4,7 +4,7 @@
 pub(crate) const HIDDEN_REFS: &str = "refs/datad-gossip/";
 
 /// The reference prefixes that are not taken from origins. [`HIDDEN_REFS`] is always among them.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RefFilter {
     configured: Vec<String>,
 }
@@ -35,6 +35,11 @@ impl RefFilter {
 
     pub(crate) fn excludes(&self, name: &[u8]) -> bool {
         self.prefixes().any(|prefix| name.starts_with(prefix.as_bytes()))
+    }
+
+    /// Returns whether some name that starts with `start` is excluded.
+    pub(crate) fn excludes_some(&self, start: &str) -> bool {
+        self.prefixes().any(|prefix| prefix.starts_with(start) || start.starts_with(prefix))
     }
 
     fn prefixes(&self) -> impl Iterator<Item = &str> {

@@ -2,14 +2,14 @@
 //!
 //! Looking up a name or a prefix is a binary search, so its cost does not depend on the number of other references.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use memchr::{memchr, memrchr};
 use sha2::{Digest, Sha256};
 
 use super::{
-    object::{Format, ObjectId},
+    object::{Format, ObjectId, split_once},
     ref_filter::HIDDEN_REFS,
 };
 use crate::provider::Scope;
@@ -55,6 +55,11 @@ pub(crate) fn is_valid_name(name: &[u8]) -> bool {
         && name
             .split(|byte| *byte == b'/')
             .all(|part| !(part.is_empty() || part[0] == b'.' || part.ends_with(b".lock")))
+}
+
+/// Returns whether an ordinary clone fetches this reference.
+pub(crate) fn is_cloned(name: &[u8]) -> bool {
+    name.starts_with(BRANCHES.as_bytes()) || name.starts_with(TAGS.as_bytes())
 }
 
 /// What a reference points at.
@@ -168,6 +173,20 @@ impl References {
         self.get(HEAD.as_bytes()).map(|tip| tip.id)
     }
 
+    /// Returns the objects of HEAD and of all references.
+    pub(crate) fn ids(&self) -> BTreeSet<ObjectId> {
+        self.iter().filter_map(|one| ObjectId::parse(one.id)).chain(self.head_id()).collect()
+    }
+
+    /// Returns HEAD, and the references whose names `keep` accepts.
+    pub(crate) fn filtered(&self, keep: impl Fn(&[u8]) -> bool) -> Self {
+        let mut records = Vec::new();
+        for one in self.iter().filter(|one| keep(one.name)) {
+            one.write(&mut records);
+        }
+        Self { head: self.head_id().map(Head::Detached), records: records.into() }
+    }
+
     pub(crate) fn default_branch(&self) -> Option<&[u8]> {
         if let Some(Head::Branch(name)) = &self.head { Some(name) } else { None }
     }
@@ -219,19 +238,33 @@ impl References {
         Self { head: self.head.clone(), records: records.into() }
     }
 
-    /// Returns the header of a bundle with the visible references (gitformat-bundle(5)), unless HEAD is unborn.
+    /// Returns the header of a bundle with the visible references (gitformat-bundle(5)), unless there are none.
     pub(crate) fn bundle_header(&self) -> Option<Vec<u8>> {
-        let head = self.head_id()?;
-        let version = match head.format() {
+        let head = self.head_id().map(|id| format!("{id} HEAD\n")).unwrap_or_default();
+        let version = match self.format()? {
             Format::Sha1 => "# v2 git bundle",
             Format::Sha256 => "# v3 git bundle\n@object-format=sha256",
         };
-        let mut header = format!("{version}\n{head} HEAD\n").into_bytes();
+        let mut header = format!("{version}\n{head}").into_bytes();
         for one in self.iter().filter(|one| !one.is_hidden()) {
             Reference { peeled: None, ..one }.write(&mut header);
         }
         header.push(b'\n');
         Some(header)
+    }
+
+    /// Reads the references in the header of a bundle.
+    pub(crate) fn in_bundle(header: &[u8]) -> Self {
+        let mut head = None;
+        let mut records = Vec::new();
+        for (id, name) in header.split(|byte| *byte == b'\n').filter_map(|line| split_once(line, b' ')) {
+            match ObjectId::parse(id) {
+                Some(parsed) if name == HEAD.as_bytes() => head = Some(Head::Detached(parsed)),
+                Some(_) => Reference { name, id, peeled: None }.write(&mut records),
+                None => {}
+            }
+        }
+        Self::new(head, records.into())
     }
 
     /// Returns where the record of `name` is, or would be.

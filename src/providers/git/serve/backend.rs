@@ -17,10 +17,9 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::bundle::{Bundle, offer};
 use crate::{
     durable::Durable,
-    provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty},
+    provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty, header_names::SEC_PURPOSE},
     providers::{
         git::{
             mirror::readers::{ReadGuard, Readers},
@@ -32,7 +31,7 @@ use crate::{
             protocol::{
                 cgi::{HEAD_BYTES_MAX, parse_head},
                 object::Format,
-                packets::{Packet, first, speaks_version_2},
+                packets::{Packet, first},
                 ref_filter::HIDDEN_REFS,
             },
             resource::Caller,
@@ -99,8 +98,9 @@ impl Backend {
         let requester = Requester { client: head.headers.get(CLIENT).cloned(), key_dir: key_dir.to_owned() };
         let (permit, priority) = self.queue.take(requester).await?;
         let reading = self.readers.enter(key_dir);
-        let run = Run { gives_way: priority == Priority::Low, ..self.run(key_dir, service, &head).await };
-        let Running { process, stdin, stdout, stderr } = self.program.start(&run)?;
+        let is_copy = self.caller == Caller::Peer && head.headers.contains_key(SEC_PURPOSE);
+        let run = self.run(key_dir, service, &head).await.at_priority(if is_copy { Priority::Copy } else { priority });
+        let Running { process, stdin, stdout, stderr } = self.program.start_for(&run, head.extensions.get())?;
         let stdin = stdin.expect("`run` asks for it");
         let mut reply = Reply {
             process,
@@ -132,14 +132,7 @@ impl Backend {
             parts.headers.insert(SECOND_OPINION, wanted.unwrap_or(HeaderValue::from_static("?1")));
         }
         let reply = if head.method == Method::HEAD { empty() } else { body(StreamBody::new(reply.frames())) };
-        let response = Response::from_parts(parts, reply);
-        // Added here so that it is part of the cached response.
-        let lists_capabilities = head.method == Method::GET && speaks_version_2(&head);
-        if lists_capabilities && Bundle::is_offered(&self.durable, key_dir).await? {
-            offer(response).await
-        } else {
-            Ok(response)
-        }
+        Ok(Response::from_parts(parts, reply))
     }
 
     async fn run(&self, key_dir: &Path, service: &str, head: &request::Parts) -> Run {

@@ -1,7 +1,7 @@
-//! Serves a mirror's main pack as a bundle (gitformat-bundle(5)).
+//! Serves a mirror's base pack as a bundle (gitformat-bundle(5)).
 //!
 //! ```text
-//!   # v2 git bundle          `datad-bundle`: the references when this was the only pack
+//!   # v2 git bundle          `datad-bundle`: the references that the pack was made for
 //!   ID refs/heads/main
 //!
 //!   PACK...                  objects/pack/pack-HASH.pack
@@ -11,7 +11,8 @@
 //! space or CPU time, supports range requests, and is identical on nodes that copied it from each other. Its reader
 //! then fetches newer objects as usual.
 //!
-//! Clients that opt in find it with the `bundle-uri` command (gitprotocol-v2(5)).
+//! Clients that opt in find it with the `bundle-uri` command (gitprotocol-v2(5)). They get it only while the origin would
+//! still send all of it.
 
 use std::{io, ops::Range, path::Path};
 
@@ -25,13 +26,14 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     durable::{Durable, FileReader},
-    provider::{Body, BoxError, SECOND_OPINION, ServeError, body, full},
+    provider::{Body, BoxError, ServeError, body, full},
     providers::{
         git::protocol::{
             object::Format,
             packets::{self, Command, FLUSH, packet, result},
+            references::References,
         },
-        parts::{Validators, head_of, plain},
+        parts::{Validators, head_of},
     },
     util::body::buffer_prefix,
 };
@@ -47,6 +49,9 @@ const COMMAND_BYTES_MAX: usize = 4 << 10;
 
 /// An open bundle.
 pub(crate) struct Bundle {
+    /// Identifies its bytes.
+    pub(crate) name: String,
+    pub(crate) pack_name: String,
     record: FileReader,
     /// The offset of the header in the record.
     header_offset: u64,
@@ -67,7 +72,14 @@ impl Bundle {
         let (Some(name), Some(hash)) = (name, hash.filter(|hash| Format::of(hash).is_some())) else { return Ok(None) };
         let pack = if_exists(durable.open(key_dir.join(format!("objects/pack/pack-{hash}.pack"))).await)?;
         let (Some(pack), Ok(etag)) = (pack, format!("\"{name}\"").parse()) else { return Ok(None) };
-        Ok(Some(Self { header_offset: name.len() as u64 + 1, record, pack, etag }))
+        Ok(Some(Self {
+            name: name.to_owned(),
+            pack_name: format!("pack-{hash}"),
+            header_offset: name.len() as u64 + 1,
+            record,
+            pack,
+            etag,
+        }))
     }
 
     /// Returns the size of the header.
@@ -75,7 +87,23 @@ impl Bundle {
         self.record.length.saturating_sub(self.header_offset)
     }
 
-    fn size(&self) -> u64 {
+    pub(crate) async fn references(&self) -> io::Result<References> {
+        let header: Vec<Bytes> = self
+            .record
+            .clone()
+            .bytes(self.header_offset.min(self.record.length)..self.record.length)
+            .try_collect()
+            .await?;
+        Ok(References::in_bundle(&header.concat()))
+    }
+
+    /// Reads the number of objects from the header of the pack (gitformat-pack(5)).
+    pub(crate) async fn object_count(&self) -> io::Result<u64> {
+        let count = self.pack.read(8..12).await?;
+        Ok(u32::from_be_bytes(count[..].try_into().map_err(io::Error::other)?).into())
+    }
+
+    pub(crate) fn size(&self) -> u64 {
         self.header_bytes() + self.pack.length
     }
 
@@ -87,37 +115,28 @@ impl Bundle {
         self.record.bytes(first).chain(self.pack.bytes(rest))
     }
 
-    /// Serves a GET or HEAD request for the bundle of a mirror.
-    pub(crate) async fn respond(durable: &Durable, key_dir: &Path, request: &Parts) -> io::Result<Response<Body>> {
-        let Some(bundle) = Self::of(durable, key_dir).await? else {
-            let mut response = plain(StatusCode::NOT_FOUND, "this mirror has no bundle: clone without it\n");
-            response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
-            return Ok(response);
-        };
-        let known = Validators { size: bundle.size(), etag: bundle.etag.clone(), modified: None };
+    /// Serves a GET or HEAD request.
+    pub(crate) fn respond(self, request: &Parts) -> Response<Body> {
+        let known = Validators { size: self.size(), etag: self.etag.clone(), modified: None };
         let (mut response, range) = head_of(request, known);
         if response.status().is_success() {
             let kind = HeaderValue::from_static("application/x-git-bundle");
             response.headers_mut().insert(header::CONTENT_TYPE, kind);
         }
         if let Some(range) = range {
-            *response.body_mut() =
-                body(StreamBody::new(bundle.bytes(range).map_ok(Frame::data).map_err(BoxError::from)));
+            *response.body_mut() = body(StreamBody::new(self.bytes(range).map_ok(Frame::data).map_err(BoxError::from)));
         }
-        Ok(response)
+        response
     }
 
-    /// Returns whether the bundle of a mirror is advertised.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub(crate) async fn is_offered(durable: &Durable, key_dir: &Path) -> io::Result<bool> {
-        Ok(Self::of(durable, key_dir).await?.is_some_and(|bundle| bundle.size() >= OFFERED_BYTES_MIN))
+    /// Returns whether it is large enough to be advertised.
+    pub(crate) fn is_large(&self) -> bool {
+        self.size() >= OFFERED_BYTES_MIN
     }
 }
 
 /// Maps "not found" to `None`.
-fn if_exists(opened: io::Result<FileReader>) -> io::Result<Option<FileReader>> {
+pub(crate) fn if_exists(opened: io::Result<FileReader>) -> io::Result<Option<FileReader>> {
     match opened {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened.map(Some),

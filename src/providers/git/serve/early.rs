@@ -1,16 +1,13 @@
-//! Responds to clients during the first clone of a mirror, which can outlast their timeouts. With protocol version 2,
-//! the wait can move to a step that shows progress:
+//! Keeps clients waiting during the first clone of a mirror, which can outlast their timeouts. The steps before the pack are
+//! [relayed](super::relay), so the wait moves to a step that shows progress:
 //!
 //! ```text
-//!   info/refs    git's capabilities, which are the same for every repository
-//!   ls-refs      the origin's references, from the node that is cloning
-//!   fetch        "packfile", then every few seconds the progress of the mirror, then the pack itself
+//!   "packfile" or "NAK", then every few seconds the progress of the mirror, then the pack itself
 //! ```
 //!
-//! A fetch whose response does not start with the pack, such as a shallow one, waits without progress messages. Older
-//! protocol versions wait like any other request.
+//! A fetch whose response does not start with the pack waits without progress messages: the protocol has none there.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use bytesize::ByteSize;
@@ -20,16 +17,14 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
 use crate::{
-    key::Key,
-    provider::{Body, BoxError, MissPolicy, PendingResponse, ServeError, body, full},
+    provider::{Body, BoxError, MissPolicy, PendingResponse, body},
     providers::git::{
+        freshness::is_listing,
         path::{self, GitRequest},
         protocol::{
-            ls_refs,
-            object::Format,
+            fetch::FetchRequest,
             packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, PACKFILE, Packet, on, result},
         },
-        setup::Git,
     },
     route_error::RouteError,
 };
@@ -43,71 +38,53 @@ const START_BYTES_MAX: usize = 64 << 10;
 
 /// Returns how `request` is handled while its mirror is being cloned.
 pub(crate) fn miss_policy(request: &Parts, body: &[u8]) -> MissPolicy {
-    if !packets::speaks_version_2(request) {
-        return MissPolicy::Wait;
-    }
     match path::classify(&request.method, request.uri.path(), request.uri.query()) {
         GitRequest::Advertisement if request.method == Method::GET => MissPolicy::Part { on: true },
-        GitRequest::UploadPack => match Command::read(request, body) {
-            Some(command) if command.name == "ls-refs" => MissPolicy::Part { on: true },
-            Some(command) if command.name == "fetch" && command.begins_with_pack() => MissPolicy::Begin,
-            Some(command) if command.name == "fetch" => MissPolicy::WaitOn,
-            _ => MissPolicy::Wait,
-        },
+        GitRequest::UploadPack if is_listing(request, body) => MissPolicy::Part { on: true },
+        GitRequest::UploadPack => {
+            let is_limited = FetchRequest::read(request, body).is_some_and(|fetch| fetch.is_limited());
+            match (is_limited, Opening::of(request, body)) {
+                (true, Some(_)) => MissPolicy::PartOrBegin,
+                (true, None) => MissPolicy::Part { on: true },
+                (false, Some(_)) => MissPolicy::Begin,
+                (false, None) => MissPolicy::WaitOn,
+            }
+        }
         _ => MissPolicy::Wait,
     }
 }
 
-impl Git {
-    /// Serves the capabilities or the origin's references for a mirror that is being cloned.
-    pub(crate) async fn respond_early(
-        &self,
-        key: &Key,
-        request: Request<Bytes>,
-    ) -> Result<Option<Response<Body>>, ServeError> {
-        let (parts, sent) = request.into_parts();
-        if parts.method == Method::GET {
-            let Some(format) = self.mirrors.pending_format(key).await else { return Ok(None) };
-            let repository = self.empty_repository(format).await?;
-            return self
-                .backend
-                .exchange(&repository, "/info/refs", Request::from_parts(parts, full(sent)))
-                .await
-                .map(Some);
-        }
-        let Some(command) = Command::read(&parts, &sent).filter(|command| command.name == "ls-refs") else {
-            return Ok(None);
-        };
-        let Some(listed) = self.mirrors.pending_references(key, &ls_refs::scope(&command)).await else {
-            return Ok(None);
-        };
-        let frames = ls_refs::response(listed, &command).map(|chunk| Ok::<_, BoxError>(Frame::data(chunk)));
-        Ok(Some(result(body(StreamBody::new(stream::iter(frames))))))
-    }
+/// What is known of a response before there is a mirror.
+struct Opening {
+    /// The packet before the pack.
+    packet: &'static [u8],
+    /// Whether the client wants no progress messages.
+    quiet: bool,
+}
 
-    /// Returns an empty repository for advertising capabilities, creating it on first use.
-    async fn empty_repository(&self, format: Format) -> Result<PathBuf, ServeError> {
-        let path = self.mirrors.store.root().join(format!("blank-{}", format.name()));
-        let make = async {
-            let made = self.mirrors.init(&path, format).await;
-            made.map(|()| path.clone()).map_err(|error| ServeError::Failed(error.to_string().into()))
-        };
-        self.empty_repositories[format as usize].get_or_try_init(|| make).await.cloned()
+impl Opening {
+    fn of(request: &Parts, body: &[u8]) -> Option<Self> {
+        if packets::speaks_version_2(request) {
+            let command =
+                Command::read(request, body).filter(|command| command.name == "fetch" && command.begins_with_pack())?;
+            return Some(Self { packet: PACKFILE, quiet: command.has("no-progress") });
+        }
+        let fetch = FetchRequest::read(request, body).filter(FetchRequest::begins_with_nak)?;
+        Some(Self { packet: b"0008NAK\n", quiet: fetch.has_flag("no-progress") })
     }
 }
 
 /// Starts the response to a fetch with progress messages.
 pub(crate) fn begin(request: &Request<Bytes>, pending: PendingResponse) -> Result<Response<Body>, PendingResponse> {
     let (parts, ()) = request.clone().map(drop).into_parts();
-    let Some(command) = Command::read(&parts, request.body()) else { return Err(pending) };
-    let fetch = Fetch { quiet: command.has("no-progress"), step: Step::Starting(pending) };
+    let Some(opening) = Opening::of(&parts, request.body()) else { return Err(pending) };
+    let fetch = Fetch { opening, step: Step::Starting(pending) };
     Ok(result(body(StreamBody::new(fetch.frames()))))
 }
 
 /// A response that begins before its content exists.
 struct Fetch {
-    /// Whether the client wants no progress messages.
-    quiet: bool,
+    opening: Opening,
     step: Step,
 }
 
@@ -132,7 +109,7 @@ impl Fetch {
             Step::Starting(pending) => {
                 self.step = Step::Waiting(pending);
                 let message = self.message("Waiting for the mirror to be made\r");
-                Ok(Some([PACKFILE, &message[..]].concat().into()))
+                Ok(Some([self.opening.packet, &message[..]].concat().into()))
             }
             Step::Waiting(mut pending) => {
                 tokio::select! {
@@ -161,7 +138,7 @@ impl Fetch {
     }
 
     fn message(&self, message: &str) -> Bytes {
-        if self.quiet { Bytes::from_static(KEEP_ALIVE) } else { on(Channel::Progress, message) }
+        if self.opening.quiet { Bytes::from_static(KEEP_ALIVE) } else { on(Channel::Progress, message) }
     }
 
     /// Switches to the mirror's response, skipping the section header that was already sent.
@@ -180,7 +157,7 @@ impl Fetch {
             start.extend_from_slice(&frame?.into_data().unwrap_or_default());
         }
         match packets::first(&start) {
-            Some((Packet::Data(b"packfile\n"), more)) => {
+            Some((_, more)) if start.starts_with(self.opening.packet) => {
                 let message = self.message("Waiting for the mirror to be made: done\n");
                 let bytes = [&message[..], more].concat();
                 self.step = Step::Forwarding(rest);
@@ -205,7 +182,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::providers::git::protocol::packets::packet;
+    use crate::{key::Key, provider::full, providers::git::protocol::packets::packet};
 
     fn fetch(arguments: &[&str]) -> Request<Bytes> {
         let lines = [&["want 1"], arguments, &["done"]].concat();
@@ -284,9 +261,9 @@ mod tests {
             request.body(Bytes::new()).unwrap()
         };
         assert_eq!(ask(&refs("version=2")), MissPolicy::Part { on: true });
-        assert_eq!(ask(&refs("version=1")), MissPolicy::Wait);
+        assert_eq!(ask(&refs("version=1")), MissPolicy::Part { on: true });
         let mut old = fetch(&[]);
         old.headers_mut().clear();
-        assert_eq!(ask(&old), MissPolicy::Wait);
+        assert_eq!(ask(&old), MissPolicy::WaitOn);
     }
 }

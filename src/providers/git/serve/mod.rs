@@ -4,3 +4,4 @@ pub(super) mod backend;
 pub(super) mod bundle;
 pub(super) mod early;
 pub(super) mod pack_cache;
+mod relay;

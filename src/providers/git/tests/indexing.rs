@@ -1,5 +1,6 @@
 //! Mirrors are indexed, and indexes stay consistent with packs.
 
+use super::maintained;
 use super::*;
 
 /// Commits this many bytes that cannot be compressed, and pushes them.
@@ -43,18 +44,17 @@ async fn indexed(provider: &Git, old: &str) -> String {
 async fn a_mirror_is_indexed_again_only_when_much_has_arrived() {
     let lab = Lab::new().await;
     let holder = lab.provider("a");
-    let repo = key("org/repo");
     grow(&lab, 3 << 20).await;
-    holder.update(&repo, alone()).await.unwrap();
+    maintained(&holder).await;
     let first = indexed(&holder, "").await;
     lab.commit("little").await;
     lab.push("trunk").await;
-    holder.update(&repo, alone()).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    maintained(&holder).await;
+
     assert_eq!(bitmaps(&holder, "org/repo").join(","), first);
     assert!(is_sound(&lab, &holder, "org/repo").await);
     grow(&lab, 1 << 20).await;
-    holder.update(&repo, alone()).await.unwrap();
+    maintained(&holder).await;
     indexed(&holder, &first).await;
     assert!(is_sound(&lab, &holder, "org/repo").await);
 }
@@ -67,13 +67,13 @@ async fn no_index_names_objects_that_were_deleted() {
     let provider = Arc::new(Git::open(config).unwrap());
     let repo = key("org/repo");
     grow(&lab, 2 << 20).await;
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     indexed(&provider, "").await;
     let old = lab.head(&provider.path_of(&repo)).await;
     lab.git(&["-C", "work", "reset", "-q", "--hard", "HEAD~1"]).await;
     grow(&lab, 5 << 20).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     let path = provider.path_of(&repo);
     assert!(!lab.run(&["--git-dir", path.to_str().unwrap(), "cat-file", "-e", &old]).await.0);
     let is_of_all = |name: &String| name.starts_with("multi");

@@ -65,7 +65,7 @@ case "$*" in *fetch*) ;; *) exec git "$@" ;; esac
 git -C UP branch -m "$(git -C UP symbolic-ref --short HEAD)" "late-$$"
 git "$@"
 status=$?
-git --git-dir "$2" rev-parse --verify --quiet HEAD >>HEADS || echo nowhere >>HEADS
+git --git-dir MIRROR rev-parse --verify --quiet HEAD >>HEADS || echo nowhere >>HEADS
 exit $status
 "#;
 
@@ -75,7 +75,9 @@ async fn head_leads_somewhere_although_the_origin_renames_its_default_branch_dur
     lab.provider("a").update(&key("org/repo"), alone()).await.unwrap();
     let path = |name: &str| lab.path(name).display().to_string();
     let heads = path("heads");
-    let provider = lab.provider_with("a", &RENAMES.replace("UP", &path("up/org/repo")).replace("HEADS", &heads));
+    let mirror = lab.provider("a").path_of(&key("org/repo")).display().to_string();
+    let script = RENAMES.replace("UP", &path("up/org/repo")).replace("HEADS", &heads).replace("MIRROR", &mirror);
+    let provider = lab.provider_with("a", &script);
     lab.commit("two").await;
     lab.push("trunk").await;
     provider.update(&key("org/repo"), alone()).await.unwrap();

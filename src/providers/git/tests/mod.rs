@@ -3,12 +3,14 @@
 mod bundles;
 mod indexing;
 mod mirroring;
+mod packing;
 mod peers;
 mod pruning;
 mod serving;
 mod trouble;
 mod validation;
 
+use std::time::Duration;
 use std::{
     collections::BTreeSet,
     fs,
@@ -18,7 +20,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt};
@@ -184,4 +185,19 @@ async fn answer(provider: Arc<Git>, request: Request<Body>) -> Result<Response<B
 
 fn request(method: Method, uri: &str) -> Request<Body> {
     Request::builder().method(method).uri(uri).body(empty()).unwrap()
+}
+
+/// Updates `org/repo`, and waits for the maintenance that follows.
+async fn maintained(provider: &Git) {
+    provider.update(&key("org/repo"), crate::providers::testing::alone()).await.unwrap();
+    at_rest(provider).await;
+}
+
+async fn at_rest(provider: &Git) {
+    let polls = async {
+        while provider.mirrors.maintenance.backlog() > 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(300), polls).await.expect("maintenance ends");
 }

@@ -1,5 +1,6 @@
 //! Unreachable objects are deleted, in time and never while a client reads.
 
+use super::maintained;
 use super::*;
 
 #[tokio::test]
@@ -8,7 +9,7 @@ async fn unreachable_objects_go_two_weeks_after_they_were_found_whatever_the_age
     let lab = Lab::new().await;
     let provider = lab.provider("a");
     let repo = key("org/repo");
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     let key_dir = provider.mirrors.store.key_dir(&repo);
     let path = key_dir.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
@@ -17,14 +18,14 @@ async fn unreachable_objects_go_two_weeks_after_they_were_found_whatever_the_age
     let old = force_push(&lab, &provider, "two").await;
     assert!(key_dir.join("datad-dropped").exists());
     age(&key_dir, DAY * 2);
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     assert!(has(&old).await && !key_dir.join("datad-dropped").exists(), "it is found");
     assert!(walk(&key_dir).iter().any(|file| file.extension().is_some_and(|end| end == "mtimes")));
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     assert!(has(&old).await, "it is there for two weeks more");
     let newer = force_push(&lab, &provider, "three").await;
     age(&key_dir, DAY * 2);
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     assert!(has(&old).await && has(&newer).await);
     assert!(lab.same_references(&provider, "org/repo").await && lab.head(&key_dir).await != newer);
     assert!(lab.same_references(&provider, "org/repo").await);
@@ -39,7 +40,7 @@ async fn unreachable_objects_go_when_no_client_reads_the_mirror() {
     config.cache_bytes = 0;
     let provider = Arc::new(Git::open(config).unwrap());
     let repo = key("org/repo");
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     let key_dir = provider.mirrors.store.key_dir(&repo);
     let path = key_dir.to_str().unwrap();
     let has = async |id: &str| lab.run(&["--git-dir", path, "cat-file", "-e", id]).await.0;
@@ -50,7 +51,7 @@ async fn unreachable_objects_go_when_no_client_reads_the_mirror() {
     assert!(has(&old).await, "a client may be reading it");
     drop(reading);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    provider.update(&repo, alone()).await.unwrap();
+    maintained(&provider).await;
     assert!(!has(&old).await, "nothing leads to it");
     assert!(lab.same_references(&provider, "org/repo").await);
     let front = Front::new(Arc::clone(&provider)).await;
@@ -64,7 +65,7 @@ async fn force_push(lab: &Lab, provider: &Git, text: &str) -> String {
     fs::write(lab.path("work/file"), text).unwrap();
     lab.git(&["-C", "work", "commit", "-q", "-a", "--amend", "-m", text]).await;
     lab.push("+trunk").await;
-    provider.update(&key("org/repo"), alone()).await.unwrap();
+    maintained(provider).await;
     old
 }
 

@@ -62,7 +62,8 @@ async fn an_excluded_commit_is_fetched_only_by_id_and_kept_under_a_hidden_expiri
     assert!(text(provider.export(&repo, listing()).await).await.contains(&id));
     assert!(!text(provider.serve(&repo, listing()).await).await.contains(&id));
 
-    provider.mirrors.unreachable_kept = Duration::ZERO;
+    super::at_rest(&provider).await;
+    std::sync::Arc::get_mut(&mut provider.mirrors).unwrap().unreachable_kept = Duration::ZERO;
     provider.update(&repo, alone()).await.unwrap();
     assert!(!text(provider.export(&repo, listing()).await).await.contains(&id));
 }

@@ -12,7 +12,7 @@ async fn names_are_fresh_ids_need_no_origin_and_a_holder_may_die() {
         assert_eq!(response.text(), "exit 0\n");
     }
     let holders = lab.cluster.until_held(REPO, 2).await;
-    assert_eq!(lab.upstream.packs(REPO), 1);
+    assert!(lab.upstream.packs(REPO) <= 2, "the history, and one commit if the file came first");
 
     let first = lab.text("git rev-parse trunk").await;
     // Neither a replacement nor a branch with the same name changes what an id means.
@@ -79,6 +79,7 @@ async fn rights_cover_all_routes_and_the_content_of_lfs_files() {
 async fn files_trees_references_and_commits_share_long_lived_processes() {
     let mut lab = Lab::start(1, "git_max_age = '1h'").await;
     lab.wrap_git(&format!(r#"echo "$*" >>{:?}"#, lab.work.path().join("calls"))).await;
+    lab.node().ask(&["update", REPO, "--wait"]).await.unwrap();
     lab.get("raw/trunk/run").await;
     let count = "grep -cE 'cat-file|ls-|rev-' calls";
     let before = lab.text(count).await;

@@ -1,7 +1,7 @@
-//! The pack cache: identical requests for one version of a mirror share one git process and its output.
+//! The pack cache: requests for the same response share one git process and its output.
 //!
 //! ```text
-//!   request --> mirror, its version, path, headers, body
+//!   request --> mirror, path, headers, body, and the references that git reads for it
 //!     cached:           from memory or disk
 //!     in progress:      the same bytes, while git writes them
 //!     otherwise:        git runs, for this client and all that join
@@ -10,6 +10,7 @@
 //! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings, archives and
 //! large files are cached too. The least recently used responses are evicted first.
 
+mod key;
 mod spool;
 #[cfg(test)]
 mod tests;
@@ -25,24 +26,25 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use http::{Request, Response, StatusCode, request::Parts};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
-use sha2::{Digest, Sha256};
-pub(crate) use spool::Reader;
 use spool::{Space, Writer};
 use tracing::Instrument;
 
 use super::backend::{Backend, PREBUFFER_BYTES_MAX};
 use crate::{
     durable::Durable,
-    provider::{Body, CLIENT, DataVersion, Metric, SECOND_OPINION, ServeError, Unchecked, full},
-    providers::{git::resource::Caller, programs::Priority},
+    provider::{Body, CLIENT, Metric, SECOND_OPINION, Scope, ServeError, Unchecked, full, heartbeat::Heartbeat},
+    providers::{git::protocol::references::Edits, programs::Priority},
     util::{body::buffer_prefix, memory, trace},
 };
+
+pub(crate) use key::CacheKey;
+pub(crate) use spool::Reader;
 
 /// The maximum size of a response that is cached in memory.
 const MEMORY_BYTES_MAX: u64 = 64 << 10;
@@ -54,50 +56,6 @@ const MEMORY_SHARE: u64 = 1_024;
 const ENTRY_BYTES: u64 = 1_000;
 /// Cached responses may use 1/N of the free disk space, and responses in progress the same amount again.
 const FREE_SHARE: u64 = 10;
-/// Responses that depend on no reference are filed under this directory of their mirror, so that they outlive updates.
-const OBJECTS: &str = "objects";
-
-/// Identifies a response: the mirror, who reads it, and a hash of its version and of all input to git.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct CacheKey {
-    key_dir: PathBuf,
-    caller: Caller,
-    hash: [u8; 32],
-}
-
-impl CacheKey {
-    /// Returns the key of a response that `name` identifies in every version of a mirror.
-    pub(crate) fn immutable(key_dir: &Path, name: &str) -> Self {
-        Self { key_dir: key_dir.join(OBJECTS), caller: Caller::Client, hash: Sha256::digest(name).into() }
-    }
-
-    /// Returns the key of a request for this version of a mirror.
-    pub(crate) fn new<'b>(
-        key_dir: &Path,
-        caller: Caller,
-        version: DataVersion,
-        service: &str,
-        head: &Parts,
-        body: impl IntoIterator<Item = &'b [u8]>,
-    ) -> Self {
-        let mut hash = Sha256::new();
-        let headers = ["content-type", "content-encoding", "git-protocol"].map(|name| head.headers.get(name));
-        let headers = headers.map(|value| value.map_or(&b""[..], |value| value.as_bytes()));
-        let method = head.method.as_str();
-        let query = head.uri.query().unwrap_or_default();
-        for part in [&version.digest().to_be_bytes()[..], method.as_bytes(), service.as_bytes(), query.as_bytes()]
-            .into_iter()
-            .chain(headers)
-        {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        for chunk in body {
-            hash.update(chunk);
-        }
-        Self { key_dir: key_dir.to_owned(), caller, hash: hash.finalize().into() }
-    }
-}
 
 /// A cloneable handle to a node's pack cache.
 #[derive(Debug, Clone)]
@@ -124,6 +82,7 @@ struct Shared {
 struct InProgress {
     writer: Weak<Writer>,
     priority: Priority,
+    heartbeat: Option<Heartbeat>,
 }
 
 /// Complete responses. The hasher is fixed to keep the simulator deterministic, which is safe because keys contain a
@@ -165,8 +124,7 @@ impl PackCache {
         }))
     }
 
-    /// Serves a request from the cache or from `backend`. Without a `version`, the mirror is being updated and the
-    /// cache is bypassed.
+    /// Serves a request from the cache or from `backend`. Without a key, the cache is bypassed.
     ///
     /// # Errors
     /// See [`Backend::exchange`].
@@ -175,7 +133,7 @@ impl PackCache {
         backend: &Arc<Backend>,
         key_dir: PathBuf,
         service: &'static str,
-        version: Option<DataVersion>,
+        cache_key: Option<CacheKey>,
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
         let (head, rest) = request.into_parts();
@@ -183,15 +141,8 @@ impl PackCache {
         let start = start.into_bytes();
         let lists_refs = |bytes: &[u8]| bytes.get(4..).is_some_and(|line| line.starts_with(b"command=ls-refs"));
         let may_pack = head.method == http::Method::POST && !start.as_ref().is_ok_and(|bytes| lists_refs(bytes));
-        let (cache_key, sent) = match (start, version) {
-            (Ok(bytes), Some(version)) if self.0.limit > 0 => {
-                let cache_key =
-                    CacheKey::new(&key_dir, backend.caller, version, service, &head, std::iter::once(&bytes[..]));
-                (Some(cache_key), full(bytes))
-            }
-            (Ok(bytes), _) => (None, full(bytes)),
-            (Err(long), _) => (None, long),
-        };
+        let sent = start.map_or_else(|long| long, full);
+        let heartbeat = head.extensions.get().cloned();
         let client = head.headers.get(CLIENT).cloned();
         let priority = || backend.priority_of(client.as_ref());
         let backend = backend.clone();
@@ -202,8 +153,8 @@ impl PackCache {
             let _ = started.send(());
             backend.exchange(&key_dir, service, request).instrument(span).await
         };
-        let mut response = match cache_key {
-            Some(cache_key) => self.share(cache_key, priority, produce.boxed()).await?,
+        let mut response = match cache_key.filter(|_| self.0.limit > 0) {
+            Some(cache_key) => self.share(cache_key, priority, heartbeat, produce.boxed()).await?,
             None => produce.await?,
         };
         // git copies packed objects without checking them. A cache hit does not read the mirror.
@@ -222,9 +173,10 @@ impl PackCache {
         &self,
         cache_key: CacheKey,
         priority: impl FnOnce() -> Priority,
+        heartbeat: Option<Heartbeat>,
         produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
     ) -> Result<Response<Body>, ServeError> {
-        self.reader(cache_key, priority, produce).response().await
+        self.reader(cache_key, priority, heartbeat, produce).response().await
     }
 
     /// Like [`Self::share`], but returns a reader, which can also serve a range.
@@ -232,6 +184,7 @@ impl PackCache {
         &self,
         cache_key: CacheKey,
         priority: impl FnOnce() -> Priority,
+        heartbeat: Option<Heartbeat>,
         produce: BoxFuture<'static, Result<Response<Body>, ServeError>>,
     ) -> Reader {
         // Locked first, or a response that completes right now would be found in neither place.
@@ -250,6 +203,9 @@ impl PackCache {
         let joined = in_progress.get(&cache_key).filter(|in_progress| in_progress.priority >= priority);
         match joined.and_then(|in_progress| in_progress.writer.upgrade()?.reader()) {
             Some(reader) => {
+                if let Some((own, leader)) = heartbeat.zip(joined.and_then(|joined| joined.heartbeat.as_ref())) {
+                    own.follow(leader);
+                }
                 self.0.reused.fetch_add(1, Ordering::Relaxed);
                 reader
             }
@@ -258,23 +214,30 @@ impl PackCache {
                 let space = self.0.space.clone();
                 let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
                 let reader = writer.reader().expect("nothing was written yet");
-                in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority });
+                in_progress
+                    .insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority, heartbeat });
                 tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
                 reader
             }
         }
     }
 
-    /// Drops the [immutable](CacheKey::immutable) responses of a mirror.
-    pub(crate) fn forget_immutable(&self, key_dir: &Path) {
-        self.forget(&key_dir.join(OBJECTS));
+    /// Drops the responses of a mirror that depend on the edited references. Others stay valid, because git serves any object
+    /// that the mirror has.
+    pub(crate) fn forget_changed(&self, key_dir: &Path, edits: &Edits) {
+        let is_changed = |scope: &Scope| scope.is_all() || edits.keys().any(|name| scope.covers(name));
+        self.retain(|cache_key| cache_key.key_dir != key_dir || !is_changed(&cache_key.scope));
     }
 
-    /// Drops the packs and listings of a mirror. Current readers are not affected.
+    /// Drops all responses of a mirror. Current readers are not affected.
     pub(crate) fn forget(&self, key_dir: &Path) {
-        self.0.in_progress().retain(|cache_key, _| cache_key.key_dir != key_dir);
-        self.0.in_memory.retain(|cache_key, _| cache_key.key_dir != key_dir);
-        self.0.on_disk.retain(|cache_key, _| cache_key.key_dir != key_dir);
+        self.retain(|cache_key| cache_key.key_dir != key_dir);
+    }
+
+    fn retain(&self, keep: impl Fn(&CacheKey) -> bool) {
+        self.0.in_progress().retain(|cache_key, _| keep(cache_key));
+        self.0.in_memory.retain(|cache_key, _| keep(cache_key));
+        self.0.on_disk.retain(|cache_key, _| keep(cache_key));
     }
 
     /// Returns the cache's hits, misses and size.

@@ -13,6 +13,7 @@ use super::*;
 use crate::{
     durable::testing::{Fault, Faulty},
     provider::{self, BoxError, full},
+    providers::git::resource::Caller,
 };
 
 /// A cache in its own directory, and a count of git runs.
@@ -47,7 +48,7 @@ impl Fixture {
             });
             Ok(Response::new(provider::body(body)))
         };
-        self.pack_cache.share(cache_key(key_dir), || Priority::Normal, produce.boxed()).await
+        self.pack_cache.share(cache_key(key_dir), || Priority::Normal, None, produce.boxed()).await
     }
 
     async fn read(&self, key_dir: &str, content: &Bytes) -> Result<Bytes, String> {
@@ -62,7 +63,7 @@ impl Fixture {
 
 fn cache_key(key_dir: &str) -> CacheKey {
     let (head, ()) = http::Request::new(()).into_parts();
-    CacheKey::new(Path::new(key_dir), Caller::Client, DataVersion::of_unknown_age("x"), "/git-upload-pack", &head, [])
+    CacheKey::new(Path::new(key_dir), Caller::Client, &head, &[])
 }
 
 fn content(length: usize) -> Bytes {
@@ -109,6 +110,7 @@ async fn git_goes_on_while_anyone_reads_and_ends_with_the_last_one() {
     let first = fixture.pack_cache.share(
         cache_key("/a"),
         || Priority::Normal,
+        None,
         async { Ok(Response::new(provider::body(body))) }.boxed(),
     );
     let first = first.await.unwrap();
@@ -189,7 +191,8 @@ async fn what_the_disk_has_lost_is_asked_for_again() {
 async fn an_error_reaches_all_who_wait_and_nobody_later() {
     let fixture = Fixture::new(&Durable::default());
     let fails = || async { Err(ServeError::Suspect("canary".to_owned())) }.boxed();
-    for error in join_all((0..3).map(|_| fixture.pack_cache.share(cache_key("/a"), || Priority::Normal, fails()))).await
+    for error in
+        join_all((0..3).map(|_| fixture.pack_cache.share(cache_key("/a"), || Priority::Normal, None, fails()))).await
     {
         assert!(matches!(error, Err(ServeError::Suspect(reason)) if reason == "canary"));
     }
@@ -200,7 +203,7 @@ async fn an_error_reaches_all_who_wait_and_nobody_later() {
     };
     fixture
         .pack_cache
-        .share(cache_key("/b"), || Priority::Normal, refused())
+        .share(cache_key("/b"), || Priority::Normal, None, refused())
         .await
         .unwrap()
         .into_body()

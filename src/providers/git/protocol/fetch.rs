@@ -1,0 +1,290 @@
+//! A request for a pack, in protocol version 0 (gitprotocol-pack(5)) or 2 (gitprotocol-v2(5)). Pure.
+
+use bytes::Bytes;
+use http::request::Parts;
+
+use super::{
+    capabilities::{Capabilities, Protocol},
+    object::ObjectId,
+    packets::{FLUSH, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, packet},
+    references::{BRANCHES, HEAD, TAGS},
+};
+use crate::provider::Scope;
+
+/// The depth that `--unshallow` sends.
+const INFINITE_DEPTH: u32 = 0x7fff_ffff;
+/// The arguments whose effect is known.
+const ARGUMENTS: [&str; 16] = [
+    "",
+    "want",
+    "want-ref",
+    "have",
+    "done",
+    "shallow",
+    "deepen",
+    "deepen-since",
+    "deepen-not",
+    "deepen-relative",
+    "filter",
+    "thin-pack",
+    "no-progress",
+    "include-tag",
+    "ofs-delta",
+    "packfile-uris",
+];
+/// Capabilities that a client only offers to use. A response without them is just as valid.
+const HINTS: [&str; 7] =
+    ["thin-pack", "ofs-delta", "no-progress", "shallow", "deepen-since", "deepen-not", "object-format=sha1"];
+/// Where git looks for the name in `deepen-not`; see gitrevisions(7).
+const NAME_PREFIXES: [&str; 5] = ["", "refs/", TAGS, BRANCHES, "refs/remotes/"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FetchRequest {
+    pub(crate) protocol: Protocol,
+    pub(crate) wants: Vec<ObjectId>,
+    /// Without `agent` and `session-id`, which never change the response.
+    capabilities: Vec<String>,
+    /// An empty one is a flush packet.
+    lines: Vec<String>,
+}
+
+impl FetchRequest {
+    /// Returns `None` for other requests, and for long or unusual ones.
+    pub(crate) fn read(request: &Parts, body: &[u8]) -> Option<Self> {
+        Self::read_within(request, body, REQUEST_BYTES_MAX)
+    }
+
+    pub(crate) fn read_within(request: &Parts, body: &[u8], bytes_max: u64) -> Option<Self> {
+        let body = decode(request, body, bytes_max + 1).filter(|body| body.len() as u64 <= bytes_max)?;
+        Self::parse(Protocol::of(request), &body)
+    }
+
+    fn parse(protocol: Protocol, mut bytes: &[u8]) -> Option<Self> {
+        let mut lines = Vec::new();
+        let mut capabilities = None;
+        while !bytes.is_empty() {
+            let (packet, rest) = first(bytes)?;
+            bytes = rest;
+            match packet {
+                Packet::Data(text) => {
+                    let text = str::from_utf8(text.strip_suffix(b"\n").unwrap_or(text)).ok()?;
+                    let is_plain = (1..TEXT_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+                    lines.push(is_plain.then(|| text.to_owned())?);
+                }
+                Packet::Flush => lines.push(String::new()),
+                Packet::Delimiter if protocol == Protocol::V2 && capabilities.is_none() => {
+                    capabilities = Some(std::mem::take(&mut lines))
+                }
+                Packet::Delimiter | Packet::End => return None,
+            }
+        }
+        let mut capabilities = match protocol {
+            Protocol::V0 => split_capabilities(lines.first_mut()?)?,
+            Protocol::V2 => {
+                let mut named = capabilities?;
+                named.remove(named.iter().position(|name| name == "command=fetch")?);
+                named
+            }
+        };
+        capabilities.retain(|name| !name.starts_with("agent=") && !name.starts_with("session-id="));
+        let mut fetch = Self { protocol, wants: Vec::new(), capabilities, lines };
+        fetch.wants = fetch.values("want").map(|id| ObjectId::parse(id.as_bytes())).collect::<Option<_>>()?;
+        fetch.lines.iter().all(|line| ARGUMENTS.contains(&name_of(line))).then_some(fetch)
+    }
+
+    /// Returns the same bytes for all clients that ask for the same.
+    pub(crate) fn encode(&self) -> Bytes {
+        let encode = |line: &str| if line.is_empty() { FLUSH.to_vec() } else { packet(format!("{line}\n").as_bytes()) };
+        let mut lines = self.lines.iter();
+        let mut bytes = Vec::new();
+        if self.protocol == Protocol::V2 {
+            bytes.extend(encode("command=fetch"));
+            bytes.extend(self.capabilities.iter().flat_map(|name| encode(name)));
+            bytes.extend(b"0001");
+        } else if let Some(want) = lines.next() {
+            bytes.extend(encode(format!("{want} {}", self.capabilities.join(" ")).trim_end()));
+        }
+        bytes.extend(lines.flat_map(|line| encode(line)));
+        bytes.into()
+    }
+
+    /// Returns the references that the response depends on.
+    pub(crate) fn scope(&self) -> Scope {
+        let names = || self.values("deepen-not").chain(self.values("want-ref"));
+        // git deepens only from shallow commits that some reference reaches. A sparse filter, which may be escaped within another
+        // one, names its patterns by any revision.
+        let is_sparse = self.values("filter").any(|filter| filter.contains("sparse") || filter.contains('%'));
+        if self.has_flag("deepen-relative") || is_sparse || names().any(|name| name == HEAD) {
+            return Scope::all();
+        }
+        let named = names().flat_map(|name| NAME_PREFIXES.map(|prefix| format!("{prefix}{name}")));
+        named.chain(self.has_flag("include-tag").then(|| TAGS.to_owned())).collect()
+    }
+
+    /// Returns whether it leaves out history or files.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.has("filter") || (self.is_shallow() && !self.unshallows())
+    }
+
+    /// Returns whether the response has only what `wants` and the tags reach.
+    pub(crate) fn stays_within_wants(&self) -> bool {
+        self.scope().prefixes().all(|prefix| prefix == TAGS) && !self.unshallows()
+    }
+
+    /// Returns whether the response in version 0 is always `NAK`, followed by a pack on the sideband.
+    pub(crate) fn begins_with_nak(&self) -> bool {
+        self.protocol == Protocol::V0
+            && self.has_sideband()
+            && self.has("done")
+            && !self.has("have")
+            && !self.is_shallow()
+    }
+
+    /// Returns whether a complete response can end with these bytes.
+    pub(crate) fn may_end_with(&self, end: &[u8]) -> bool {
+        let may_only_acknowledge = self.protocol == Protocol::V0 && !self.has("done");
+        end.ends_with(FLUSH) || !self.has_sideband() || (may_only_acknowledge && end.ends_with(b"\n"))
+    }
+
+    /// Returns the request for an origin, or `None` if it needs something that the origin does not advertise.
+    pub(crate) fn for_origin(mut self, origin: &Capabilities) -> Option<Self> {
+        // The client would bypass the cluster with links that were made for the node's credentials.
+        self.remove("packfile-uris");
+        // A mirror ignores server options.
+        self.capabilities.retain(|name| {
+            !name.starts_with("server-option=") && (origin.has(name) || !HINTS.contains(&name.as_str()))
+        });
+        let is_supported = |line: &String| match name_of(line) {
+            "want-ref" => false,
+            name @ "filter" => origin.has(name),
+            name @ ("deepen-since" | "deepen-not") if self.protocol == Protocol::V0 => origin.has(name),
+            "shallow" | "deepen" | "deepen-since" | "deepen-not" | "deepen-relative" => origin.has("shallow"),
+            _ => true,
+        };
+        let is_advertised =
+            self.lines.iter().all(is_supported) && self.capabilities.iter().all(|name| origin.has(name));
+        (origin.protocol == self.protocol && is_advertised).then_some(self)
+    }
+
+    /// Removes an argument or a capability.
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.capabilities.retain(|given| given != name);
+        self.lines.retain(|line| name_of(line) != name);
+    }
+
+    /// Returns whether it has an option that is a capability in version 0, and an argument in version 2.
+    pub(crate) fn has_flag(&self, name: &str) -> bool {
+        self.has(name) || self.capabilities.iter().any(|given| given == name)
+    }
+
+    pub(crate) fn has_sideband(&self) -> bool {
+        self.protocol == Protocol::V2 || self.has_flag("side-band-64k") || self.has_flag("side-band")
+    }
+
+    fn is_shallow(&self) -> bool {
+        ["shallow", "deepen", "deepen-since", "deepen-not"].iter().any(|name| self.has(name))
+    }
+
+    fn unshallows(&self) -> bool {
+        // git also reads octal and hexadecimal numbers.
+        self.values("deepen").any(|depth| !depth.parse().is_ok_and(|depth: u32| depth < INFINITE_DEPTH))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.lines.iter().any(|line| name_of(line) == name)
+    }
+
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.lines.iter().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
+    }
+}
+
+fn name_of(line: &str) -> &str {
+    line.split_once(' ').map_or(line, |(name, _)| name)
+}
+
+/// Takes the capabilities from the first line of version 0.
+fn split_capabilities(line: &mut String) -> Option<Vec<String>> {
+    let mut words = line.strip_prefix("want ")?.split_ascii_whitespace();
+    let want = format!("want {}", words.next()?);
+    let capabilities = words.map(str::to_owned).collect();
+    *line = want;
+    Some(capabilities)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WANT: &str = "want 1111111111111111111111111111111111111111";
+
+    fn encoded(lines: &[&str]) -> Vec<u8> {
+        let encode = |line: &&str| {
+            if line.starts_with('0') { line.as_bytes().to_vec() } else { packet(format!("{line}\n").as_bytes()) }
+        };
+        lines.iter().flat_map(encode).collect()
+    }
+
+    fn v2(capabilities: &[&str], arguments: &[&str]) -> FetchRequest {
+        let lines = [&["command=fetch"], capabilities, &["0001", WANT], arguments, &["done", "0000"]].concat();
+        FetchRequest::parse(Protocol::V2, &encoded(&lines)).unwrap()
+    }
+
+    fn v0(capabilities: &str, arguments: &[&str]) -> FetchRequest {
+        let want = format!("{WANT} {capabilities}");
+        FetchRequest::parse(Protocol::V0, &encoded(&[&[&*want], arguments, &["0000", "done"]].concat())).unwrap()
+    }
+
+    fn origin(protocol: Protocol, names: &str) -> Capabilities {
+        let mut origin = Capabilities::default();
+        origin.protocol = protocol;
+        origin.add(names.as_bytes());
+        origin
+    }
+
+    #[test]
+    fn only_the_agent_and_the_session_are_ignored() {
+        assert_eq!(v2(&["agent=git/2.39", "session-id=1"], &[]).encode(), v2(&[], &[]).encode());
+        assert_ne!(v2(&["server-option=x"], &[]).encode(), v2(&[], &[]).encode());
+        assert_eq!(
+            v0("ofs-delta agent=git/2.39 ", &[]).encode(),
+            encoded(&[&format!("{WANT} ofs-delta"), "0000", "done"])
+        );
+        assert_ne!(v0("ofs-delta", &[]).encode(), v0("", &[]).encode());
+    }
+
+    #[test]
+    fn a_response_depends_on_the_references_that_git_reads_for_it() {
+        assert_eq!(v2(&[], &["deepen 1"]).scope(), Scope::none());
+        assert_eq!(v0("include-tag", &[]).scope(), Scope::from_iter([TAGS]));
+        let scope = v2(&[], &["deepen-not old", "want-ref refs/heads/new"]).scope();
+        assert!(["refs/tags/old", "refs/heads/old", "refs/heads/new"].iter().all(|name| scope.covers(name.as_bytes())));
+        assert!(!scope.covers(b"refs/heads/main"));
+        for argument in
+            ["deepen-relative", "deepen-not HEAD", "filter sparse:oid=main:x", "filter combine:%73parse:oid=main:x"]
+        {
+            assert!(v2(&[], &[argument]).scope().is_all(), "{argument}");
+        }
+    }
+
+    #[test]
+    fn the_origin_gets_only_what_it_advertises() {
+        let shallow = origin(Protocol::V2, "fetch=shallow packfile-uris ref-in-want");
+        let relayed = v2(&["object-format=sha1"], &["deepen 1", "packfile-uris https"]).for_origin(&shallow);
+        assert_eq!(relayed, Some(v2(&[], &["deepen 1"])));
+        for argument in ["filter blob:none", "want-ref refs/pull/1/head"] {
+            assert_eq!(v2(&[], &[argument]).for_origin(&shallow), None, "{argument}");
+        }
+        let old = origin(Protocol::V0, "shallow side-band");
+        assert_eq!(v2(&[], &["deepen 1"]).for_origin(&old), None);
+        assert_eq!(v0("side-band deepen-not", &["deepen 1"]).for_origin(&old), Some(v0("side-band", &["deepen 1"])));
+        assert_eq!(v0("side-band deepen-not", &["deepen-not x"]).for_origin(&old), None);
+    }
+
+    #[test]
+    fn whole_histories_wait_for_the_mirror() {
+        assert!(v0("", &["deepen 1"]).is_limited() && v2(&[], &["filter blob:none"]).is_limited());
+        assert!(!v0("shallow filter", &[]).is_limited());
+        assert!(!v2(&[], &["deepen 2147483647"]).is_limited() && !v2(&[], &["deepen 0x7fffffff"]).stays_within_wants());
+    }
+}
