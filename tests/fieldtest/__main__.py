@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import __doc__ as description
 from . import bulk, burst, busy, control, drills, guides, memory, offline, overhead, references, situations, soak
-from . import speed, upgrade
+from . import history, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -29,6 +29,8 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "beside-clones": (bulk.beside_clones, "a clone after a push while 12 other repositories are first mirrored"),
     "beside-blocks": (bulk.beside_blocks, "a file of 2 bytes while a model downloads in blocks"),
     "references": (references.references, "a repository with 200,000 references and a push every second"),
+    "history": (history.history, "git and libgit2 on a real history with pull requests; needs pygit2"),
+    "oversized": (history.oversized, "the same for a repository that fits on no node"),
     "control": (control.control, "npm, pnpm, pip and uv with a denied and a young version"),
     "offline": (offline.offline, "lock files, an image and a model, prefetched and carried to an offline node"),
     "guides": (guides.guides, "the commands of the client guides in docs"),
@@ -74,6 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--rounds", type=positive, default=3, help="repetitions of a comparison with the origin (default: 3)")
     add("--seconds", type=positive, help="another duration for `soak`, `busy` and `references`")
     add("--workflow", action="append", choices=RECIPES, metavar="NAME", help="run only these of: %(choices)s")
+    add("--repository", type=lambda text: Path(text).resolve(), help="a mirror clone for the figures of `history`")
     add("--no-timings", action="store_true", help="fail no row for its speed, as suits an unoptimized binary")
     add("--keep", action="store_true", help="keep logs and data even if all is as expected")
     arguments = parser.parse_intermixed_args()
@@ -85,7 +88,9 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     given = parse_arguments()
-    options = Options(given.program, given.previous, given.nodes, given.rounds, given.seconds, given.workflow)
+    options = Options(
+        given.program, given.previous, given.nodes, given.rounds, given.seconds, given.workflow, given.repository
+    )
     # Servers have their own process groups, so they end only if the stack unwinds.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)

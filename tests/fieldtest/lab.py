@@ -39,6 +39,7 @@ class Options:
     rounds: int
     seconds: float | None
     workflows: list[str] | None
+    repository: Path | None
 
 
 class Lab(contextlib.ExitStack):

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import signal
 import socket
 import sys
@@ -126,8 +127,11 @@ class Forge(Origin):
 
     def __init__(self, lab: Lab) -> None:
         port = lab.port()
+        backend = lab.folder / "backend"
+        backend.write_text(f"#!/bin/bash\ngit http-backend\ntimes >>{lab.folder}/origin-git/times\n")
+        backend.chmod(0o755)
         parameters = {
-            "SCRIPT_FILENAME": lab.run(["git", "--exec-path"]) + "/git-http-backend",
+            "SCRIPT_FILENAME": str(backend),
             "GIT_PROJECT_ROOT": "$document_root",
             "GIT_HTTP_EXPORT_ALL": "1",
             "PATH_INFO": "$uri",
@@ -135,6 +139,11 @@ class Forge(Origin):
         rules = "".join(f"fastcgi_param {name} {value};" for name, value in parameters.items())
         super().__init__(lab, "git", "git", f"{rules} fastcgi_pass 127.0.0.1:{port};")
         until_listening(lab.spawn(["fcgiwrap", "-c", "32", "-s", f"tcp:127.0.0.1:{port}"], self.folder), port)
+
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of git for the requests that have ended so far."""
+        times = re.findall(r"(\d+)m([\d.]+)s", (self.folder / "times").read_text())
+        return sum(60 * int(minutes) + float(seconds) for minutes, seconds in times)
 
     def push(self, name: str, size: int) -> str:
         """Commits a file of random bytes to a repository, which is created if necessary. Returns the commit."""

@@ -70,7 +70,7 @@ install_clients() {
   [ -e "$tools/complete" ] || {
     rm -rf "$tools"
     python3 -m venv "$tools"
-    "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pypiserver poetry wheel
+    "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pygit2 pypiserver poetry wheel
     npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun
     micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny go-nocgo gradle jujutsu pixi
     touch "$tools/complete"
