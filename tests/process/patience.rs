@@ -17,7 +17,6 @@ use super::harness::{Answer, Checkout, Cloning, Cluster, DEADLINE, QUICK, Upstre
 const REPO: &str = "some/repo";
 const PATH: &str = "/some/repo";
 /// The first request of a client of an old protocol.
-const REFS: &str = "/some/repo/info/refs?service=git-upload-pack";
 const WAITING: &str = "remote: Waiting for the mirror to be made";
 /// The bytes that a slow origin sends.
 const SOME: usize = 100_000;

@@ -292,7 +292,7 @@ impl Relay<'_> {
         if !self.remote.scheme.is_http() {
             return Ok(None);
         }
-        let ask = self.gated(Cost::Check, self.git.origin.capabilities(self.remote, protocol));
+        let ask = Box::pin(self.gated(Cost::Check, self.git.origin.capabilities(self.remote, protocol)));
         let Some(clone) = self.clone else { return ask.await };
         let ask = async {
             let asked = ask.await;
