@@ -59,6 +59,9 @@ pub enum KeyError {
     /// The provider does not accept this key.
     #[error("the key is not served here: {0}")]
     Refused(String),
+    /// The URL asks for a listing of a bucket.
+    #[error("listings are not supported: request each object by its name, or list the bucket directly")]
+    Listing,
 }
 
 impl Key {

@@ -24,6 +24,7 @@ impl BlockOptions {
         let min = BlockConfig::BLOCK_BYTES_MIN;
         config.threshold_bytes = self.block_threshold_bytes.or(config.threshold_bytes).filter(|bytes| *bytes > 0);
         config.block_bytes = self.block_bytes.unwrap_or(config.block_bytes);
+        config.adaptive = self.block_threshold_bytes.is_none() && self.block_bytes.is_none();
         if config.block_bytes < min {
             return Err(Failure::Usage(format!("--block-bytes is {}, but must be at least {min}", config.block_bytes)));
         }

@@ -15,7 +15,7 @@ use datad_gossip::{
         AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials, UpstreamUrls,
         files::{BlockConfig, Symlinks},
         git::PushPolicy,
-        mirror::{CacheRule, Mirror, MirrorConfig, open_store},
+        mirror::{Mirror, MirrorConfig, expiring, open_store},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -549,8 +549,8 @@ fn open_files(config: FilesConfig, upstream: &Upstream) -> anyhow::Result<Arc<dy
         let mirror = Mirror::open(upstream.web.config(None, config))?;
         return Ok(Arc::new(mirror.with_storage(|files| upstream.tune(files))));
     }
-    let rules = upstream.web.rules.clone();
-    Ok(Arc::new(upstream.tune(Files::open(config)?).with_freshness(move |file| CacheRule::freshness(&rules, file))))
+    let MirrorConfig { files, rules, .. } = upstream.web.config(None, config);
+    Ok(Arc::new(expiring(upstream.tune(Files::open(files)?), rules)))
 }
 
 /// Returns a path to this executable that survives an upgrade of its file.

@@ -114,6 +114,7 @@ async fn route(
     request: Request<Body>,
 ) -> Result<Response, Problem> {
     if request.uri().path() == "/"
+        && !matches!(state.transport.plan(request.uri()), Err(KeyError::Listing))
         && let Some(response) = page::redirect(request.method(), request.uri())
     {
         return Ok(response);
@@ -125,6 +126,7 @@ async fn route(
     to_origin_form(&mut request)?;
     let plan = match state.transport.plan(request.uri()) {
         Ok(plan) => plan,
+        Err(KeyError::Listing) => return Ok(no_listing()),
         Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
     };
     let key = &plan.key;
@@ -196,6 +198,13 @@ fn describe_client(principal: &Principal, mount: &Mount, key: &Key, extensions: 
         let principal = principal.clone();
         extensions.insert(MayRead(Arc::new(move |key| principal.may(Right::Read, key.as_str()))));
     }
+}
+
+/// Refuses a listing in the format that S3 clients display.
+fn no_listing() -> Response {
+    let error = format!("<Error><Code>NotImplemented</Code><Message>{}</Message></Error>", KeyError::Listing);
+    let document = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{error}\n");
+    (StatusCode::NOT_IMPLEMENTED, [(header::CONTENT_TYPE, "application/xml")], document).into_response()
 }
 
 /// Reports a URL without a key. Only web origins have valid URLs that are too long; for other providers that stays a 400.

@@ -24,6 +24,16 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 /// The most blocks of one file, which bounds its share of the registry.
 const BLOCKS_MAX: u64 = 1 << 16;
 
+/// The wanted part by which an update learns that a client reads only some of a file.
+pub(crate) const SPARSE_READ: &str = "sparse read";
+/// Such a file has blocks of this size, or this many larger ones.
+const SPARSE_BLOCK_BYTES: u64 = 512 << 10;
+const SPARSE_BLOCKS_MAX: u64 = 1_024;
+/// A range from the start of a file up to this size reads its header. A larger one begins a download.
+pub(crate) const HEADER_BYTES_MAX: u64 = 64 << 10;
+/// The same for other ranges. S3 clients download in parts of at least 5 MiB, in any order.
+const SPARSE_RANGE_BYTES_MAX: u64 = 4 << 20;
+
 /// The part of a provider that keeps large files in blocks; see [`Provider::block_source`](super::Provider::block_source).
 #[async_trait]
 pub trait BlockSource: Send + Sync {
@@ -75,6 +85,11 @@ impl FileVersion {
         (is_strong && size > 0).then(|| Self { file, size, etag: etag.to_owned() })
     }
 
+    /// Returns the block size for sparse reads.
+    pub(crate) fn sparse_block_bytes(&self) -> u64 {
+        self.size.div_ceil(SPARSE_BLOCKS_MAX).max(SPARSE_BLOCK_BYTES)
+    }
+
     fn block_name(&self, range: &Range<u64>) -> String {
         let etag = utf8_percent_encode(self.etag.trim_matches('"'), ESCAPED);
         format!("{}{MARKER}{}.{etag}/{}-{}", self.file, self.size, range.start, range.end)
@@ -106,6 +121,11 @@ impl BlockMap {
 
     pub(crate) fn block_bytes(&self) -> u64 {
         self.block_bytes
+    }
+
+    /// Returns whether the file was split for sparse reads.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.block_bytes == self.version.sparse_block_bytes()
     }
 
     /// Iterates over the keys of all blocks.
@@ -142,6 +162,12 @@ impl Block {
         Key::new(format!("{file}{MARKER}1.sums/0-1")).ok()
     }
 
+    /// Returns whether it is as cheap to fetch as a small file.
+    #[cfg(feature = "files")]
+    pub(crate) fn is_small(&self) -> bool {
+        self.range.end - self.range.start <= SPARSE_BLOCK_BYTES
+    }
+
     /// Returns the block that `key` names, if it names one.
     pub(crate) fn parse(key: &Key) -> Option<Self> {
         let (file, name) = key.as_str().split_once(MARKER)?;
@@ -161,6 +187,17 @@ pub(crate) fn is_resumption(request: &HeaderMap) -> bool {
         .get(http::header::RANGE)
         .and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")?.strip_suffix('-'));
     start.is_some_and(|start| start != "0")
+}
+
+/// Returns whether a request looks like one of a few reads within a file, such as that of a footer.
+pub(crate) fn is_sparse_read(request: &HeaderMap) -> bool {
+    let range =
+        request.get(http::header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-'));
+    match range.map(|(first, last)| (first.parse::<u64>(), last.parse::<u64>())) {
+        Some((Ok(0), Ok(last))) => last < HEADER_BYTES_MAX,
+        Some((first, Ok(last))) => last.saturating_sub(first.unwrap_or(1)) < SPARSE_RANGE_BYTES_MAX,
+        _ => false,
+    }
 }
 
 impl Segment {

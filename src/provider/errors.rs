@@ -125,6 +125,10 @@ pub enum UpdateError {
     /// [`Unavailable`](Self::Unavailable).
     #[error("{0}: {ORIGIN_LOOP}")]
     Loop(String),
+    /// The origin's response cannot be used, and would be the same for any node. The node acts as for
+    /// [`Unavailable`](Self::Unavailable), but does not fail over.
+    #[error("{0}")]
+    Unusable(String),
     /// The origin refuses this key, although it may exist. The node remembers that like an absence. Clients get 403, or from
     /// a mirror the origin's own status.
     #[error("{0}")]

@@ -18,6 +18,9 @@ const HEURISTIC_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The `Cache-Control` of artifacts.
 pub(crate) const IMMUTABLE: HeaderValue = HeaderValue::from_static("max-age=31536000, immutable");
 
+/// What an entry node states as the maximum age until it has seen the response.
+pub(crate) const ANY_AGE: HeaderValue = HeaderValue::from_static("any");
+
 const EXTENSION: &str = "datad-";
 const TTL: &str = "datad-ttl";
 const INITIAL_AGE: &str = "datad-age";
@@ -58,6 +61,11 @@ impl CacheMeta {
             (unmodified.unwrap_or_default() / 10).clamp(HEURISTIC_MIN, HEURISTIC_MAX)
         })
     }
+}
+
+/// Parses the maximum age that an entry node has stated, in milliseconds. `None` is any age.
+pub(crate) fn stated_max_age(value: &HeaderValue) -> Option<Duration> {
+    value.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
 /// Returns whether the origin forbids storing the response.

@@ -16,6 +16,9 @@ pub enum Freshness {
     /// The copy must have been validated at most this long before the request arrived. With zero, or if the client sends
     /// `Cache-Control: no-cache`, the validation starts after the request arrived.
     MaxAge(Duration, StalePolicy),
+    /// The `Cache-Control` and `Last-Modified` of the response give its maximum age (RFC 9111). It is served as stale if the
+    /// validation fails. For GET and HEAD only.
+    ByHeaders,
 }
 
 /// What a client gets if the validation fails or times out.

@@ -71,10 +71,8 @@ pub use self::{
     update::{PeerFetch, UpdateContext, UpdateReason},
     version::{DataVersion, NotAVersion},
 };
-#[cfg(feature = "files")]
-pub(crate) use self::{blocks::FileVersion, mount::Frontend};
 pub(crate) use self::{
-    blocks::{Block, Segment, is_resumption},
+    blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
     errors::is_shortage,
     freshness::FRESH,
     header_names::BLOCK_MAP,
@@ -83,6 +81,11 @@ pub(crate) use self::{
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
     update::{NoPeers, Progress},
     version::AskedAt,
+};
+#[cfg(feature = "files")]
+pub(crate) use self::{
+    blocks::{FileVersion, HEADER_BYTES_MAX},
+    mount::Frontend,
 };
 // Former names. Unlike a type alias, a re-export also works in `use Meanwhile::*`.
 pub use self::{

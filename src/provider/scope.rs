@@ -71,6 +71,11 @@ pub trait Scoped: Send + Sync {
 
     /// Describes what updates had to leave out.
     fn skipped(&self, key: &Key) -> Option<String>;
+
+    /// Tells the operator why the latest request to the origin failed, if its error hides that from clients.
+    fn hidden_cause(&self, _key: &Key) -> Option<String> {
+        None
+    }
 }
 
 tokio::task_local! {

@@ -105,6 +105,14 @@ impl Provider for ByPrefix {
     fn request_plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
         let target = self.alias.as_ref().and_then(|alias| alias(uri)).transpose()?;
         let uri = target.as_ref().unwrap_or(uri);
+        // S3 clients leave out the slash after a bucket.
+        if uri.query().is_some()
+            && let Some((_, bucket)) =
+                self.parts.iter().find(|(prefix, _)| prefix.strip_suffix('/') == uri.path().strip_prefix('/'))
+            && let Err(KeyError::Listing) = bucket.request_plan(uri)
+        {
+            return Err(KeyError::Listing);
+        }
         let part = self.at(uri.path());
         let plan = part.request_plan(uri)?.within(&**part);
         self.check(part, &plan.key).map(|()| plan)

@@ -35,14 +35,14 @@ use crate::{provider::UpdateError, providers::origin::tls::OriginCa, syntax::lin
 #[derive(Clone, Default)]
 pub struct OriginCredentials {
     entries: Arc<ArcSwap<Vec<Entry>>>,
-    helpers: Arc<helper::Helpers>,
+    pub(crate) helpers: Arc<helper::Helpers>,
     ca: OriginCa,
     /// The `default` entry of a netrc file.
     default: Option<Secret>,
     warnings: Vec<String>,
 }
 
-// The async lock of `helpers` would take these traits from every public configuration type. A panic leaves only whole entries.
+// The async locks of `helpers` would take these traits from every public configuration type. A panic leaves only whole entries.
 impl UnwindSafe for OriginCredentials {}
 impl RefUnwindSafe for OriginCredentials {}
 
@@ -124,7 +124,9 @@ impl OriginCredentials {
     pub(crate) async fn authorization(&self, url: &Url) -> Result<Option<HeaderValue>, UpdateError> {
         match self.of(url) {
             Some(Secret::Header(header)) => Ok(Some(header)),
-            Some(Secret::Helper(helper)) => Box::pin(self.helpers.authorization(helper, url)).await.map(Some),
+            Some(Secret::Helper(helper)) => {
+                Box::pin(self.helpers.authorization(helper::Call::new(helper, url), helper::fill)).await.map(Some)
+            }
             Some(Secret::App(_)) | None => Ok(None),
         }
     }

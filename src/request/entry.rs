@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Response, request::Parts, response};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response};
 use tracing::Instrument;
 
 use super::{
@@ -19,8 +19,10 @@ use crate::{
     core::{registry::HolderState, router::needs_validation},
     key::Key,
     provider::{
-        self, AT_LEAST, AtLeast, Body, CacheOutcome, ServedBy, ToHandler, VALIDATION, expiry::Lifetime,
-        header_names::MAX_AGE, version_in,
+        self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION,
+        expiry::{ANY_AGE, Lifetime},
+        header_names::MAX_AGE,
+        version_in,
     },
     route_error::RouteError,
     runtime::{CacheKey, CacheValidator, Shared, denials::check_denied},
@@ -33,7 +35,7 @@ type Routed = Result<Response<Body>, RouteError>;
 ///
 /// Dropping the future cancels requests to other nodes, but not the fetch of a cold key.
 pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> Routed {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
     if parts.extensions.get::<ToHandler>().is_none() {
         check_denied(&shared.context, &shared.lookup, key)?;
@@ -42,15 +44,27 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         refusal.extensions_mut().insert(here(shared));
         return Ok(refusal);
     }
-    let lifetime = parts.extensions.get::<Lifetime>().copied();
+    let mut lifetime = parts.extensions.get::<Lifetime>().copied();
     if let Some(provider) = &shared.context.provider
         && let Some(response) = from_memory(shared, &**provider, key, &parts, lifetime)
     {
         return Ok(response);
     }
+    let is_read = matches!(parts.method, Method::GET | Method::HEAD) && parts.extensions.get::<ToHandler>().is_none();
+    let provider = shared.context.provider.as_ref().filter(|_| is_read && lifetime.is_none());
+    let freshness = provider.map(|provider| provider.freshness(key, &parts, &[]));
+    if freshness == Some(Freshness::ByHeaders) {
+        lifetime = Some(Lifetime::Origin);
+        parts.headers.insert(MAX_AGE, ANY_AGE);
+    }
     let routed = async {
         let began = tokio::time::Instant::now();
         let mut response = send_once(shared, key, &parts, body, None).await?;
+        if response.status() == StatusCode::PRECONDITION_FAILED && matches!(freshness, Some(Freshness::MaxAge(..))) {
+            // The client may know a newer version.
+            parts.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+            response = Box::pin(send_once(shared, key, &parts, provider::empty(), None)).await?;
+        }
         let Some(lifetime) = lifetime else { return with_blocks(shared, key, &parts, response).await };
         let mut copy = age::of_response(shared, key, began, &mut response);
         // A failed precondition lacks the headers that give its lifetime.
@@ -66,7 +80,7 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         if response.extensions().get::<ServedBy>().is_some_and(|served| served.outcome == CacheOutcome::Bypass)
             && copy.meta.initial_age.is_zero()
         {
-            response.headers_mut().remove(http::header::AGE);
+            response.headers_mut().remove(header::AGE);
         }
         Ok(response)
     };

@@ -31,6 +31,7 @@ use crate::{
             calls::{self, FetchKind, FetchState},
         },
     },
+    provider::SPARSE_READ,
     route_error::FailureKind,
     runtime::{Shared, free_space::members_with_space, ports::updater::Interest},
 };
@@ -248,6 +249,9 @@ pub(crate) fn fetching(shared: &Shared, key: &Key) -> Option<NodeName> {
 
 /// Fetches the key on this node, with failover. Returns `None` if another holder becomes ready first.
 async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut Vec<NodeName>) -> Option<Ensured> {
+    let provider = shared.context.provider.as_ref().filter(|_| wanted.interest.demand.is_sparse);
+    let source = provider.and_then(|provider| provider.block_source(wanted.key));
+    let _want = source.and_then(|_| shared.routing.wanted_parts.register(wanted.key, SPARSE_READ));
     let local = || async move {
         let ensured = shared.ports.updater.ensure_for(wanted.key.clone(), wanted.origin, wanted.interest.clone()).await;
         ensured.map(|ensured| match ensured {

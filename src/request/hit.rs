@@ -13,7 +13,7 @@ use crate::{
     runtime::Shared,
 };
 
-/// Returns the response if this is a hit. Without a `lifetime`, the provider must accept a copy of any age.
+/// Returns the response if this is a hit. Without a `lifetime`, the provider's freshness applies.
 pub(crate) fn from_memory(
     shared: &Shared,
     provider: &dyn Provider,
@@ -26,12 +26,18 @@ pub(crate) fn from_memory(
         return None;
     }
     let CachedResponse { mut response, meta, version } = provider.cached(key, request)?;
+    let lifetime = match lifetime.ok_or_else(|| provider.freshness(key, request, &[])) {
+        Ok(lifetime) => Some(lifetime),
+        Err(Freshness::Any) => None,
+        Err(Freshness::ByHeaders) => Some(Lifetime::Origin),
+        Err(Freshness::MaxAge(..)) => return None,
+    };
     if let Some(lifetime) = lifetime {
         let copy = age::of_version(shared, key, version, meta);
         needs_validation(lifetime, age::client_limit(request), &copy).is_none().then_some(())?;
         age::publish(lifetime, &copy, request, response.headers_mut());
     }
-    if seen.is_older(key, version) || lifetime.is_none() && provider.freshness(key, request, &[]) != Freshness::Any {
+    if seen.is_older(key, version) {
         return None;
     }
     seen.note(key, version, true);

@@ -12,7 +12,11 @@ use crate::{
     },
     key::Key,
     net::wire::Purpose,
-    provider::{CLIENT, Freshness, Provider, StalePolicy, ToHandler, expiry::Lifetime, header_names::SEC_PURPOSE},
+    provider::{
+        CLIENT, Freshness, Provider, StalePolicy, ToHandler,
+        expiry::{self, Lifetime},
+        header_names::{MAX_AGE, SEC_PURPOSE},
+    },
 };
 
 /// The routing rules of one request.
@@ -79,6 +83,12 @@ impl RequestPolicy {
                 needs_validation(Lifetime::Fixed(max_age), client_limit(request), &CopyAge::default())
                     .zip(Some(if_stale.into()))
             }
+            Some(Freshness::ByHeaders) => match request.headers.get(MAX_AGE) {
+                Some(stated) => expiry::stated_max_age(stated),
+                // The request comes from an observer or an earlier release.
+                None => client_limit(request).or(Some(expiry::HEURISTIC_MIN)),
+            }
+            .zip(Some(ServeStale::IfUpdateFails)),
             Some(Freshness::Any) | None => None,
         };
         Self { max_age, ..self }

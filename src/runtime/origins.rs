@@ -85,9 +85,14 @@ impl Origins {
         let now = self.context.uptime();
         let origin = self.name_of(key);
         self.backoff().record_response(now, &origin, key, error);
+        let scoped = self.context.provider.as_ref().and_then(|provider| provider.scoped(key));
         match error {
             Some(error @ (UpdateError::Unavailable(_) | UpdateError::Loop(_))) => {
-                self.health().record_failure(now, &origin, key, &error.to_string());
+                let reason = scoped.and_then(|scoped| scoped.hidden_cause(key)).unwrap_or_else(|| error.to_string());
+                let is_logged = self.health().record_failure(now, &origin, key, &reason);
+                if is_logged {
+                    warn!(origin, %key, reason, "the origin keeps failing; copies may be stale");
+                }
             }
             Some(UpdateError::NoRoom(_) | UpdateError::Failed(_) | UpdateError::Forbidden(_)) => {}
             _ => self.health().record_response(&origin),
@@ -97,7 +102,7 @@ impl Origins {
         } else {
             self.deleted().remove(key);
         }
-        let skipped = self.context.provider.as_ref().and_then(|provider| provider.scoped(key)?.skipped(key));
+        let skipped = scoped.and_then(|scoped| scoped.skipped(key));
         let mut failing = self.failing();
         if let (Some(skipped), None | Some(UpdateError::Unavailable(_))) = (skipped, error) {
             return failing.insert(now, &origin, key, OriginProblemKind::Incomplete, &skipped);

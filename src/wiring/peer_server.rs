@@ -87,6 +87,10 @@ impl PeerService for PeerServer {
                 let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, timeout_ms) };
                 calls::Create::respond(ensured(shared, from, &wanted, ring).await)
             }
+            Call::EnsureSparse(mut call) => {
+                call.demand.is_sparse = true;
+                calls::EnsureFor::respond(ensure_for(shared, from, call).await)
+            }
             Call::EnsureFor(call) => calls::EnsureFor::respond(ensure_for(shared, from, call).await),
             Call::Bottlenecks(_) => Reply::Bottlenecks(queues::bottlenecks(shared).await),
             Call::Explain(call) => explain(shared, &call.key).await,

@@ -26,9 +26,12 @@ pub(crate) struct Demand {
     pub(crate) can_bypass: bool,
     /// The keys whose updates wait for this one, directly or not. A key that depends on itself is a deadlock.
     pub(crate) dependents: BTreeSet<Key>,
+    /// Whether the caller reads only a small range of a file. It travels as the kind of the call.
+    #[serde(skip)]
+    pub(crate) is_sparse: bool,
 }
 
 impl Demand {
     pub(crate) const BACKGROUND: Self =
-        Self { consumer: Consumer::Background, can_bypass: false, dependents: BTreeSet::new() };
+        Self { consumer: Consumer::Background, can_bypass: false, dependents: BTreeSet::new(), is_sparse: false };
 }

@@ -50,7 +50,7 @@ impl NodeFault {
         match error {
             UpdateError::Unavailable(_) | UpdateError::Loop(_) => Some(Self::Route),
             UpdateError::NoRoom(_) | UpdateError::NodeFull | UpdateError::Failed(_) => Some(Self::Local),
-            UpdateError::NotFound | UpdateError::NoStore | UpdateError::Later { .. } => None,
+            UpdateError::NotFound | UpdateError::NoStore | UpdateError::Unusable(_) | UpdateError::Later { .. } => None,
             UpdateError::Forbidden(_) | UpdateError::Denied(_) | UpdateError::Refused(_) => None,
         }
     }
@@ -80,6 +80,7 @@ struct Outage {
     example: Key,
     reason: String,
     failed_at: Duration,
+    log_from: Duration,
     streak: Option<Streak>,
 }
 
@@ -98,15 +99,19 @@ impl OriginHealth {
         self.0.remove(&origin.to_owned());
     }
 
-    pub(crate) fn record_failure(&mut self, now: Duration, origin: &str, key: &Key, reason: &str) {
+    /// Returns whether to log it: the second failure in a row, and then one in each [`REPORT_TTL`].
+    pub(crate) fn record_failure(&mut self, now: Duration, origin: &str, key: &Key, reason: &str) -> bool {
         let last = self.0.get_mut(&origin.to_owned(), now);
+        let is_logged = last.as_ref().is_some_and(|last| last.log_from <= now);
+        let log_from = if is_logged { now + REPORT_TTL } else { last.as_ref().map_or(now, |last| last.log_from) };
         let (mut keys, streak) =
             last.map(|last| (std::mem::take(&mut last.keys), last.streak.take())).unwrap_or_default();
         if keys.len() < KEYS_MAX {
             keys.insert(key.clone());
         }
-        let outage = Outage { keys, example: key.clone(), reason: truncate(reason), failed_at: now, streak };
+        let outage = Outage { keys, example: key.clone(), reason: truncate(reason), failed_at: now, log_from, streak };
         self.0.insert(origin.to_owned(), outage, now, REPORT_TTL);
+        is_logged
     }
 
     /// Confirms an outage without extending its report, so that the probes of an unused origin end.

@@ -461,6 +461,8 @@ pub(crate) enum Call {
     Stays(Stays),
     Concerns(Concerns),
     Missed(Missed),
+    /// For a [sparse](Demand::is_sparse) read.
+    EnsureSparse(EnsureFor),
 }
 
 impl Call {
@@ -470,6 +472,7 @@ impl Call {
             Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
                 Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
             }
+            Self::EnsureSparse(call) if revision < REVISION_CONCERNS => Self::EnsureFor(call).for_revision(revision),
             Self::EnsureFor(EnsureFor { call, is_create, .. }) if revision < self.since() => {
                 let Ensure { key, timeout_ms, hops, ring } = call.clone();
                 Some(if is_create { Self::Create(Create { key, timeout_ms, hops, ring }) } else { Self::Ensure(call) })
@@ -492,7 +495,7 @@ impl Call {
             Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::Space(_) => REVISION_CAUSES,
-            Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) => REVISION_CONCERNS,
+            Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -634,7 +637,7 @@ requests! {
 
 impl From<EnsureFor> for Call {
     fn from(request: EnsureFor) -> Self {
-        Self::EnsureFor(request)
+        if request.demand.is_sparse { Self::EnsureSparse(request) } else { Self::EnsureFor(request) }
     }
 }
 

@@ -252,9 +252,12 @@ fn the_report_of_zone_reads_has_not_changed() {
 fn the_wire_form_of_demands_and_bottlenecks_is_pinned() {
     use crate::core::updater::{Bottleneck, Consumer, Demand, Limit};
     let key = Key::new("a").unwrap();
-    let demand = Demand { consumer: Consumer::Client(7), can_bypass: true, dependents: [key.clone()].into() };
+    let demand =
+        Demand { consumer: Consumer::Client(7), can_bypass: true, dependents: [key.clone()].into(), is_sparse: false };
     let call = Ensure { key: key.clone(), timeout_ms: 9, hops: 1, ring: 2 };
     let call = super::calls::EnsureFor { call, is_create: false, demand, until_readable: true };
+    let sparse = super::calls::Call::EnsureSparse(call.clone());
+    assert_eq!(sparse.for_revision(9), Some(call.clone().into()));
     pinned(&StreamHeader::Call(call.into()), "011b01610901020000070101016101");
     pinned(&Reply::Readable(NodeName::new("n").unwrap()), "17016e");
     let lane = crate::provider::Lane::Large;

@@ -100,6 +100,9 @@ pub struct BlockConfig {
     /// The size of a block. 32 MiB by default, and raised to [`BlockConfig::BLOCK_BYTES_MIN`]. Smaller blocks waste less on
     /// sparse reads, but each is an entry in the registry of every node.
     pub block_bytes: u64,
+    /// Whether a file of 16 MiB or more that is first read by a small range gets small blocks. On by default. It applies only
+    /// while the other fields have their defaults.
+    pub adaptive: bool,
 }
 
 impl BlockConfig {
@@ -109,7 +112,7 @@ impl BlockConfig {
 
 impl Default for BlockConfig {
     fn default() -> Self {
-        Self { threshold_bytes: Some(256 << 20), block_bytes: 32 << 20 }
+        Self { threshold_bytes: Some(256 << 20), block_bytes: 32 << 20, adaptive: true }
     }
 }
 

@@ -21,14 +21,16 @@ use crate::{
 #[async_trait]
 impl Provider for Files {
     fn key_of(&self, path: &str) -> Result<Key, KeyError> {
-        let is_object = matches!(self.source, Source::Store(_)) && self.key_depth.is_none();
-        let whole = if is_object { object_key(path) } else { Key::from_path(path) }?;
+        let whole = if self.has_bucket_objects() { object_key(path) } else { Key::from_path(path) }?;
         let Some(depth) = self.key_depth else { return Ok(whole) };
         Key::new(whole.components().take(depth).collect::<Vec<_>>().join("/"))
     }
 
     /// Rejects queries that could select another object, because a key is only a path.
     fn key_of_request(&self, uri: &Uri) -> Result<Key, KeyError> {
+        if self.source.is_listing(uri) {
+            return Err(KeyError::Listing);
+        }
         self.source.check_query(uri.query()).map_err(KeyError::Refused)?;
         self.key_of(uri.path())
     }
@@ -104,6 +106,7 @@ impl Provider for Files {
     fn lane(&self, key: &Key) -> Lane {
         match self.source {
             Source::Code(_) => Lane::Updaters,
+            _ if Block::parse(key).is_some_and(|block| block.is_small()) => Lane::Small,
             _ if self.is_prefix(key) || Block::parse(key).is_some() => Lane::Large,
             _ => Lane::Small,
         }

@@ -187,6 +187,11 @@ impl Files {
         })
     }
 
+    /// Returns whether each key is one object of a bucket.
+    pub(crate) fn has_bucket_objects(&self) -> bool {
+        matches!(self.source, Source::Store(_)) && self.key_depth.is_none()
+    }
+
     /// Checks that `key` may be fetched.
     pub(super) fn check(&self, key: &Key) -> Result<(), UpdateError> {
         if let Some(block) = Block::parse(key) {

@@ -18,6 +18,9 @@ pub(crate) trait Upstream: Send + Sync {
     /// Returns the final URL and its response, which may have the extensions [`KeptHeaders`] and [`Filter`]. `headers` are
     /// conditions and ranges.
     async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, Response<Body>), UpdateError>;
+
+    /// Returns whether it has plain files, which are neither rewritten nor verified.
+    fn has_plain_files(&self) -> bool;
 }
 
 /// Additional headers to store with an object, by lowercase name.

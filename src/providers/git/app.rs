@@ -4,6 +4,8 @@
 //! node -- JWT --> GET  /repos/OWNER/REPO/installation          the installation's id
 //!      -- JWT --> POST /app/installations/ID/access_tokens     a token, valid for an hour
 //! ```
+//!
+//! The first request is redirected for a repository that has been renamed, perhaps to another owner.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -11,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, header};
+use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -19,13 +21,24 @@ use url::{Position, Url};
 
 use super::process::tools::Tools;
 use crate::{
-    provider::UpdateError,
-    providers::{app_key::AppKey, credentials::basic, origin::error::OriginError},
+    provider::{Body, UpdateError},
+    providers::{
+        app_key::AppKey,
+        credentials::basic,
+        origin::{
+            client::location,
+            egress::is_same_host,
+            error::{OriginError, successful},
+        },
+    },
     util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// How long a token is reused. The rest of its hour is left for a long fetch.
 const TOKEN_TTL: Duration = Duration::from_secs(40 * 60);
+/// How long the API is not asked again about a repository without the app, while that is public.
+const ABSENCE_TTL: Duration = Duration::from_secs(10 * 60);
+const REDIRECTS_MAX: usize = 3;
 /// The number of accounts whose tokens are cached.
 const ACCOUNTS_MAX: usize = 10_000;
 /// The size limit of an API response.
@@ -34,9 +47,16 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// A cache of installation tokens.
 #[derive(Debug)]
 pub(super) struct Tokens {
-    cache: Mutex<TtlMap<Account, CachedToken, Instant>>,
+    cache: Mutex<TtlMap<Subject, CachedToken, Instant>>,
     /// Keyed by app and repository, because an app may be installed for only some repositories of an account.
-    requests: SingleFlight<(String, Url), Result<HeaderValue, OriginError>>,
+    requests: SingleFlight<(String, Url), Result<(HeaderValue, Subject), OriginError>>,
+}
+
+/// What a cache entry applies to.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Account(Account),
+    Repository(Url),
 }
 
 /// A user or organization on one server.
@@ -49,7 +69,8 @@ struct Account {
 #[derive(Debug)]
 struct CachedToken {
     app_id: String,
-    authorization: HeaderValue,
+    /// `None` if the app is not installed.
+    authorization: Option<HeaderValue>,
 }
 
 #[derive(Deserialize)]
@@ -78,25 +99,34 @@ impl Tokens {
             return Err(UpdateError::Forbidden("a GitHub App needs repositories named OWNER/NAME".to_owned()));
         };
         let app_id = app.id.to_string();
-        if let Some(cached) = self.cache().get(&account, Instant::now()).filter(|cached| cached.app_id == app_id) {
-            return Ok(cached.authorization.clone());
+        for subject in [Subject::Repository(url.clone()), Subject::Account(account.clone())] {
+            if let Some(cached) = self.cache().get(&subject, Instant::now()).filter(|cached| cached.app_id == app_id) {
+                return cached.authorization.clone().ok_or_else(|| explain(OriginError::NotFound));
+            }
         }
-        let request = request_token(tools.as_ref(), app, &account, repository);
-        let authorization =
-            self.requests.join_running(&(app_id.clone(), url.clone()), request).await.map_err(explain)?;
-        let cached = CachedToken { app_id, authorization: authorization.clone() };
-        self.cache().insert(account, cached, Instant::now(), TOKEN_TTL);
-        Ok(authorization)
+        let request = async {
+            let (token, has_moved) = request_token(tools.as_ref(), app, &account, repository).await?;
+            Ok((token, if has_moved { Subject::Repository(url.clone()) } else { Subject::Account(account.clone()) }))
+        };
+        let (authorization, subject, ttl) =
+            match self.requests.join_running(&(app_id.clone(), url.clone()), request).await {
+                Ok((token, subject)) => (Some(token), subject, TOKEN_TTL),
+                Err(OriginError::NotFound) => (None, Subject::Repository(url.clone()), ABSENCE_TTL),
+                Err(error) => return Err(explain(error)),
+            };
+        self.cache().insert(subject, CachedToken { app_id, authorization: authorization.clone() }, Instant::now(), ttl);
+        authorization.ok_or_else(|| explain(OriginError::NotFound))
     }
 
     /// Drops the token for the repository at `url`, after the origin has rejected it.
     pub(super) fn invalidate(&self, url: &Url) {
-        if let Some((account, _)) = Account::of(url) {
-            self.cache().remove(&account);
+        let own = self.cache().remove(&Subject::Repository(url.clone()));
+        if let (None, Some((account, _))) = (own, Account::of(url)) {
+            self.cache().remove(&Subject::Account(account));
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, TtlMap<Account, CachedToken, Instant>> {
+    fn cache(&self) -> MutexGuard<'_, TtlMap<Subject, CachedToken, Instant>> {
         self.cache.lock().expect("no panic under this lock")
     }
 }
@@ -131,26 +161,44 @@ fn explain(error: OriginError) -> UpdateError {
     }
 }
 
+/// Returns a token, and whether the repository has moved.
 async fn request_token(
     tools: &dyn Tools,
     app: &AppKey,
     account: &Account,
     repository: &str,
-) -> Result<HeaderValue, OriginError> {
-    let api = account.api();
-    let url = format!("{api}/repos/{}/{repository}/installation", account.owner);
-    let Installation { id } = call(tools, app, Method::GET, &url).await?;
-    let url = format!("{api}/app/installations/{id}/access_tokens");
-    let Token { token } = call(tools, app, Method::POST, &url).await?;
-    basic("x-access-token", &token).map_err(unavailable)
+) -> Result<(HeaderValue, bool), OriginError> {
+    let api = |path: String| Url::parse(&format!("{}/{path}", account.api())).map_err(unavailable);
+    let url = api(format!("repos/{}/{repository}/installation", account.owner))?;
+    let (found_at, Installation { id }) = call(tools, app, Method::GET, url.clone()).await?;
+    let (_, Token { token }) =
+        call(tools, app, Method::POST, api(format!("app/installations/{id}/access_tokens"))?).await?;
+    Ok((basic("x-access-token", &token).map_err(unavailable)?, found_at != url))
 }
 
+/// Follows redirects within the API's host. Returns the final URL and its response.
 async fn call<T: DeserializeOwned>(
     tools: &dyn Tools,
     app: &AppKey,
     method: Method,
-    url: &str,
-) -> Result<T, OriginError> {
+    mut url: Url,
+) -> Result<(Url, T), OriginError> {
+    for _ in 0..=REDIRECTS_MAX {
+        let response = send(tools, app, method.clone(), url.as_str()).await?;
+        if let Some(next) = location(&response, &url).filter(|next| is_same_host(&url, next)) {
+            url = next;
+            continue;
+        }
+        let body = successful((url.clone(), response))?.into_body();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(unavailable)?.to_bytes();
+        // The parser's message could quote the token.
+        let parsed = serde_json::from_slice(&body).map_err(|_| unavailable("the response is not the expected JSON"))?;
+        return Ok((url, parsed));
+    }
+    Err(unavailable("too many redirects"))
+}
+
+async fn send(tools: &dyn Tools, app: &AppKey, method: Method, url: &str) -> Result<Response<Body>, OriginError> {
     #[expect(clippy::disallowed_methods, reason = "the server compares the time with its own clock")]
     let jwt = app.jwt(SystemTime::now());
     let request = Request::builder()
@@ -160,13 +208,7 @@ async fn call<T: DeserializeOwned>(
         .header(header::AUTHORIZATION, format!("Bearer {jwt}"))
         .body(Bytes::new())
         .map_err(unavailable)?;
-    let (head, body) = tools.ask(request, &[]).await.map_err(unavailable)?.into_parts();
-    if !head.status.is_success() {
-        return Err(OriginError::from_response(&Url::parse(url).map_err(unavailable)?, head.status, &head.headers));
-    }
-    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(unavailable)?.to_bytes();
-    // The parser's message could quote the token.
-    serde_json::from_slice(&body).map_err(|_| unavailable("the response is not the expected JSON"))
+    tools.ask(request, &[]).await.map_err(unavailable)
 }
 
 fn unavailable(reason: impl ToString) -> OriginError {

@@ -63,6 +63,10 @@ impl Scoped for Git {
         self.mirrors.references(key).await.is_ok_and(|references| coverage::is_partial(&references))
     }
 
+    fn hidden_cause(&self, key: &Key) -> Option<String> {
+        self.origin.hidden_cause(key).map(str::to_owned)
+    }
+
     fn skipped(&self, key: &Key) -> Option<String> {
         self.mirrors.findings.describe_skipped(key)
     }

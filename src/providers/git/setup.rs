@@ -135,6 +135,7 @@ impl Git {
             program: program.clone(),
             upstreams: Arc::default(),
             has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
+            hidden_causes: TtlMap::new(ORIGINS_MAX).into(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
         let stop = CancellationToken::new();

@@ -202,6 +202,10 @@ impl Policy for Engine {
 
 #[async_trait]
 impl Upstream for Engine {
+    fn has_plain_files(&self) -> bool {
+        self.kind == MirrorKind::Files
+    }
+
     async fn send(&self, method: Method, key: &Key, headers: HeaderMap) -> Result<(Url, Response<Body>), UpdateError> {
         let Fetched { url, response } = match (content::id(key), content::parse_link(key)) {
             (Some(id), _) => Box::pin(self.fetch_content(method, key, id, headers)).await?,

@@ -74,6 +74,6 @@ pub use self::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     provider::Mirror,
     rules::CacheRule,
-    store::open_store,
+    store::{expiring, open_store},
 };
 use super::escape;

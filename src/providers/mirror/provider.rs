@@ -28,7 +28,7 @@ use crate::{
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RequestPlan, ServeError,
         StalePolicy, UpdateContext, UpdateError, Validation, content, empty,
-        expiry::HEURISTIC_MIN,
+        expiry::{HEURISTIC_MIN, stated_max_age},
         header_names::{DOCUMENT, MAX_AGE, REMOVED},
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
@@ -237,7 +237,7 @@ impl Provider for Mirror {
 
     fn freshness(&self, key: &Key, request: &Parts, _body: &[u8]) -> Freshness {
         let max_age = match request.headers.get(MAX_AGE) {
-            Some(stated) => stated.to_str().ok().and_then(|text| text.parse().ok()).map(Duration::from_millis),
+            Some(stated) => stated_max_age(stated),
             None if self.files.parent_of(key).is_some() => None,
             // The request comes from an observer or an earlier release.
             None => match self.engine.lifetime(key) {

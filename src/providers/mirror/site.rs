@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use http::{HeaderMap, HeaderValue, Request, StatusCode};
+use http::{HeaderMap, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
 use quick_cache::sync::Cache;
 use sha2::{Digest, Sha256};
@@ -23,7 +23,7 @@ use super::{
 use crate::{
     durable::Durable,
     key::{Key, KeyError},
-    provider::{Answer, Body, Cluster, empty, header_names::MAX_AGE},
+    provider::{Answer, Body, Cluster, empty, expiry::ANY_AGE, header_names::MAX_AGE},
     providers::origin::{client::OriginHttp, identity, tokens::TokenClient},
 };
 
@@ -167,6 +167,6 @@ pub(super) fn request_for(key: &Key) -> Request<Body> {
     let mut request = Request::new(empty());
     *request.uri_mut() = path.try_into().expect("the path is percent-encoded");
     *request.headers_mut() = HeaderMap::with_capacity(4);
-    request.headers_mut().insert(MAX_AGE, HeaderValue::from_static("any"));
+    request.headers_mut().insert(MAX_AGE, ANY_AGE);
     request
 }

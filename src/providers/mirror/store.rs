@@ -10,16 +10,16 @@ use super::{
     admission::admit,
     config::{MirrorConfig, MirrorError, MirrorKind},
     exchange::Reply,
-    rules::CacheRule,
+    rules::{CacheRule, lifetime},
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Frontend, Mount},
+    provider::{Body, Cluster, Freshness, Frontend, Mount},
     providers::{Files, FilesConfig},
 };
 
 /// Opens a mirror whose origin [is a directory or a bucket](MirrorConfig::is_store). Add it to a
-/// [`ByPrefix`](crate::providers::ByPrefix) at `NAME/`. Its files expire only by the `max-age` of a rule. Blocks.
+/// [`ByPrefix`](crate::providers::ByPrefix) at `NAME/`. See [`expiring`] for the lifetime of its files. Blocks.
 ///
 /// # Errors
 /// See [`MirrorError`].
@@ -30,10 +30,20 @@ pub fn open_store(config: MirrorConfig) -> Result<Files, MirrorError> {
     }
     let MirrorConfig { name, files, rules, .. } = config;
     let files = Files::open(FilesConfig { key_depth: None, ..files })?;
-    let files = files.with_freshness(move |file| CacheRule::freshness(&rules, file));
+    let files = expiring(files, rules);
     let Some(name) = name else { return Ok(files) };
     let frontend = StoreFrontend { name, cluster: ArcSwapOption::empty() };
     Ok(files.mounted(Mount(Arc::new(frontend))))
+}
+
+/// Applies the lifetimes of `rules`. Without one, an object of a bucket expires like a web server's file, and other files never do.
+#[must_use]
+pub fn expiring(files: Files, rules: Vec<CacheRule>) -> Files {
+    let default = if files.has_bucket_objects() { Freshness::ByHeaders } else { Freshness::Any };
+    files.with_freshness(move |file| match lifetime(&rules, file.as_str()) {
+        Some(_) => CacheRule::freshness(&rules, file),
+        None => default,
+    })
 }
 
 struct StoreFrontend {

@@ -12,7 +12,7 @@ use url::Url;
 
 use super::{
     egress::{is_same_host, redirect_refusal},
-    error::host,
+    error::{host, is_denial},
     transport::{Reach, Transport},
     upstreams::{UpstreamUrls, is_server_failure},
     wrong_content::is_substitute_page,
@@ -61,6 +61,12 @@ impl OriginHttp {
         }
     }
 
+    /// Returns other credentials for the origin after it has rejected these, if a helper has some.
+    pub(super) async fn renewed(&self, rejected: &HeaderValue) -> Option<HeaderValue> {
+        self.credentials.as_ref()?.helpers.reject(rejected);
+        self.authorization(&self.origin).await.ok()?.filter(|current| current != rejected)
+    }
+
     /// Returns whether the origin or the host of `url` gets credentials.
     pub(crate) fn has_credentials(&self, url: &Url) -> bool {
         let has_entry = |url| self.credentials.as_ref().is_some_and(|credentials| credentials.of(url).is_some());
@@ -85,7 +91,7 @@ impl OriginHttp {
                     hop.headers_mut().remove(name);
                 }
             }
-            let mut response = self.send_once(current, hop).await?;
+            let mut response = self.send_authorized(current, hop).await?;
             let Some(next) = location(&response, current).map(|next| self.normalize(&next)) else {
                 let is_file = self.target == Target::File && response.status().is_success();
                 if is_file && is_substitute_page(url, &visited, response.status(), response.headers()) {
@@ -128,11 +134,26 @@ impl OriginHttp {
         format!("{}: the origin redirects or links to an unusable URL: {reason}", host(&self.origin))
     }
 
+    /// Adds the origin's credentials, and repeats the request once if they have been replaced.
+    async fn send_authorized(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
+        let is_needed = is_same_host(&self.origin, url) && !request.headers().contains_key(header::AUTHORIZATION);
+        let authorization = if is_needed { self.authorization(&self.origin).await? } else { None };
+        let Some(authorization) = authorization else { return self.send_once(url, request).await };
+        request.headers_mut().insert(header::AUTHORIZATION, authorization.clone());
+        let response = self.send_once(url, request.clone()).await?;
+        // A registry sends its challenge whatever the password is.
+        let challenge = response.headers().get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
+        let is_challenge = url.path().contains("/v2/") && challenge.is_some_and(|it| it.starts_with("Bearer "));
+        if is_challenge || !is_denial(&response) {
+            return Ok(response);
+        }
+        let Some(renewed) = Box::pin(self.renewed(&authorization)).await else { return Ok(response) };
+        request.headers_mut().insert(header::AUTHORIZATION, renewed);
+        self.send_once(url, request).await
+    }
+
     async fn send_once(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
         let is_origin = is_same_host(&self.origin, url);
-        if is_origin && let Some(authorization) = self.authorization(&self.origin).await? {
-            request.headers_mut().entry(header::AUTHORIZATION).or_insert(authorization);
-        }
         OriginCall::annotate(request.headers_mut(), (self.target != Target::File).then_some(Duration::ZERO));
         let attempt = |url: Url, reach: Reach| {
             let mut request = request.clone();
@@ -158,7 +179,8 @@ impl OriginHttp {
     }
 }
 
-fn location(response: &Response<Body>, base: &Url) -> Option<Url> {
+/// Returns the target of a redirect.
+pub(crate) fn location(response: &Response<Body>, base: &Url) -> Option<Url> {
     let is_redirect = response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED;
     let location = response.headers().get(header::LOCATION).filter(|_| is_redirect)?;
     base.join(str::from_utf8(location.as_bytes()).ok()?).ok()

@@ -110,31 +110,6 @@ pub(crate) async fn public_addresses(host: &str, port: u16) -> io::Result<Vec<So
     Ok(found)
 }
 
-/// Returns whether a request to `url` goes through a proxy of the environment, which resolves the name itself.
-pub(crate) fn is_proxied(url: &Url) -> bool {
-    is_proxied_by(url, |name| std::env::var(name).ok())
-}
-
-fn is_proxied_by(url: &Url, environment: impl Fn(&str) -> Option<String>) -> bool {
-    let variable = |name: &str| environment(name).filter(|value| !value.is_empty());
-    let own = match url.scheme() {
-        "https" => &["https_proxy", "HTTPS_PROXY"][..],
-        "http" => &["http_proxy"],
-        // ssh connects by itself.
-        _ => return false,
-    };
-    let proxied = own.iter().chain(&["all_proxy", "ALL_PROXY"]).any(|name| variable(name).is_some());
-    let excepted = variable("no_proxy").or_else(|| variable("NO_PROXY")).unwrap_or_default();
-    proxied && !url.host_str().is_some_and(|host| is_excepted(host, &excepted))
-}
-
-fn is_excepted(host: &str, list: &str) -> bool {
-    list.split([',', ' ']).map(|entry| entry.trim().trim_start_matches("*.").trim_start_matches('.')).any(|entry| {
-        let below = || host.strip_suffix(entry).is_some_and(|rest| rest.ends_with('.'));
-        !entry.is_empty() && (entry == "*" || entry == host || below())
-    })
-}
-
 /// Returns whether a redirect stays on the same scheme, host and port, or only upgrades to HTTPS. Credentials may
 /// follow such a redirect.
 pub(crate) fn is_same_host(from: &Url, to: &Url) -> bool {
@@ -163,17 +138,13 @@ pub(crate) fn redirect_refusal(from: &Url, to: &Url, origin: &Url, private: bool
         .then_some("it leads to a private network, which needs --private-origins")
 }
 
-/// Resolves this host to public addresses only. Any other name is that of a proxy, which the operator has configured.
-pub(super) struct GuardedResolver(pub(super) String);
+/// Resolves names to public addresses only.
+pub(super) struct GuardedResolver;
 
 impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let trusted = !self.0.eq_ignore_ascii_case(name.as_str());
         Box::pin(async move {
-            let found: Vec<SocketAddr> = match trusted {
-                true => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
-                false => public_addresses(name.as_str(), 0).await?,
-            };
+            let found = public_addresses(name.as_str(), 0).await?;
             Ok::<Addrs, Box<dyn Error + Send + Sync>>(Box::new(found.into_iter()))
         })
     }
@@ -182,14 +153,6 @@ impl Resolve for GuardedResolver {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_http_goes_through_a_proxy() {
-        let environment = |name: &str| ["http_proxy", "all_proxy"].contains(&name).then(|| "http://proxy".to_owned());
-        for (url, expected) in [("http://a/x", true), ("https://a/x", true), ("ssh://git@a/x", false)] {
-            assert_eq!(is_proxied_by(&Url::parse(url).unwrap(), environment), expected, "{url}");
-        }
-    }
 
     #[test]
     fn addresses_outside_the_public_internet_are_private() {
@@ -244,10 +207,7 @@ mod tests {
     async fn a_name_is_checked_by_the_addresses_that_it_resolves_to() {
         let refused = public_addresses("localhost", 80).await.unwrap_err();
         assert_eq!((refused.kind(), refused.to_string().as_str()), (io::ErrorKind::PermissionDenied, REFUSED));
-        let guarded = GuardedResolver("other.example".into());
-        assert!(guarded.resolve("LocalHost".parse().unwrap()).await.is_ok());
-        let guarded = GuardedResolver("LocalHost".into());
-        assert!(guarded.resolve("localhost".parse().unwrap()).await.is_err());
+        assert!(GuardedResolver.resolve("localhost".parse().unwrap()).await.is_err());
     }
 
     #[test]
@@ -263,16 +223,6 @@ mod tests {
             assert!(!same("https://h.example/a", to), "{to}");
         }
         assert!(!same("http://127.0.0.1:81/", "http://127.0.0.1:82/"));
-    }
-
-    #[test]
-    fn exceptions_from_proxies_are_names_and_their_subdomains() {
-        for (host, list) in
-            [("a.example", "b,a.example"), ("x.a.example", ".a.example"), ("x.a.example", "*.a.example"), ("h", "*")]
-        {
-            assert!(is_excepted(host, list), "{host} {list}");
-        }
-        assert!(!is_excepted("xa.example", "a.example") && !is_excepted("h", ""));
     }
 
     #[test]

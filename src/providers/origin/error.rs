@@ -22,8 +22,10 @@ use headers::{Date, Header, HeaderMapExt};
 use http::{HeaderMap, Response, StatusCode, header};
 use url::{Position, Url};
 
+use super::proxy::Proxy;
 use crate::{provider::UpdateError, providers::credentials::scrub};
 
+const TRANSPORT_ERROR: &str = "request to ";
 /// The backoff after an exhausted quota whose end is unknown. For a bare 429, the node chooses a short one.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(60);
 /// A quota's reset header counts seconds from now or, from this value on, from the Unix epoch.
@@ -105,6 +107,11 @@ pub(crate) fn successful<B>((url, response): (Url, Response<B>)) -> Result<Respo
     if status.is_success() { Ok(response) } else { Err(OriginError::from_response(&url, status, response.headers())) }
 }
 
+/// Returns whether other credentials might get another response.
+pub(crate) fn is_denial<B>(response: &Response<B>) -> bool {
+    matches!(response.status().as_u16(), 401 | 403) && backoff(response.status(), response.headers()).is_none()
+}
+
 /// The facts that decide what a denial means.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Access {
@@ -132,7 +139,30 @@ impl Access {
 pub(crate) fn transport_error(url: &Url, error: &(dyn Error + 'static)) -> String {
     let cause = scrub(&causes(error).last().unwrap_or(error).to_string());
     let hint = if cause.contains("UnknownIssuer") { "; to trust a private CA, set --origin-ca" } else { "" };
-    format!("request to {} failed: {cause}{hint}", host(url))
+    let proxy = Proxy::of(url).and_then(|proxy| proxy.url().ok());
+    let route = proxy.map(|proxy| format!(" through the proxy {}", host(&proxy))).unwrap_or_default();
+    let step = if causes(error).any(|cause| cause.to_string().starts_with("dns error")) { "DNS: " } else { "" };
+    format!("{TRANSPORT_ERROR}{}{route} failed: {step}{cause}{hint}", host(url))
+}
+
+/// Returns whether another HTTP client might not have this failure. It takes a message, because that is all that `Tools` reports.
+#[cfg(feature = "git")]
+pub(crate) fn may_depend_on_client(message: &str) -> bool {
+    let is_network =
+        ["refused", "timed out", "deadline", "unreachable", "No route"].iter().any(|it| message.contains(it));
+    let is_transport = message.starts_with(TRANSPORT_ERROR) && (!is_network || message.contains(" the proxy "));
+    is_transport || message.ends_with(&StatusCode::PROXY_AUTHENTICATION_REQUIRED.to_string())
+}
+
+/// Returns whether a request that got this status may succeed if it is repeated.
+pub(crate) fn may_pass(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 421 | 500 | 502..=504 | 520..=530)
+}
+
+/// Returns whether any node would get this status again.
+#[cfg(feature = "files")]
+pub(crate) fn is_permanent(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 204 | 205 | 411 | 413..=415 | 417 | 422 | 431 | 501 | 505)
 }
 
 /// Iterates over `error` and its sources.

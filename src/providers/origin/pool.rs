@@ -9,19 +9,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
 use url::{Position, Url};
 
 use super::{
     connections::Connections,
-    error::{backoff, parse_url, transport_error},
+    error::{backoff, may_pass, parse_url, transport_error},
+    proxy::Proxy,
     tls::OriginCa,
     transport::{Bulk, Reach, Transport},
 };
 use crate::{
-    provider::{Body, UpdateError, async_trait, body},
+    provider::{Body, BoxError, UpdateError, async_trait, body},
     util::{trace, ttl_map::TtlMap},
 };
 
@@ -59,7 +60,7 @@ impl Pool {
         Self { tls: ca.client_config(), idle_max, destinations: Mutex::new(TtlMap::new(DESTINATIONS_MAX)) }
     }
 
-    fn destination(&self, url: &Url, reach: &Reach) -> reqwest::Result<Arc<Destination>> {
+    fn destination(&self, url: &Url, reach: &Reach) -> Result<Arc<Destination>, BoxError> {
         let mut name = (url[..Position::BeforePath].to_owned(), reach.clone());
         if let Reach::Only(addresses) = &mut name.1 {
             addresses.sort_unstable();
@@ -68,7 +69,8 @@ impl Pool {
         if let Some(known) = destinations.get(&name, Instant::now()) {
             return Ok(known.clone());
         }
-        let connections = Connections::new(url, reach, &self.tls, self.idle_max)?;
+        let proxy = Proxy::of(url).map(|proxy| proxy.url()).transpose()?;
+        let connections = Connections::new(url, reach, proxy, &self.tls, self.idle_max)?;
         let destination = Arc::new(Destination { connections, failures: 0.into() });
         destinations.insert(name, destination.clone(), Instant::now(), DESTINATION_TTL);
         Ok(destination)
@@ -79,7 +81,7 @@ impl Pool {
 impl Transport for Pool {
     async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
         let url = parse_url(&request.uri().to_string())?;
-        let failed = |error: reqwest::Error| UpdateError::Unavailable(transport_error(&url, &error.without_url()));
+        let failed = |error: BoxError| UpdateError::Unavailable(transport_error(&url, &*error));
         request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
         trace::pass_on(&tracing::Span::current(), request.headers_mut());
         let destination = self.destination(&url, request.extensions().get().unwrap_or(&Reach::Any)).map_err(failed)?;
@@ -89,7 +91,7 @@ impl Transport for Pool {
 }
 
 impl Destination {
-    async fn send(&self, url: &Url, mut request: Request<Bytes>) -> reqwest::Result<Response<Body>> {
+    async fn send(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         let started = Instant::now();
         let mut backoffs = BACKOFFS.into_iter();
         loop {
@@ -103,8 +105,8 @@ impl Destination {
                 self.failures.fetch_add(1, Relaxed);
                 return result;
             };
-            // The last attempt avoids HTTP/2, which some servers refuse for some paths.
-            if result.map(drop).is_err() && backoffs.len() == 0 {
+            // This status asks for another connection.
+            if result.is_ok_and(|response| response.status() == StatusCode::MISDIRECTED_REQUEST) {
                 request.extensions_mut().insert(Bulk);
             }
             sleep(backoff).await;
@@ -114,7 +116,7 @@ impl Destination {
 
 /// Returns whether a server or its CDN has failed without asking for a pause.
 fn is_transient(response: &Response<Body>) -> bool {
-    matches!(response.status().as_u16(), 500 | 502..=504 | 520..=530)
+    may_pass(response.status())
         && !response.headers().contains_key(header::RETRY_AFTER)
         && backoff(response.status(), response.headers()).is_none()
 }

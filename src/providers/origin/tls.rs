@@ -1,12 +1,17 @@
 //! The certificate authorities that the node trusts for origins: the system's, and private ones.
 
-use std::sync::LazyLock;
+use std::{
+    env::var_os,
+    path::Path,
+    sync::{Arc, LazyLock},
+};
 
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
 
+use super::verifier::Verifier;
 use crate::syntax::decode_pem;
 
 /// Many containers have none.
@@ -17,6 +22,17 @@ pub(crate) static SYSTEM_CAS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock:
             "no system CA certificates found; for HTTPS origins, install ca-certificates or set --origin-ca"
         );
     }
+    found
+});
+
+/// The certificates that the variables of git and curl name. They only add trust.
+static VARIABLE_CAS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
+    let load =
+        |file: Option<&Path>, folder: Option<&Path>| rustls_native_certs::load_certs_from_paths(file, folder).certs;
+    let files = ["GIT_SSL_CAINFO", "CURL_CA_BUNDLE"].into_iter().filter_map(var_os);
+    let mut found = Vec::from_iter(files.flat_map(|file| load(Some(file.as_ref()), None)));
+    found.extend(load(None, var_os("GIT_SSL_CAPATH").as_ref().map(Path::new)));
+    found.retain(|one| !SYSTEM_CAS.contains(one) && RootCertStore::empty().add(one.clone()).is_ok());
     found
 });
 
@@ -44,15 +60,18 @@ impl OriginCa {
         Ok(Self(certificates))
     }
 
-    pub(super) fn client_config(&self) -> ClientConfig {
+    pub(crate) fn client_config(&self) -> ClientConfig {
         install_crypto_provider();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.0.iter().chain(&*SYSTEM_CAS).cloned());
-        ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
+        let builder = ClientConfig::builder();
+        let system = SYSTEM_CAS.iter().map(|certificate| CertificateDer::from_slice(certificate));
+        let trusted = self.certificates().cloned().chain(system).collect();
+        let verifier = Verifier::new(trusted, builder.crypto_provider().signature_verification_algorithms);
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
     }
 
-    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
-        &self.0
+    /// Returns the certificates that are trusted beside the system's. Blocks.
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.0.iter().chain(&*VARIABLE_CAS)
     }
 
     /// Returns these certificates and the system's as PEM, or `None` without a private CA. git needs both in one file, because
@@ -69,6 +88,6 @@ impl OriginCa {
         if self.0.is_empty() {
             return None;
         }
-        Some(self.0.iter().chain(&*SYSTEM_CAS).map(to_pem).collect())
+        Some(self.certificates().chain(&*SYSTEM_CAS).map(to_pem).collect())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use quick_cache::sync::Cache;
@@ -12,7 +13,7 @@ use url::Url;
 use super::{
     client::{OriginHttp, read_body, request},
     egress::is_same_host,
-    error::{OriginError, host},
+    error::{OriginError, host, is_denial},
 };
 use crate::{
     provider::{Body, UpdateError},
@@ -26,7 +27,7 @@ const TOKEN_SECONDS: u32 = 60;
 
 type Sent = Result<(Url, Response<Body>), UpdateError>;
 
-/// A response extension: the responder got a token that its own token service has issued.
+/// A response extension: the responder got a token that its own token service has issued, or credentials that work for other names.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SentToken;
 
@@ -35,6 +36,8 @@ pub(crate) struct TokenClient {
     /// Bearer tokens and their expiry: the origin's by scope, and those of other registries by host and realm.
     tokens: Cache<String, (HeaderValue, Instant)>,
     exchanges: SingleFlight<String, Result<HeaderValue, UpdateError>>,
+    /// The latest request that succeeded, and its scope.
+    granted: ArcSwapOption<(Url, String)>,
 }
 
 #[derive(Deserialize)]
@@ -46,13 +49,66 @@ struct TokenResponse {
 
 impl TokenClient {
     pub(crate) fn new(http: OriginHttp) -> Self {
-        Self { http, tokens: Cache::new(TOKENS_MAX), exchanges: SingleFlight::default() }
+        Self {
+            http,
+            tokens: Cache::new(TOKENS_MAX),
+            exchanges: SingleFlight::default(),
+            granted: ArcSwapOption::empty(),
+        }
     }
 
     /// Returns the final URL and its response. With a `scope`, it answers bearer challenges.
     pub(crate) async fn send(&self, url: &Url, request: Request<Bytes>, scope: Option<&String>) -> Sent {
         let Some(scope) = scope else { return self.http.send(url, request).await };
-        let (mut responder, mut response) = self.send_with(self.cached(scope), url, &request).await?;
+        let sent = self.send_scoped(self.cached(scope), url, request, scope).await;
+        let is_denied = match &sent {
+            Ok((_, response)) if response.status().is_success() => {
+                self.granted.store(Some((url.clone(), scope.clone()).into()));
+                false
+            }
+            Ok((responder, response)) => self.is_origin(responder) && is_denial(response),
+            Err(error) => matches!(error, UpdateError::Denied(_) | UpdateError::Refused(_)),
+        };
+        if is_denied && self.http.has_credentials(url) && Box::pin(self.works_for_others(url, scope)).await {
+            let mut refusal = Response::<Body>::default();
+            *refusal.status_mut() = StatusCode::FORBIDDEN;
+            refusal.extensions_mut().insert(SentToken);
+            return Ok((url.clone(), refusal));
+        }
+        sent.map_err(
+            |error| if let UpdateError::Refused(reason) = error { UpdateError::Unavailable(reason) } else { error },
+        )
+    }
+
+    /// Returns whether the credentials still work for another name, or for a login as `docker login` does it.
+    async fn works_for_others(&self, url: &Url, denied: &str) -> bool {
+        let succeeded = |sent: Sent| sent.is_ok_and(|(_, response)| response.status().is_success());
+        if let Some(granted) = self.granted.load_full().filter(|granted| granted.1 != denied)
+            && succeeded(self.send_scoped(None, &granted.0, request(Method::HEAD, HeaderMap::new()), &granted.1).await)
+        {
+            return true;
+        }
+        let Some(root) = self.root(url) else { return false };
+        let is_public = succeeded(self.anonymous().send(&root, Request::default()).await);
+        !is_public && succeeded(self.send_scoped(None, &root, Request::default(), &String::new()).await)
+    }
+
+    fn root(&self, url: &Url) -> Option<Url> {
+        let (base, _) = url.path().split_once("/v2/")?;
+        let mut root = self.http.origin.clone();
+        root.set_path(&format!("{base}/v2/"));
+        Some(root)
+    }
+
+    /// Fails with [`UpdateError::Refused`] if the token service is broken or does not know the name.
+    async fn send_scoped(
+        &self,
+        token: Option<HeaderValue>,
+        url: &Url,
+        request: Request<Bytes>,
+        scope: &String,
+    ) -> Sent {
+        let (mut responder, mut response) = self.send_with(token, url, &request).await?;
         let realm = match response.status() {
             // Only the configured origin may name a realm that receives its credentials.
             _ if !self.is_origin(&responder) => None,
@@ -72,9 +128,7 @@ impl TokenClient {
 
     /// Asks the root of the registry at `url` for its challenge.
     async fn realm_of_root(&self, url: &Url, scope: &str) -> Result<Option<Url>, UpdateError> {
-        let Some((base, _)) = url.path().split_once("/v2/") else { return Ok(None) };
-        let mut root = self.http.origin.clone();
-        root.set_path(&format!("{base}/v2/"));
+        let Some(root) = self.root(url) else { return Ok(None) };
         let (responder, response) = Box::pin(self.anonymous().send(&root, Request::default())).await?;
         Ok(challenge(&response, scope).filter(|_| self.is_origin(&responder)))
     }
@@ -119,14 +173,22 @@ impl TokenClient {
     /// Gets a token with the credentials of `http`, and caches it as `name`.
     async fn exchange(&self, http: &OriginHttp, realm: &Url, name: &str) -> Result<HeaderValue, UpdateError> {
         let credentials = http.authorization(&http.origin).await?.filter(|_| realm.scheme() == "https");
-        let headers = credentials.map(|value| (header::AUTHORIZATION, value)).into_iter().collect();
-        let (url, response) = http.send(realm, request(Method::GET, headers)).await?;
-        let no_token = || UpdateError::Unavailable(format!("the token service {} returned no token", host(realm)));
-        if !response.status().is_success() {
-            return Err(match OriginError::from_response(&url, response.status(), response.headers()) {
-                OriginError::NotFound => no_token(),
-                error => error.into(),
-            });
+        let ask = |credentials: Option<HeaderValue>| {
+            let headers = credentials.map(|value| (header::AUTHORIZATION, value)).into_iter().collect();
+            http.send(realm, request(Method::GET, headers))
+        };
+        let (mut url, mut response) = ask(credentials.clone()).await?;
+        if let Some(rejected) = credentials.filter(|_| is_denial(&response))
+            && let Some(renewed) = http.renewed(&rejected).await
+        {
+            (url, response) = ask(Some(renewed)).await?;
+        }
+        let reason = || format!("the token service {} returned no token", host(realm));
+        let no_token = || UpdateError::Unavailable(reason());
+        match response.status().as_u16() {
+            200..300 => {}
+            400 | 404 | 410 => return Err(UpdateError::Refused(format!("{}, but {}", reason(), response.status()))),
+            _ => return Err(OriginError::from_response(&url, response.status(), response.headers()).into()),
         }
         let bytes = read_body(&url, response.into_body(), TOKEN_RESPONSE_BYTES_MAX).await?;
         let issued: TokenResponse = serde_json::from_slice(&bytes).map_err(|_| no_token())?;
@@ -149,7 +211,8 @@ pub(crate) fn token_url(headers: &HeaderMap, scope: &str) -> Option<Url> {
     let parameters = challenges.find_map(|text| text.get(text.to_ascii_lowercase().find("bearer ")? + 7..))?;
     let mut url = Url::parse(parameter(parameters, "realm")?).ok()?;
     let service = parameter(parameters, "service").map(|service| ("service", service));
-    url.query_pairs_mut().extend_pairs(service).append_pair("scope", parameter(parameters, "scope").unwrap_or(scope));
+    let scope = Some(("scope", parameter(parameters, "scope").unwrap_or(scope))).filter(|(_, scope)| !scope.is_empty());
+    url.query_pairs_mut().extend_pairs(service).extend_pairs(scope);
     Some(url)
 }
 

@@ -30,7 +30,11 @@ use crate::{
 };
 
 /// The blocks that are fetched in parallel for one download, including the one that it reads.
-const PREFETCH_BLOCKS: usize = 8;
+const PREFETCH_BLOCKS: u64 = 8;
+/// Of small blocks, as many as have this size.
+const SPARSE_PREFETCH_BYTES: u64 = 32 << 20;
+/// A range that follows this many cached small blocks is part of a sequential read.
+const SEQUENTIAL_BLOCKS: u64 = 4;
 /// The next segment is requested when this much of the current one is left, which hides a round trip.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
 /// A cold range up to this size does not wait for an updater.
@@ -49,6 +53,8 @@ pub(super) struct Reader {
     fits_in_cache: bool,
     /// The bytes of the file that are still to be sent.
     rest: Range<u64>,
+    /// The bytes after those that a sequential reader will probably ask for.
+    expected_bytes: u64,
     /// The current segment, and the offset in the file at which it ends.
     body: Body,
     body_end: u64,
@@ -74,8 +80,19 @@ impl Reader {
         let body = provider::empty();
         let body_end = range.start;
         let is_small = range.end - range.start <= SMALL_RANGE_BYTES;
-        let mut reader =
-            Self { shared, map, client, checksums, fits_in_cache, rest: range, body, body_end, next: None };
+        let expected_bytes = sequential_bytes(&shared, &map, range.start);
+        let mut reader = Self {
+            expected_bytes,
+            shared,
+            map,
+            client,
+            checksums,
+            fits_in_cache,
+            rest: range,
+            body,
+            body_end,
+            next: None,
+        };
         // Only the first range of a block skips its leader, which limits how much the origin sends twice.
         let skips_leader = reader.segment_at(body_end).is_some_and(|first| {
             (is_small || first.range.start > SMALL_RANGE_BYTES)
@@ -152,7 +169,7 @@ impl Reader {
         let outside = || RouteError::Request("its range is outside of the file".into());
         let segment = self.segment_at(self.rest.start).ok_or_else(outside)?;
         if self.preference() == Preference::Cluster {
-            let window = self.map.segments(self.rest.clone()).take(PREFETCH_BLOCKS);
+            let window = self.map.segments(self.prefetch_window());
             for ahead in window {
                 segment::prefetch(&self.shared, ahead.block);
             }
@@ -173,6 +190,14 @@ impl Reader {
         Ok(())
     }
 
+    fn prefetch_window(&self) -> Range<u64> {
+        let block_bytes = self.map.block_bytes();
+        let least = if self.map.is_sparse() { SPARSE_PREFETCH_BYTES } else { 0 };
+        let start = self.rest.start - self.rest.start % block_bytes;
+        let end = start.saturating_add(block_bytes.saturating_mul(PREFETCH_BLOCKS).max(least));
+        start..end.min(self.rest.end.saturating_add(self.expected_bytes))
+    }
+
     fn segment_at(&self, offset: u64) -> Option<Segment> {
         self.map.segments(offset..self.rest.end).next()
     }
@@ -180,6 +205,18 @@ impl Reader {
     fn preference(&self) -> Preference {
         if self.fits_in_cache && has_space(&self.shared) { Preference::Cluster } else { Preference::Origin }
     }
+}
+
+/// Returns how much has been read in small blocks directly before `offset`, so that the read-ahead grows with a sequential read.
+fn sequential_bytes(shared: &Shared, map: &BlockMap, offset: u64) -> u64 {
+    if !map.is_sparse() {
+        return 0;
+    }
+    let block_bytes = map.block_bytes();
+    let before = (1..=SPARSE_PREFETCH_BYTES / block_bytes).map_while(|blocks| offset.checked_sub(blocks * block_bytes));
+    let segments = before.flat_map(|start| map.segments(start..start + 1));
+    let cached = segments.take_while(|segment| !segment::is_cold(shared, &segment.block)).count() as u64;
+    if cached < SEQUENTIAL_BLOCKS { 0 } else { cached * block_bytes }
 }
 
 /// Makes the error of a block name its file, which is the key that the client knows.

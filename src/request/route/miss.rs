@@ -12,13 +12,13 @@ use crate::{
     core::updater::{Demand, FETCH_MAX},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy},
+    provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy, is_sparse_read},
     request::{
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
         loop_check, partial, pass_through,
-        policy::consumer_of,
+        policy::{consumer_of, is_prefetch},
         scoped_update,
     },
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
@@ -95,7 +95,8 @@ impl Router {
         loop {
             let consumer = consumer_of(&self.parts);
             let can_bypass = pass_through::is_possible(&self.shared, &key, &self.parts);
-            let demand = Demand { consumer, can_bypass, dependents: self.check_cycle(&mut dependents)? };
+            let is_sparse = is_sparse_read(&self.parts.headers) && !is_prefetch(&self.parts.headers);
+            let demand = Demand { consumer, can_bypass, is_sparse, dependents: self.check_cycle(&mut dependents)? };
             let interest = Interest { demand, readable: readable.clone() };
             let deadline = self.deadline;
             let apart_from = self.attempts.tried();

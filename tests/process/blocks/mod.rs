@@ -1,5 +1,6 @@
 //! Large files in blocks, and ranges of files that are still being fetched.
 
+mod buckets;
 mod capacity;
 mod downloads;
 mod lifecycle;

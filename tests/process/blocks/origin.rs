@@ -1,7 +1,7 @@
 //! A web server with ranges, whose responses a test can stall. It also passes for an S3 bucket named `files`.
 //!
 //! A file's name selects a quirk: `weak-etag`, `no-ranges`, `ignores-range` or `ignores-if-match`. For `slow-headers`, only
-//! range requests get a response.
+//! range requests get a response. Ranges of `*.parquet` need no `If-Match`.
 
 use std::{
     collections::BTreeMap,
@@ -109,7 +109,8 @@ impl State {
         response = response.header("accept-ranges", if file == "no-ranges" { "none" } else { "bytes" });
         let mut range = 0..content.len();
         if let Some(requested) = header("range").filter(|_| file != "ignores-range") {
-            if header("if-match") != Some(&etag) && !matches!(file, "ignores-if-match" | "slow-headers") {
+            let is_first = header("if-match").is_none() && file.ends_with(".parquet");
+            if header("if-match") != Some(&etag) && !is_first && !matches!(file, "ignores-if-match" | "slow-headers") {
                 return status(412);
             }
             let (first, last) = requested.strip_prefix("bytes=").unwrap().split_once('-').unwrap();

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -48,11 +48,31 @@ impl Tls {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let ca = params.self_signed(&key).unwrap();
-        let authority = tempfile::tempdir().unwrap();
-        std::fs::write(authority.path().join("ca.pem"), ca.pem()).unwrap();
         let own_key = KeyPair::generate().unwrap();
         let own = CertificateParams::new(HOSTS.map(str::to_owned)).unwrap();
         let own = own.signed_by(&own_key, &Issuer::from_params(&params, &key)).unwrap();
+        Self::with_certificate(to, &own, &own_key, &ca).await
+    }
+
+    /// Uses a certificate like that of `openssl req -x509`, which is its own authority.
+    pub(crate) async fn self_signed(to: SocketAddr, has_alternative_names: bool) -> Self {
+        let names = HOSTS.into_iter().filter(|_| has_alternative_names).map(str::to_owned);
+        let mut params = CertificateParams::new(Vec::from_iter(names)).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "localhost");
+        let key = KeyPair::generate().unwrap();
+        let own = params.self_signed(&key).unwrap();
+        Self::with_certificate(to, &own, &key, &own).await
+    }
+
+    pub(crate) async fn with_certificate(
+        to: SocketAddr,
+        own: &Certificate,
+        own_key: &KeyPair,
+        ca: &Certificate,
+    ) -> Self {
+        let authority = tempfile::tempdir().unwrap();
+        std::fs::write(authority.path().join("ca.pem"), ca.pem()).unwrap();
         #[allow(deprecated, reason = "ring has no post-quantum key exchange; see docs/security.md")]
         let crypto = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions().unwrap();

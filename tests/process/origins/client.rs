@@ -48,7 +48,8 @@ fn respond(path: &str) -> Response {
     }
 }
 
-async fn observe(protocols: &[&str]) -> Observed {
+/// Starts a node whose origin is the returned listener.
+pub(super) async fn node_before_tls(protocols: &[&str]) -> (Cluster, TcpListener, TlsAcceptor) {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (ca, key) = (tempfile::NamedTempFile::new().unwrap(), identity.signing_key.serialize_der().try_into().unwrap());
     std::fs::write(&ca, identity.cert.pem()).unwrap();
@@ -59,6 +60,12 @@ async fn observe(protocols: &[&str]) -> Observed {
     tls.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     let (tls, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let url = format!("https://{}", listener.local_addr().unwrap());
+    let cluster = Cluster::start(1, "", &["--files", &url, "--origin-ca", ca.path().to_str().unwrap()]).await;
+    (cluster, listener, tls)
+}
+
+async fn observe(protocols: &[&str]) -> Observed {
+    let (cluster, listener, tls) = node_before_tls(protocols).await;
     let (connections, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let (count, log) = (connections.clone(), requests.clone());
     let origin = tokio::spawn(async move {
@@ -75,7 +82,7 @@ async fn observe(protocols: &[&str]) -> Observed {
             });
         }
     });
-    let cluster = Cluster::start(1, "", &["--files", &url, "--origin-ca", ca.path().to_str().unwrap()]).await;
+
     Observed { cluster, connections, requests, _origin: AbortOnDropHandle::new(origin) }
 }
 
@@ -195,4 +202,22 @@ async fn a_token_in_the_path_of_an_origin_stays_secret() {
     }
     assert!(origin.count(|request| request.path().contains("canary")) > 0);
     assert_eq!((node.log() + &node.output()).lines().find(|line| line.contains("canary")), None);
+}
+
+#[tokio::test]
+async fn only_statuses_that_may_pass_are_retried() {
+    let seen = Mutex::new(BTreeSet::new());
+    let origin = Mock::start(None, move |request| {
+        let status = request.path()[1..].parse().ok()?;
+        Some(response(if seen.lock().unwrap().insert(status) { status } else { 200 }, &[], ""))
+    })
+    .await;
+    for (nodes, paths, status, requests) in [(1, &["/408", "/421"][..], 200, 2), (2, &["/204", "/414", "/501"], 502, 1)]
+    {
+        let cluster = Cluster::start(nodes, "", &["--files", &origin.url]).await;
+        for path in paths {
+            assert_eq!(get(cluster.nodes[0].http, path).await.unwrap().status, status, "{path}");
+            assert_eq!(origin.count(|request| request.path() == *path), requests, "{path}");
+        }
+    }
 }

@@ -2,8 +2,11 @@
 
 mod client;
 mod directory;
+mod helpers;
+mod http2;
 mod lfs;
 pub(crate) mod mock;
+mod proxies;
 mod push;
 mod s3;
 mod templates;

@@ -131,3 +131,28 @@ async fn heads_of_a_tag_download_nothing_and_work_in_an_outage() {
     cluster.nodes[0].restart().await;
     check(RELOAD).await;
 }
+
+#[tokio::test]
+async fn any_denial_refuses_one_name_while_the_password_works_for_a_login() {
+    let revocations = Arc::new(AtomicUsize::new(0));
+    let revoked = revocations.clone();
+    let origin = Mock::start(None, move |request| {
+        let named =
+            [401, 403, 404].into_iter().find(|status| request.head.uri.to_string().contains(&format!("x{status}")));
+        Some(match (request.path(), request.header("authorization")) {
+            ("/token", _) if revoked.load(SeqCst) > 0 => response(403, &[], ""),
+            ("/token", _) => named.map_or_else(|| token("t"), |status| response(status, &[], "")),
+            ("/v2/", "Bearer t") => response(200, &[], ""),
+            _ => challenge(request, ""),
+        })
+    })
+    .await;
+    let cluster = node_with_password(&origin, &[]).await;
+    let node = &cluster.nodes[0];
+    for name in ["x401", "x403", "x404", "challenged"] {
+        assert_eq!(get(node.http, &format!("/v2/{name}/manifests/1")).await.status, 403, "{name}");
+    }
+    assert!(!node.log().contains("rejected"));
+    revocations.fetch_add(1, SeqCst);
+    assert!(get(node.http, "/v2/other/manifests/1").await.text().contains("credentials"));
+}

@@ -7,6 +7,7 @@ mod conda;
 mod control;
 mod digests;
 mod error_pages;
+mod gated;
 mod hub;
 mod images;
 mod installs;

@@ -11,16 +11,21 @@ use super::{late_range::into_body, stub};
 use crate::{
     key::Key,
     provider::{
-        BLOCK_MAP, Block, BlockMap, BlockSource, Body, FileVersion, UpdateContext, UpdateError, content::Supplier,
+        BLOCK_MAP, Block, BlockMap, BlockSource, Body, FileVersion, HEADER_BYTES_MAX, SPARSE_READ, UpdateContext,
+        UpdateError, content::Supplier,
     },
     providers::files::{
         config::BlockConfig,
         content::{Content, Metadata, Representation},
         manifest::Object,
         setup::Files,
+        source::range::Start,
         validate::take_change,
     },
 };
+
+/// A smaller file is fetched whole even for a sparse read.
+const SPARSE_FILE_BYTES_MIN: u64 = 16 << 20;
 
 impl Files {
     /// Starts the download of what is stored for `name`, or returns `None` if `held` is still current.
@@ -41,8 +46,21 @@ impl Files {
             (Some(block), None) => return self.download_block(name, block).await.map(Some),
             (None, _) => {}
         }
+
+        let is_sparse = self.is_sparse(name, held, context);
+        let start =
+            if is_sparse && held.is_none() { self.source.read_start(name, HEADER_BYTES_MAX).await? } else { None };
+        // A range that is served beside the opening is not cached, so a sparse read waits for its block map.
         let opening = self.downloads.open(name);
-        let Some(mut content) = self.read_unless_current(name, held).await? else { return Ok(None) };
+        let content = match start {
+            Some(Start::Whole(content)) => Some(content),
+            Some(Start::Part(content)) => match self.plan_sparse(name, &content) {
+                Some(map) => return Ok(Some(stub::replace_content(content, &map))),
+                None => Some(self.source.read(name).await?),
+            },
+            None => self.read_unless_current(name, held).await?,
+        };
+        let Some(mut content) = content else { return Ok(None) };
         content.representation.headers.remove(BLOCK_MAP.as_str());
         let size = content.metadata.size.filter(|_| content.representation.accepts_ranges);
         let Some(version) = size.and_then(|size| FileVersion::new(name.clone(), size, &content.metadata.validator))
@@ -50,7 +68,10 @@ impl Files {
             return Ok(Some(content));
         };
         let etag = content.representation.supplier.take().map_or_else(|| version.etag.clone(), |Supplier(tag)| tag);
-        if let Some(map) = self.plan_split(&FileVersion { etag, ..version.clone() }).filter(|_| context.may_split())
+        // The readers of a new version are probably the same.
+        let sparse = held.filter(|_| is_sparse).and_then(|_| self.plan_sparse(name, &content));
+        let map = sparse.or_else(|| self.plan_split(&FileVersion { etag, ..version.clone() }));
+        if let Some(map) = map.filter(|_| context.may_split())
             && (held.is_none() || self.serves_ranges(map.version()).await?)
         {
             opening.finish_range().await;
@@ -77,6 +98,22 @@ impl Files {
         let bytes = self.source.read_range(version, range.clone()).await?;
         let metadata = Metadata { size: Some(range.end - range.start), modified: 0, validator: version.etag.clone() };
         Ok(self.downloads.track(key, block, Content { metadata, representation: Representation::default(), bytes }))
+    }
+
+    /// Returns whether `name` should get small blocks if it is large.
+    fn is_sparse(&self, name: &Key, held: Option<&Object>, context: &UpdateContext) -> bool {
+        let is_read_sparsely = match held {
+            Some(held) => stub::map_of(name, held).is_some_and(|map| map.is_sparse()),
+            None => context.wanted_parts().iter().any(|part| part == SPARSE_READ),
+        };
+        is_read_sparsely && self.blocks == BlockConfig::default() && context.may_split() && !self.is_prefix(name)
+    }
+
+    fn plan_sparse(&self, name: &Key, content: &Content) -> Option<BlockMap> {
+        let size = content.metadata.size.filter(|size| *size >= SPARSE_FILE_BYTES_MIN)?;
+        let version = FileVersion::new(name.clone(), size, &content.metadata.validator)?;
+        let block_bytes = version.sparse_block_bytes().min(self.blocks.block_bytes);
+        BlockMap::new(version, block_bytes).filter(|_| content.representation.digest.is_none())
     }
 
     /// Returns the map of a file that should be split. The objects of a prefix key stay whole, because they are

@@ -9,7 +9,7 @@
 //! | `s3` | S3's URLs, queries and XML (pure) |
 
 mod directory;
-mod range;
+pub(super) mod range;
 mod s3;
 mod store;
 mod web;
@@ -100,6 +100,11 @@ impl Source {
     /// Returns whether `source` is the URL of a web server, rather than a bucket or a directory.
     pub(super) fn is_web(source: &str) -> bool {
         Url::parse(source).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && !s3::is_bucket(&url))
+    }
+
+    /// Returns whether an S3 client asks for a listing of this bucket.
+    pub(super) fn is_listing(&self, uri: &http::Uri) -> bool {
+        matches!(self, Self::Store(store) if s3::is_listing(uri, store.skipped))
     }
 
     /// Rejects a query for which the origin could return something other than the cached object.

@@ -6,16 +6,16 @@ use std::ops::Range;
 
 use futures::FutureExt;
 use headers::{ContentRange, HeaderMapExt};
-use http::{Method, StatusCode, header};
+use http::{Method, Response, StatusCode, header};
 use object_store::{GetOptions, GetRange};
 
 use super::{
     Source,
-    web::{Web, content_of, header_value},
+    web::{Web, complete, content_of, header_value},
 };
 use crate::{
     key::Key,
-    provider::{FileVersion, UpdateError},
+    provider::{Body, FileVersion, UpdateError},
     providers::{
         files::content::Content,
         origin::error::OriginError,
@@ -24,6 +24,13 @@ use crate::{
 };
 
 type Opened = Result<ByteStream<'static>, UpdateError>;
+
+/// The response to a request for the first bytes of a file.
+pub(in crate::providers::files) enum Start {
+    Whole(Content),
+    /// Its metadata describes the whole file.
+    Part(Content),
+}
 
 impl Source {
     /// Streams a range that is not empty, and resumes it after an interruption.
@@ -57,6 +64,36 @@ impl Source {
         }
     }
 
+    /// Requests the first `bytes` of a plain file. Returns `None` if it has to be requested whole.
+    pub(in crate::providers::files) async fn read_start(
+        &self,
+        path: &Key,
+        bytes: u64,
+    ) -> Result<Option<Start>, UpdateError> {
+        let range = GetRange::Bounded(0..bytes);
+        let whole = |content| Start::Whole(self.resumable(path, content).filtered());
+        let content = match self {
+            Self::Web(web) if web.upstream.as_ref().is_none_or(|upstream| upstream.has_plain_files()) => {
+                let headers = vec![(header::RANGE, header_value(&range.to_string())?)];
+                let (url, response) = web.send(Method::GET, path, headers).await?;
+                match response.status() {
+                    StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE => {
+                        content_of_range(response, &range)
+                    }
+                    _ => return complete(url, response).map(whole).map(Some),
+                }
+            }
+            Self::Store(store) => match store.get(path, GetOptions::new().with_range(Some(range))).await {
+                // The object may only be empty.
+                Err(UpdateError::NotFound) => None,
+                result => Some(result?),
+            },
+            _ => None,
+        };
+        Ok(content
+            .map(|content| if content.metadata.size > Some(bytes) { Start::Part(content) } else { whole(content) }))
+    }
+
     async fn request_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
         match self {
             Self::Web(web) if !range.is_empty() => web.read_range(version, range).await,
@@ -70,15 +107,7 @@ impl Web {
     async fn read_current_range(&self, path: &Key, range: &GetRange) -> Option<Content> {
         let headers = vec![(header::RANGE, header_value(&range.to_string()).ok()?)];
         let (_, response) = self.send(Method::GET, path, headers).await.ok()?;
-        let served = response.headers().typed_get::<ContentRange>()?;
-        let size = served.bytes_len()?;
-        let expected = range.as_range(size).ok().filter(|range| !range.is_empty())?;
-        if response.status() != StatusCode::PARTIAL_CONTENT || served != ContentRange::bytes(expected, size).ok()? {
-            return None;
-        }
-        let mut content = content_of(response);
-        content.metadata.size = Some(size);
-        Some(content)
+        content_of_range(response, range)
     }
 
     async fn read_range(&self, version: &FileVersion, range: Range<u64>) -> Opened {
@@ -109,4 +138,17 @@ impl Web {
             status => Err(OriginError::from_response(&url, status, headers).into()),
         }
     }
+}
+
+/// Returns the content of a response that has exactly `range`. The metadata describes the whole file.
+fn content_of_range(response: Response<Body>, range: &GetRange) -> Option<Content> {
+    let served = response.headers().typed_get::<ContentRange>()?;
+    let size = served.bytes_len()?;
+    let expected = range.as_range(size).ok().filter(|range| !range.is_empty())?;
+    if response.status() != StatusCode::PARTIAL_CONTENT || served != ContentRange::bytes(expected, size).ok()? {
+        return None;
+    }
+    let mut content = content_of(response);
+    content.metadata.size = Some(size);
+    Some(content)
 }

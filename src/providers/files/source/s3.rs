@@ -1,5 +1,6 @@
 //! S3's URLs, queries and XML documents. Pure.
 
+use http::Uri;
 use object_store::path::Path;
 use quick_xml::{Reader, escape::unescape, events::Event};
 use url::Url;
@@ -42,6 +43,19 @@ pub(super) fn check_query(query: &str) -> Result<(), String> {
         )),
         None => Ok(()),
     }
+}
+
+/// Returns whether `uri` asks for a listing. The first `skipped` components of its path name the bucket.
+pub(super) fn is_listing(uri: &Uri, skipped: usize) -> bool {
+    let depth = uri.path().split('/').filter(|name| !name.is_empty()).count();
+    let mut parameters = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    parameters.any(|(name, _)| match &*name {
+        "list-type" => true,
+        // A client may also use a folder at the top as its bucket.
+        "delimiter" | "encoding-type" | "max-keys" => depth <= 1,
+        "marker" | "prefix" | "uploads" | "versions" => depth <= skipped,
+        _ => false,
+    })
 }
 
 /// Returns the code of an error document.

@@ -37,8 +37,9 @@ use crate::{
         origin::{
             client::{OriginHttp, read_body},
             connections::{CONNECT_TIMEOUT, READ_TIMEOUT},
-            error::{OriginError, causes, host, transport_error},
+            error::{OriginError, causes, host, may_pass, transport_error},
             pool::USER_AGENT,
+            proxy::Proxy,
             tls::{OriginCa, SYSTEM_CAS, install_crypto_provider},
             wrong_content::is_complete,
         },
@@ -70,11 +71,10 @@ impl Store {
         install_crypto_provider();
         let options = s3_options(ca)?;
         let (_, prefix) = ObjectStoreScheme::parse(&url)?;
-        let client = ClassifyingClient(ReqwestConnector::default().connect(&options)?);
+        let client = ClassifyingClient(s3_client(ca, &options)?);
         let builder =
             AmazonS3Builder::from_env().with_url(url.as_str()).with_retry(retries()).with_client_options(options);
-        let skips_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature).unwrap_or_default();
-        let is_signed = !["1", "true", "on", "yes", "y"].contains(&skips_signature.to_ascii_lowercase().as_str());
+        let is_signed = !is_on(builder.get_config_value(&AmazonS3ConfigKey::SkipSignature));
         // Credentials keep a client of their own: a 404 from their endpoint says nothing about an object.
         let credentials = Credentials(builder.clone().build()?.credentials().clone());
         let store = builder.with_credentials(Arc::new(credentials)).with_http_connector(client).build()?;
@@ -210,7 +210,7 @@ impl HttpService for ClassifyingClient {
             ),
         };
         // The store retries errors of the kind `Request`.
-        let is_transient = head.status.is_server_error() && matches!(error, OriginError::Unavailable(_));
+        let is_transient = may_pass(head.status) && matches!(error, OriginError::Unavailable(_));
         Err(HttpError::new(if is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, error))
     }
 }
@@ -290,15 +290,34 @@ fn s3_options(ca: &OriginCa) -> object_store::Result<ClientOptions> {
     for certificate in ca.certificates() {
         options = options.with_root_certificate(Certificate::from_der(certificate)?);
     }
-    for (name, value) in std::env::vars_os() {
-        let key = name
-            .to_str()
-            .and_then(|name| name.strip_prefix("AWS_")?.to_ascii_lowercase().parse::<ClientConfigKey>().ok());
-        if let Some(key) = key.filter(|_| !value.is_empty()) {
-            options = options.with_config(key, value.to_string_lossy());
-        }
+    Ok(client_variables().fold(options, |options, (key, value)| options.with_config(key, value)))
+}
+
+fn client_variables() -> impl Iterator<Item = (ClientConfigKey, String)> {
+    std::env::vars_os().filter(|(_, value)| !value.is_empty()).filter_map(|(name, value)| {
+        let key = name.to_str()?.strip_prefix("AWS_")?.to_ascii_lowercase().parse().ok()?;
+        Some((key, value.to_string_lossy().into_owned()))
+    })
+}
+
+/// Returns a client with the proxies and the trust of all other origins, unless variables such as `AWS_PROXY_URL` configure one.
+fn s3_client(ca: &OriginCa, options: &ClientOptions) -> object_store::Result<HttpClient> {
+    if client_variables().any(|(key, _)| key != ClientConfigKey::AllowHttp) {
+        return ReqwestConnector::default().connect(options);
     }
-    Ok(options)
+    let client = reqwest::Client::builder()
+        .tls_backend_preconfigured(ca.client_config())
+        .proxy(reqwest::Proxy::custom(|url| Proxy::of(url)?.url().ok()))
+        .https_only(!is_on(options.get_config_value(&ClientConfigKey::AllowHttp)))
+        .user_agent(USER_AGENT)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(READ_TIMEOUT)
+        .build();
+    client.map(HttpClient::new).map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })
+}
+
+fn is_on(setting: Option<String>) -> bool {
+    setting.is_some_and(|value| ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str()))
 }
 
 fn metadata_of(meta: &ObjectMeta) -> Metadata {

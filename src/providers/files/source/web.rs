@@ -20,7 +20,7 @@ use crate::{
         },
         origin::{
             client::{OriginHttp, chunks, request},
-            error::{OriginError, host},
+            error::{OriginError, host, is_permanent},
             wrong_content::is_complete,
         },
     },
@@ -31,7 +31,7 @@ pub(in crate::providers::files) struct Web {
     pub(in crate::providers::files) client: OriginHttp,
     pub(super) webdav: Store,
     /// Sends the requests instead of `client`, if this is the source of a mirror.
-    upstream: Option<Arc<dyn Upstream>>,
+    pub(super) upstream: Option<Arc<dyn Upstream>>,
 }
 
 impl Web {
@@ -121,9 +121,12 @@ impl Web {
 }
 
 /// Returns the content of a response that has a whole object.
-fn complete(url: Url, response: Response<Body>) -> Result<Content, UpdateError> {
+pub(super) fn complete(url: Url, response: Response<Body>) -> Result<Content, UpdateError> {
     match response.status() {
         status if is_complete(status, response.headers()) => Ok(content_of(response)),
+        status if is_permanent(status) => {
+            Err(UpdateError::Unusable(format!("{} responded with {status}, but not with the whole file", host(&url))))
+        }
         status if status.is_success() => Err(UpdateError::Unavailable(format!(
             "{} responded with {status}, but not with the whole file",
             host(&url)

@@ -25,14 +25,14 @@ use crate::{
         credentials::take_user,
         git::{
             origin::{
-                client::OriginClient,
+                client::{NotInstalled, OriginClient},
                 template::{Remote, Scheme},
             },
             path::lfs_url,
         },
         origin::{
             client::{Target, chunks, read_body, request},
-            error::{OriginError, host, parse_url, successful},
+            error::{OriginError, host, is_denial, parse_url, successful},
             transport::Bulk,
         },
         parts::ByteStream,
@@ -46,6 +46,7 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 pub(super) struct Server<'a> {
     origin: &'a OriginClient,
     pub(super) remote: Remote,
+    not_installed: Option<NotInstalled>,
     /// The URL of the repository.
     url: Url,
     batch_url: String,
@@ -65,8 +66,9 @@ impl<'a> Server<'a> {
             Scheme::File => Err(UpdateError::Forbidden("Git LFS needs an HTTP, HTTPS or ssh origin".to_owned())),
             Scheme::Ssh => Self::over_ssh(origin, remote).await,
             Scheme::Http | Scheme::Https => {
-                origin.authenticate(&mut remote, &url).await?;
+                let not_installed = origin.authenticate(&mut remote, &url).await?;
                 Ok(Self {
+                    not_installed,
                     origin,
                     remote,
                     batch_url: lfs_url(url.as_str(), "objects/batch"),
@@ -95,7 +97,7 @@ impl<'a> Server<'a> {
         let batch_url = format!("{}/objects/batch", access.href.trim_end_matches('/'));
         remote.url = access.href;
         remote.authorization = headers.remove(header::AUTHORIZATION);
-        Ok(Self { origin, url: origin.pin_host(&mut remote).await?, remote, batch_url, headers })
+        Ok(Self { origin, url: origin.pin_host(&mut remote).await?, remote, batch_url, headers, not_installed: None })
     }
 
     /// Returns a link or an error for each of `objects`, in their order.
@@ -106,10 +108,23 @@ impl<'a> Server<'a> {
         let mut headers = self.headers.clone();
         headers.extend([header::ACCEPT, header::CONTENT_TYPE].map(|name| (name, MEDIA_TYPE)));
         let request = request(Method::POST, headers).map(|_| Bytes::from(messages::request(objects)));
-        let http = self.origin.http(self.url.clone(), &self.remote, Target::Repository);
-        let (url, response) = http.send(&parse_url(&self.batch_url)?, request).await?;
+        let batch_url = parse_url(&self.batch_url)?;
+        let mut http = self.origin.http(self.url.clone(), &self.remote, Target::Repository);
+        let (mut url, mut response) = http.send(&batch_url, request.clone()).await?;
+        if let Some(NotInstalled(reason)) = &self.not_installed
+            && (is_denial(&response) || response.status() == StatusCode::NOT_FOUND)
+        {
+            self.origin.reject(&self.remote, &self.url);
+            return Err(UpdateError::Forbidden(reason.clone()));
+        }
         if response.status() == StatusCode::UNAUTHORIZED {
-            self.origin.tokens.invalidate(&self.url);
+            self.origin.reject(&self.remote, &self.url);
+            let mut renewed = Remote { authorization: None, ..self.remote.clone() };
+            self.origin.authenticate(&mut renewed, &self.url).await?;
+            if renewed.authorization.is_some() && renewed.authorization != http.authorization {
+                http.authorization = renewed.authorization;
+                (url, response) = http.send(&batch_url, request).await?;
+            }
         }
         let bytes = read_body(&self.url, successful((url, response))?.into_body(), RESPONSE_BYTES_MAX).await?;
         messages::parse_response(&bytes, objects).map_err(|_| self.unusable("an invalid batch response"))

@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
@@ -17,7 +18,7 @@ use crate::{
     provider::{Body, UpdateError, async_trait},
     providers::{
         AllowList, OriginCredentials,
-        credentials::Secret,
+        credentials::{Secret, helper::Call},
         git::{
             app::Tokens,
             path,
@@ -25,14 +26,20 @@ use crate::{
         },
         origin::{
             client::{OriginHttp, Target},
-            egress::{REFUSED, is_proxied, public_addresses},
+            egress::{REFUSED, public_addresses},
             error::parse_url,
+            proxy::Proxy,
             transport::{Reach, Transport},
             upstreams::UpstreamUrls,
         },
     },
     util::ttl_map::TtlMap,
 };
+
+const HIDDEN_CAUSE_TTL: Duration = Duration::from_secs(60);
+
+/// Why a GitHub App has no token for a repository, which is then requested anonymously.
+pub(crate) struct NotInstalled(pub(crate) String);
 
 /// Decides which origins may be contacted, and sends requests to them.
 pub(crate) struct OriginClient {
@@ -46,6 +53,8 @@ pub(crate) struct OriginClient {
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
     /// Whether each recently listed origin supports protocol version 2.
     pub(crate) has_ls_refs: Mutex<TtlMap<String, bool, Instant>>,
+    /// The causes of recent errors that were [redacted](redact).
+    pub(crate) hidden_causes: Mutex<TtlMap<Key, Option<&'static str>, Instant>>,
 }
 
 impl OriginClient {
@@ -60,16 +69,46 @@ impl OriginClient {
     }
 
     /// Adds the node's credentials to `remote`.
-    pub(crate) async fn authenticate(&self, remote: &mut Remote, url: &Url) -> Result<(), UpdateError> {
+    pub(crate) async fn authenticate(
+        &self,
+        remote: &mut Remote,
+        url: &Url,
+    ) -> Result<Option<NotInstalled>, UpdateError> {
         if remote.scheme.is_http() && remote.authorization.is_none() {
             remote.authorization = match self.credentials.of(url) {
                 None => None,
                 Some(Secret::Header(header)) => Some(header),
-                Some(Secret::Helper(helper)) => Some(self.program.credential(&helper, url).await?),
-                Some(Secret::App(app)) => Some(self.tokens.of(&self.program.tools, &app, url).await?),
+                Some(Secret::Helper(helper)) => {
+                    let fill = |call| Box::pin(self.program.clone().fill_credential(call));
+                    Some(self.credentials.helpers.authorization(Call::new(helper, url), fill).await?)
+                }
+                Some(Secret::App(app)) => match self.tokens.of(&self.program.tools, &app, url).await {
+                    Err(UpdateError::Forbidden(reason)) => return Ok(Some(NotInstalled(reason))),
+                    token => Some(token?),
+                },
             };
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Makes the next request get a new token, after the origin has rejected that of `remote`.
+    pub(crate) fn reject(&self, remote: &Remote, url: &Url) {
+        self.tokens.invalidate(url);
+        if let Some(rejected) = &remote.authorization {
+            self.credentials.helpers.reject(rejected);
+        }
+    }
+
+    /// Like [`redact`], and keeps the kind of the cause for the operator.
+    pub(super) fn hide_cause(&self, key: &Key, error: UpdateError) -> UpdateError {
+        let cause = kind_of_cause(&error.to_string());
+        let mut causes = self.hidden_causes.lock().expect("no panic under this lock");
+        causes.insert(key.clone(), cause, Instant::now(), HIDDEN_CAUSE_TTL);
+        redact(key, error)
+    }
+
+    pub(crate) fn hidden_cause(&self, key: &Key) -> Option<&'static str> {
+        *self.hidden_causes.lock().expect("no panic under this lock").get(key, Instant::now())?
     }
 
     /// Pins the addresses of a host that was taken from a key. Returns the URL of `remote`.
@@ -83,11 +122,13 @@ impl OriginClient {
 
     /// Returns the HTTP client for `remote`, whose URL is `origin`.
     pub(crate) fn http(&self, origin: Url, remote: &Remote, target: Target) -> OriginHttp {
+        // A proxy was to check it, but a redirect to HTTPS may have none.
+        let is_unchecked = remote.host_from_key && !self.private_origins && remote.addresses.is_empty();
         OriginHttp {
             transport: Arc::new(ThroughTools(self.program.tools.clone())),
             target,
             origin,
-            reach: Reach::pinned(&remote.addresses),
+            reach: if is_unchecked { Reach::Public } else { Reach::pinned(&remote.addresses) },
             authorization: remote.authorization.clone(),
             credentials: None,
             private_origins: self.private_origins,
@@ -118,7 +159,7 @@ impl Transport for ThroughTools {
 
 /// Resolves an untrusted host to public addresses. Returns none if a proxy resolves it.
 async fn pin(url: &Url) -> Result<Vec<SocketAddr>, UpdateError> {
-    if is_proxied(url) {
+    if Proxy::of(url).is_some() {
         return Ok(Vec::new());
     }
     let host = url.host_str().unwrap_or_default();
@@ -127,6 +168,18 @@ async fn pin(url: &Url) -> Result<Vec<SocketAddr>, UpdateError> {
         std::io::ErrorKind::PermissionDenied => UpdateError::Forbidden(REFUSED.to_owned()),
         _ => UpdateError::Unavailable(format!("cannot resolve {host}")),
     })
+}
+
+/// Names the step that has failed, by a message of git or of the node's own client.
+fn kind_of_cause(message: &str) -> Option<&'static str> {
+    const KINDS: [(&[&str], &str); 4] = [
+        (&["credential helper"], "the credential helper fails; see the node's log"),
+        (&["certificate"], "the TLS certificate is not accepted; see the node's log, and --origin-ca"),
+        (&[" proxy", "tunnel", "socks"], "the proxy fails or refuses the connection; see the node's log"),
+        (&["not resolve", "dns:"], "DNS does not resolve the host"),
+    ];
+    let message = message.to_ascii_lowercase();
+    KINDS.into_iter().find(|(words, _)| words.iter().any(|word| message.contains(word))).map(|(_, kind)| kind)
 }
 
 /// Moves the details of an error to the log, so that clients cannot use the node to probe hosts.

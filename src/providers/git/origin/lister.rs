@@ -22,7 +22,7 @@ use crate::{
     provider::{Body, Scope, UpdateError},
     providers::{
         git::{
-            process::{program::Program, tools::Run},
+            process::{program::Program, stderr::http_status, tools::Run},
             protocol::{
                 advertisement::{AdvertisementParser, Stage},
                 capabilities::{Capabilities, Protocol},
@@ -35,7 +35,7 @@ use crate::{
         },
         origin::{
             client::chunks,
-            error::{OriginError, successful},
+            error::{OriginError, may_depend_on_client, successful},
         },
     },
     util::ttl_map::TtlMap,
@@ -60,16 +60,31 @@ pub(crate) struct Lister<'a> {
 
 impl Lister<'_> {
     pub(crate) async fn list(&self) -> Result<References, UpdateError> {
-        let Self { origin, remote, .. } = self;
-        let listed = match (remote.scheme.is_http(), self.scope.is_all()) {
-            (true, true) => self.advertised(origin.discover(remote).await?).await?,
-            (true, false) => self.over_http().await?,
-            (false, false) => self.over_pipe().await?,
-            (false, true) => None,
-        };
-        if let Some(listed) = listed {
-            return Ok(listed);
+        match self.without_ls_remote().await {
+            Ok(Some(listed)) => Ok(listed),
+            Ok(None) => self.with_ls_remote().await,
+            // git knows more kinds of proxies, ciphers and certificates.
+            Err(UpdateError::Unavailable(own)) if may_depend_on_client(&own) => match self.with_ls_remote().await {
+                Err(UpdateError::Unavailable(reason)) if http_status(&reason).is_none() => {
+                    Err(UpdateError::Unavailable(own))
+                }
+                result => result,
+            },
+            Err(error) => Err(error),
         }
+    }
+
+    async fn without_ls_remote(&self) -> Result<Option<References>, UpdateError> {
+        match (self.remote.scheme.is_http(), self.scope.is_all()) {
+            (true, true) => self.advertised(self.origin.discover(self.remote).await?).await,
+            (true, false) => self.over_http().await,
+            (false, false) => self.over_pipe().await,
+            (false, true) => Ok(None),
+        }
+    }
+
+    async fn with_ls_remote(&self) -> Result<References, UpdateError> {
+        let Self { origin, remote, .. } = self;
         let run = origin.program.to_remote(LS_REMOTE.into_iter().chain([&*remote.url]), remote);
         let listed = ls_remote(&origin.program, run, self.builder(), self.on_name).await?;
         if listed.format().is_none() {

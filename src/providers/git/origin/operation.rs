@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode};
 use url::{Position, Url};
 
 use super::{
-    client::{OriginClient, redact},
+    client::{NotInstalled, OriginClient},
     discovery::INFO_REFS,
     template::{Remote, Scheme},
 };
@@ -21,7 +21,10 @@ use crate::{
     provider::UpdateError,
     providers::{
         git::process::stderr::http_status,
-        origin::error::{Access, OriginError},
+        origin::{
+            error::{Access, OriginError},
+            proxy::Proxy,
+        },
     },
 };
 
@@ -39,25 +42,44 @@ impl OriginClient {
     where
         F: Future<Output = Result<T, UpdateError>>,
     {
-        let mut remote = self.allowed(key)?;
-        let host_from_key = remote.host_from_key;
-        let redacted = |error| if host_from_key { redact(key, error) } else { error };
-        let url = self.pin_host(&mut remote).await.map_err(redacted)?;
-        self.authenticate(&mut remote, &url).await.map_err(|error| match error {
-            // The GitHub App that fetched the mirror has been uninstalled.
-            UpdateError::Forbidden(reason) if holds_copy => UpdateError::Denied(reason),
-            error => redacted(error),
-        })?;
+        let mut anonymous = self.allowed(key)?;
+        let host_from_key = anonymous.host_from_key;
+        let redacted = |error| if host_from_key { self.hide_cause(key, error) } else { error };
+        let url = self.pin_host(&mut anonymous).await.map_err(redacted)?;
+        let mut remote = anonymous.clone();
+        let mut not_installed = self.authenticate(&mut remote, &url).await.map_err(redacted)?;
+        let mut result = self.follow(&url, remote.clone(), &operation).await;
+        let is_rejected = match &result {
+            Err(UpdateError::Denied(_) | UpdateError::Forbidden(_)) => true,
+            // Forges also answer like this if a token has lost its access.
+            Err(UpdateError::NotFound) => holds_copy || not_installed.is_some(),
+            _ => false,
+        };
+        if is_rejected {
+            self.reject(&remote, &url);
+            let rejected = std::mem::replace(&mut remote, anonymous);
+            not_installed = self.authenticate(&mut remote, &url).await.map_err(redacted)?;
+            if remote.authorization != rejected.authorization {
+                result = self.follow(&url, remote.clone(), &operation).await;
+            }
+        }
         let access =
             Access { sent_credentials: remote.authorization.is_some() || remote.scheme == Scheme::Ssh, holds_copy };
-        self.follow(&url, remote, operation).await.map_err(|error| match error {
-            // A sign-in page.
-            UpdateError::Forbidden(reason) if access.is_expected() => UpdateError::Denied(reason),
-            UpdateError::Denied(_) => {
-                self.tokens.invalidate(&url);
-                access.resolve(error)
+        result.map_err(|error| match (error, not_installed) {
+            (
+                UpdateError::NotFound | UpdateError::Denied(_) | UpdateError::Forbidden(_),
+                Some(NotInstalled(reason)),
+            ) => {
+                if holds_copy {
+                    UpdateError::Denied(reason)
+                } else {
+                    UpdateError::Forbidden(reason)
+                }
             }
-            error => redacted(error),
+            // A sign-in page.
+            (UpdateError::Forbidden(reason), _) if access.is_expected() => UpdateError::Denied(reason),
+            (error @ UpdateError::Denied(_), _) => access.resolve(error),
+            (error, _) => redacted(error),
         })
     }
 
@@ -93,6 +115,9 @@ impl OriginClient {
             };
             // git reports a missing repository in other words. This 404 came after the origin had advertised it.
             let Some(status) = http_status(&reason).filter(|status| *status != StatusCode::NOT_FOUND) else {
+                // git names only the address that it could not connect to.
+                let is_proxied = Proxy::of(url).is_some() && reason.contains("unable to access");
+                let reason = if is_proxied { format!("through the proxy: {reason}") } else { reason };
                 return Err(UpdateError::Unavailable(reason));
             };
             let by_status = || OriginError::from_response(url, status, &HeaderMap::new());
@@ -107,6 +132,7 @@ impl OriginClient {
             remote.url = moved.ok_or_else(by_status)?.to_owned();
             remote.origin = format!("{}/", &at[..Position::BeforePath]);
             remote.scheme = if at.scheme() == "https" { Scheme::Https } else { Scheme::Http };
+            self.pin_host(&mut remote).await?;
             tracing::debug!(to = remote.origin, "the repository has moved");
         }
         Err(UpdateError::Unavailable("the repository keeps moving: too many redirects".to_owned()))

@@ -44,7 +44,7 @@ use crate::{
             config::GitConfig,
             origin::template::{Remote, Scheme},
         },
-        origin::error::parse_url,
+        origin::{error::parse_url, proxy::Proxy},
         programs::Priority,
     },
     util::trace,
@@ -152,9 +152,14 @@ impl Program {
     /// read.
     pub(crate) fn to_remote<A: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = A>, remote: &Remote) -> Run {
         let mut run = self.command(args, Some(remote.scheme)).at_priority(remote.priority);
-        run.is_proxied = remote.proxied;
+        run.is_proxied = remote.proxied && !remote.scheme.is_http();
+        if remote.proxied
+            && let Some(proxy) = Url::parse(&remote.url).ok().as_ref().and_then(Proxy::of)
+        {
+            run.set("all_proxy", proxy.as_str());
+        }
         if let Some(bundle) = &self.ca_bundle {
-            run.set("GIT_SSL_CAINFO", bundle);
+            run.set("GIT_SSL_CAINFO", bundle).set("GIT_PROXY_SSL_CAINFO", bundle);
         }
         if remote.scheme == Scheme::Ssh {
             run.set("GIT_SSH_COMMAND", self.ssh.command(remote)).set("GIT_SSH_VARIANT", "ssh");
@@ -203,15 +208,13 @@ impl Program {
         Ok(run)
     }
 
-    /// Asks a credential helper for the `Authorization` header for the host of `url`.
-    ///
-    /// # Errors
-    /// The helper failed or returned no password.
-    pub(crate) async fn credential(&self, helper: &str, url: &Url) -> Result<HeaderValue, UpdateError> {
+    /// Runs `git credential fill`.
+    pub(crate) async fn fill_credential(self, call: helper::Call) -> Result<helper::Output, UpdateError> {
         let mut run = self.command(["credential", "fill"], None);
         // A helper may be a shell command with a secret in it.
-        configure(&mut run, vec![("credential.helper".to_owned(), helper.into())]);
-        helper::parse(&self.run_with_input(run, helper::request(url).into()).await?.stdout, url)
+        configure(&mut run, vec![("credential.helper".to_owned(), call.setting().into())]);
+        let Outcome { stdout, stderr, .. } = self.run_with_input(run, call.input().into()).await?;
+        Ok(helper::Output { stdout, stderr })
     }
 
     /// Runs git to completion. Dropping the future kills it.

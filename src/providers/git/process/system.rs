@@ -31,10 +31,23 @@ use crate::{
 };
 
 /// The environment variables that git always inherits.
-const INHERITED: &[&str] = &["PATH", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "GIT_EXEC_PATH"];
+const INHERITED: &[&str] = &[
+    "PATH",
+    "TMPDIR",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "GIT_SSL_CAINFO",
+    "GIT_SSL_CAPATH",
+    "GIT_PROXY_SSL_CAINFO",
+    "GIT_EXEC_PATH",
+];
 /// git's CA variables default to those that the node's own HTTP client reads.
-const CA_DEFAULTS: [(&str, &str); 2] = [("GIT_SSL_CAINFO", "SSL_CERT_FILE"), ("GIT_SSL_CAPATH", "SSL_CERT_DIR")];
-/// The variables that git inherits when it contacts an origin: proxies and the ssh agent.
+const CA_DEFAULTS: [(&str, &str); 3] = [
+    ("GIT_PROXY_SSL_CAINFO", "SSL_CERT_FILE"),
+    ("GIT_SSL_CAINFO", "SSL_CERT_FILE"),
+    ("GIT_SSL_CAPATH", "SSL_CERT_DIR"),
+];
+/// The variables that git inherits for ssh: its agent, and the proxies that a `ProxyCommand` may use.
 const INHERITED_FOR_ORIGINS: &[&str] =
     &["SSH_AUTH_SOCK", "http_proxy", "https_proxy", "all_proxy", "no_proxy", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
 /// Idle connections to each host. Clients may name many hosts.

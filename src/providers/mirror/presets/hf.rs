@@ -14,11 +14,12 @@
 //! Clients that learn a file's Xet hash download it from the hub's storage directly, so no header or listing passes it on.
 
 mod commits;
+mod masks;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use headers::{CacheControl, ContentLength, HeaderMapExt};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use serde_json::{Value, json};
@@ -376,6 +377,7 @@ async fn serve_named(exchange: &Exchange<'_>) -> Reply {
             .await
         }
         PATHS_INFO => Box::pin(serve_paths_info(exchange)).await,
+        "tree" if is_hex(revision, 40) => Box::pin(masks::serve(exchange)).await,
         _ => exchange.serve_document().await,
     }
 }
@@ -396,25 +398,39 @@ async fn serve_paths_info(exchange: &Exchange<'_>) -> Reply {
     if missing.count() > 1 && Hf.lifetime(exchange.path) == Lifetime::Forever && exchange.cluster.supports_content() {
         let others = queries[1..].iter().filter_map(|query| Some(query.split_once('&')?.1));
         let form = Vec::from_iter([&*queries[0]].into_iter().chain(others)).join("&");
-        let key = key_of(&format!("!{}", short_hash(&form)))?;
-        let is_held = exchange.cluster.is_held(&key);
-        let passed = key_of(TOO_LONG)?;
-        let found = LONG_QUERY
-            .scope(form, exchange.text(if is_held { &key } else { &passed }, Lifetime::Forever))
-            .await?
-            .into_body();
-        let response = json_response(StatusCode::OK, &json(&found).map_err(|reason| exchange.failure(reason))?);
-        if !is_held {
-            exchange.cluster.store(&key, found.into()).await;
-        }
-        return Ok(response);
+        let found = Box::pin(read_batch(exchange, form)).await?;
+        return Ok(json_response(StatusCode::OK, &json(&found).map_err(|reason| exchange.failure(reason))?));
     }
     let lookups = stream::iter(queries).map(|query| async move {
         let key = key_of(&query)?;
-        let found = exchange.text(&key, exchange.policy.lifetime(&key)).await?;
+        let found = masks::read(exchange, &key).await?;
         json::<Vec<Value>>(found.body()).map_err(|reason| exchange.failure(reason))
     });
     Ok(json_response(StatusCode::OK, &Value::Array(lookups.buffered(CONCURRENT_PATHS).try_concat().await?)))
+}
+
+/// Returns the response to `form`. It cannot be validated, so a masked one serves only in an outage, and its successor gets another key.
+async fn read_batch(exchange: &Exchange<'_>, form: String) -> Result<String, MountError> {
+    let key_of = |query: &str| exchange.site.key(&with_query(exchange.path.to_owned(), query));
+    let first = key_of(&format!("!{}", short_hash(&form)))?;
+    let successor = key_of(&format!("!{}", short_hash(&format!("unmasked {form}"))))?;
+    let read = |key| exchange.text(key, Lifetime::Forever).map_ok(Response::into_body);
+    let passed = key_of(TOO_LONG)?;
+    let ask = LONG_QUERY.scope(form, read(&passed));
+    let Some(key) = [&successor, &first].into_iter().find(|key| exchange.cluster.is_held(key)) else {
+        let found = ask.await?;
+        exchange.cluster.store(&first, found.clone().into()).await;
+        return Ok(found);
+    };
+    let held = read(key).await?;
+    if !masks::is_masked(&held) {
+        return Ok(held);
+    }
+    let found = exchange.or_in_outage(Box::pin(ask), Box::pin(async { Some(Ok(held)) })).await?;
+    if !masks::is_masked(&found) {
+        exchange.cluster.store(&successor, found.clone().into()).await;
+    }
+    Ok(found)
 }
 
 /// Splits the form or JSON of a `paths-info` request into one form for each path.
