@@ -88,7 +88,7 @@ async fn references_that_clients_get_early_are_in_the_mirror_even_if_they_are_ne
     let first = git(cluster.folder(), ["ls-remote", "--symref", &url]).await.unwrap();
     let head = upstream.head(REPO).await;
     assert_eq!(first, format!("ref: refs/heads/main\tHEAD\n{head}\tHEAD\n{head}\trefs/heads/main"));
-    assert_eq!(upstream.packs(REPO), 1);
+    eventually("it is being fetched", || async { upstream.packs(REPO) == 1 }).await;
     upstream.let_through(usize::MAX);
     cluster.until_held(REPO, 2).await;
     cluster.nodes[0].ask(&["forget", REPO]).await.unwrap();

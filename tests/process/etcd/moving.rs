@@ -17,7 +17,8 @@ async fn node_by_node_a_cluster_leaves_etcd_and_no_request_fails() {
     for number in 0..=KEYS {
         upstream.put_file(&format!("file{number}"), format!("content {number}"), "text/plain");
     }
-    let mut cluster = Cluster::with_etcd(3, QUICK, &["--files", &upstream.files_url()]).await;
+    // On a fast machine, the requests below would make keys hot, and change their replica counts.
+    let mut cluster = Cluster::with_etcd(3, QUICK, &["--files", &upstream.files_url(), "--hot-rate=0"]).await;
     for number in 0..KEYS {
         get(cluster.nodes[0].http, &format!("/file{number}")).await.unwrap();
     }

@@ -135,6 +135,7 @@ async fn many_updates_do_not_pile_up_packs() {
     lab.push("trunk").await;
     provider.update(&key("org/repo"), alone()).await.unwrap();
     assert!(lab.same_references(&provider, "org/repo").await);
+    at_rest(&provider).await;
     let packs = fs::read_dir(key_dir.join("objects/pack")).unwrap();
     assert!(packs.filter(|entry| entry.as_ref().unwrap().path().extension().is_some_and(|e| e == "pack")).count() < 24);
 }

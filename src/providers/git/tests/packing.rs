@@ -49,6 +49,20 @@ async fn fetch(provider: &Git, agent: &str, want: &str) -> usize {
     response.into_body().collect().await.unwrap().to_bytes().len()
 }
 
+/// Returns the number of objects in the pack. The size of a response also depends on how git divides it into packets.
+async fn objects(provider: &Git, agent: &str, want: &str) -> u32 {
+    let response = provider.serve(&key(REPO), fetch_request(agent, want)).await.unwrap();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    let mut rest = &body[..];
+    let mut pack = Vec::new();
+    while pack.len() < 12 {
+        let length = usize::from_str_radix(str::from_utf8(&rest[..4]).unwrap(), 16).unwrap().max(4);
+        pack.extend_from_slice(rest[4..length].strip_prefix(&[1]).unwrap_or_default());
+        rest = &rest[length..];
+    }
+    u32::from_be_bytes(pack[8..12].try_into().unwrap())
+}
+
 fn files(provider: &Git, ending: &str) -> Vec<(String, u64)> {
     let all = fs::read_dir(provider.path_of(&key(REPO)).join("objects/pack")).unwrap().map(Result::unwrap);
     let all = all.map(|file| (file.file_name().into_string().unwrap(), file.metadata().unwrap().len()));
@@ -115,12 +129,16 @@ async fn a_pack_is_cached_until_one_of_its_tags_changes() {
     let head = lab.head(&lab.path("up/org/repo")).await;
     lab.git(&["-C", "work", "tag", "-am", "one", "v1"]).await;
     maintained(&provider).await;
-    let bytes = fetch(&provider, "git/2.39", &head).await;
+    let untagged = objects(&provider, "git/2.39", &head).await;
     lab.commit("two").await;
     for (refspec, runs, has_tag) in [("HEAD:refs/heads/other", 1, false), ("v1", 2, true), (":v1", 3, false)] {
         lab.push(refspec).await;
         maintained(&provider).await;
-        assert_eq!((fetch(&provider, "git/2.51", &head).await > bytes, made()), (has_tag, runs), "{refspec}");
+        assert_eq!(
+            (objects(&provider, "git/2.51", &head).await - untagged, made()),
+            (u32::from(has_tag), runs),
+            "{refspec}"
+        );
     }
 }
 
