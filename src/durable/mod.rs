@@ -28,7 +28,7 @@ mod system;
 pub(crate) mod testing;
 
 pub use self::system::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
-#[cfg(feature = "files")]
+#[cfg(any(feature = "files", feature = "git"))]
 pub(crate) use self::{files::ignore_missing, lookup::Reads};
 pub(crate) use self::{
     files::{Durable, blocking},

@@ -7,7 +7,6 @@ use super::{UpdateError, body::Body};
 
 /// The load that a call puts on the origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(not(feature = "git"), expect(dead_code, reason = "only git relays requests"))]
 pub(crate) enum Cost {
     /// It counts against the rate, like a validation.
     Check,
