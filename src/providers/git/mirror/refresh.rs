@@ -88,7 +88,7 @@ impl Mirrors {
         match peer {
             Some(peer) => self.replicate(key, peer, remote, context).await,
             None => {
-                // The rest of a partial mirror can take minutes, so listings come from the origin meanwhile.
+                // The rest of a partial mirror can take minutes, so listings come from the origin until then.
                 let is_partial = self.references(key).await.is_ok_and(|ours| coverage::is_partial(&ours));
                 let _registration = is_partial.then(|| self.pending.register(key, remote, Serves::Listings));
                 self.sync(key, remote, &Scope::all(), handover::take().map(|listing| *listing), Dating::Now, context)
