@@ -28,6 +28,7 @@ const OF_OTHERS: &[&str] = &[
     "--plaintext",
     "--profile",
     "--release",
+    "--repository",
     "--rounds",
     "--report",
     "--scenario",
