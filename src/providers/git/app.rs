@@ -95,27 +95,44 @@ impl Tokens {
     /// # Errors
     /// The app is not installed for the repository, or the API request fails.
     pub(super) async fn of(&self, tools: &Arc<dyn Tools>, app: &AppKey, url: &Url) -> Result<HeaderValue, UpdateError> {
-        let Some((account, repository)) = Account::of(url) else {
+        let Some((account, _)) = Account::of(url) else {
             return Err(UpdateError::Forbidden("a GitHub App needs repositories named OWNER/NAME".to_owned()));
         };
         let app_id = app.id.to_string();
-        for subject in [Subject::Repository(url.clone()), Subject::Account(account.clone())] {
+        for subject in [Subject::Repository(url.clone()), Subject::Account(account)] {
             if let Some(cached) = self.cache().get(&subject, Instant::now()).filter(|cached| cached.app_id == app_id) {
                 return cached.authorization.clone().ok_or_else(|| explain(OriginError::NotFound));
             }
         }
+        let requested = self.request(tools, app, url).await;
+        if requested == Err(OriginError::NotFound) {
+            let absence = CachedToken { app_id, authorization: None };
+            self.cache().insert(Subject::Repository(url.clone()), absence, Instant::now(), ABSENCE_TTL);
+        }
+        requested.map_err(explain)
+    }
+
+    /// Asks for the repository's token, and caches it. A failure leaves the cache as it is.
+    pub(super) async fn request(
+        &self,
+        tools: &Arc<dyn Tools>,
+        app: &AppKey,
+        url: &Url,
+    ) -> Result<HeaderValue, OriginError> {
+        let (account, repository) = Account::of(url).ok_or(OriginError::NotFound)?;
+        let app_id = app.id.to_string();
         let request = async {
             let (token, has_moved) = request_token(tools.as_ref(), app, &account, repository).await?;
             Ok((token, if has_moved { Subject::Repository(url.clone()) } else { Subject::Account(account.clone()) }))
         };
-        let (authorization, subject, ttl) =
-            match self.requests.join_running(&(app_id.clone(), url.clone()), request).await {
-                Ok((token, subject)) => (Some(token), subject, TOKEN_TTL),
-                Err(OriginError::NotFound) => (None, Subject::Repository(url.clone()), ABSENCE_TTL),
-                Err(error) => return Err(explain(error)),
-            };
-        self.cache().insert(subject, CachedToken { app_id, authorization: authorization.clone() }, Instant::now(), ttl);
-        authorization.ok_or_else(|| explain(OriginError::NotFound))
+        let (token, subject) = self.requests.join_running(&(app_id.clone(), url.clone()), request).await?;
+        self.cache().insert(
+            subject,
+            CachedToken { app_id, authorization: Some(token.clone()) },
+            Instant::now(),
+            TOKEN_TTL,
+        );
+        Ok(token)
     }
 
     /// Drops the token for the repository at `url`, after the origin has rejected it.

@@ -94,6 +94,8 @@ async fn a_github_app_follows_renames_replaces_revoked_tokens_and_reads_public_r
         let token = state.0.load(SeqCst);
         let sent = request.header("authorization");
         match request.path().strip_prefix("/api/v3/") {
+            _ if request.path().contains("/org/gone") && !state.1.load(SeqCst) => Some(response(404, &[], "")),
+            Some("repos/org/gone/installation") => Some(response(200, &[], r#"{"id":7}"#)),
             Some("repos/org/old/installation") => {
                 Some(response(301, &[("location", "/api/v3/repositories/1/installation")], ""))
             }
@@ -129,7 +131,15 @@ async fn a_github_app_follows_renames_replaces_revoked_tokens_and_reads_public_r
         }
     }
     assert_eq!(forge.count(|request| request.path().ends_with("public/installation")), 1);
+    upstream.create("org/gone", &[("file", b"")]).await;
+    Checkout::clone(node.http, "/org/gone", &[]).await.unwrap();
+    cluster.until_stored().await;
     is_public.store(false, SeqCst);
     let error = node.ask(&["update", "other/public", "--wait"]).await.unwrap_err();
     assert!(error.contains("not installed"), "{error}");
+    Checkout::clone(node.http, "/org/gone", &[]).await.unwrap();
+    eventually("the deletion is noticed", || async {
+        node.ask(&["keys", "--deleted"]).await.unwrap().contains("org/gone")
+    })
+    .await;
 }

@@ -99,6 +99,16 @@ impl OriginClient {
         }
     }
 
+    /// Looks for another token after a 404. An app keeps that of the owner, so a deleted repository stays "not found".
+    pub(super) async fn renew(&self, remote: &Remote, url: &Url) {
+        match self.credentials.of(url) {
+            Some(Secret::App(app)) if remote.authorization.is_some() => {
+                let _ = self.tokens.request(&self.program.tools, &app, url).await;
+            }
+            _ => self.reject(remote, url),
+        }
+    }
+
     /// Like [`redact`], and keeps the kind of the cause for the operator.
     pub(super) fn hide_cause(&self, key: &Key, error: UpdateError) -> UpdateError {
         let cause = kind_of_cause(&error.to_string());

@@ -56,7 +56,11 @@ impl OriginClient {
             _ => false,
         };
         if is_rejected {
-            self.reject(&remote, &url);
+            if matches!(result, Err(UpdateError::NotFound)) {
+                Box::pin(self.renew(&remote, &url)).await;
+            } else {
+                self.reject(&remote, &url);
+            }
             let rejected = std::mem::replace(&mut remote, anonymous);
             not_installed = self.authenticate(&mut remote, &url).await.map_err(redacted)?;
             if remote.authorization != rejected.authorization {
