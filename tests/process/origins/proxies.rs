@@ -71,7 +71,10 @@ async fn node(options: &[&str], variables: &str) -> Cluster {
 }
 
 async fn node_for(origin: &str, variables: &str) -> Cluster {
-    node(&[&format!("--git={origin}/git/{{key}}.git"), &format!("--mirror=files={origin}/files")], variables).await
+    let git = format!("--git={origin}/git/{{key}}.git");
+    let mirrors = format!("--mirror=files={origin}/files,bucket:files=s3://files");
+    let bucket = format!("AWS_ENDPOINT={origin} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b");
+    node(&[&git, &mirrors], &format!("{variables} {bucket}")).await
 }
 
 async fn upstream() -> Upstream {
@@ -91,8 +94,10 @@ async fn assert_clones_are_current(upstream: &Upstream, cluster: &Cluster, case:
 async fn assert_files_are_current(upstream: &Upstream, cluster: &Cluster, case: &str) {
     for text in ["one", "second"] {
         upstream.put_file("file", text, "text/plain");
-        let reload = Request::get("/files/file").header("cache-control", "no-cache").body(Empty::new()).unwrap();
-        assert_eq!(send(cluster.nodes[0].http, reload).await.unwrap().text(), text, "{case}");
+        for path in ["/files/file", "/bucket/file"] {
+            let reload = Request::get(path).header("cache-control", "no-cache").body(Empty::new()).unwrap();
+            assert_eq!(send(cluster.nodes[0].http, reload).await.unwrap().text(), text, "{path} {case}");
+        }
         cluster.until_stored().await;
     }
 }
@@ -128,7 +133,7 @@ async fn each_proxy_setting_applies_to_clones_checks_and_mirrors() {
         let between = uses();
         assert_clones_are_current(&upstream, &cluster, case).await;
         // Each of two fetches connects, and so do the checks.
-        assert_eq!([between > before, uses() >= between + 3], [variables.contains("canary"); 2], "{case}");
+        assert_eq!([between >= before + 2, uses() >= between + 3], [variables.contains("canary"); 2], "{case}");
         assert!(!cluster.nodes[0].log().contains("canary"), "{case}");
     }
 }
