@@ -60,12 +60,15 @@ impl TokenClient {
     /// Returns the final URL and its response. With a `scope`, it answers bearer challenges.
     pub(crate) async fn send(&self, url: &Url, request: Request<Bytes>, scope: Option<&String>) -> Sent {
         let Some(scope) = scope else { return self.http.send(url, request).await };
+        let is_head = request.method() == Method::HEAD;
         let sent = self.send_scoped(self.cached(scope), url, request, scope).await;
         let is_denied = match &sent {
             Ok((_, response)) if response.status().is_success() => {
                 self.granted.store(Some((url.clone(), scope.clone()).into()));
                 false
             }
+            // Some registries refuse every HEAD like this, so a GET follows.
+            Ok((_, response)) if is_head && response.status() == StatusCode::FORBIDDEN => false,
             Ok((responder, response)) => self.is_origin(responder) && is_denial(response),
             Err(error) => matches!(error, UpdateError::Denied(_) | UpdateError::Refused(_)),
         };
