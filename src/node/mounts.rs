@@ -19,14 +19,18 @@ use crate::{
     },
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::survey},
-    provider::{Answer, Body, Cluster, UpdateError, deny::DenyList},
+    provider::{
+        Answer, Body, Cluster, Feature, OriginState, Presence, Report, Setting, UpdateError, content, deny::DenyList,
+    },
     request::{blocks::report_corrupt, derived, route},
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::{Shared, denials::check_denied, nested::without_slot, ports::registry::Which},
+    runtime::{Shared, nested::without_slot, ports::registry::Which},
 };
 
 /// A client waits for the survey, and this many probes usually decide it.
 const SURVEY_CONCURRENCY: usize = 17;
+/// How long a request with a fallback waits for an origin that hangs. Clients probe names one after the other.
+const HANG_WAIT: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Attaches the mirrors of the node's provider.
@@ -65,30 +69,86 @@ impl Cluster for Handle {
         self.shared.upgrade().map_or(0, |shared| shared.context.world.unix_ms())
     }
 
-    fn is_held(&self, key: &Key) -> bool {
-        self.shared.upgrade().is_some_and(|shared| !shared.lookup.ready_holders(key).is_empty())
-    }
-
-    fn is_held_or_fetching(&self, key: &Key) -> bool {
-        self.shared.upgrade().is_some_and(|shared| Client::new(shared).is_held_or_fetching(key))
-    }
-
-    fn is_pinned(&self, key: &Key) -> bool {
-        self.shared.upgrade().is_some_and(|shared| shared.lookup.policy.pinned(key).is_some())
-    }
-
     fn deny_rules(&self) -> Arc<DenyList> {
         self.shared.upgrade().map(|shared| shared.lookup.policy.denied.load_full()).unwrap_or_default()
     }
 
-    fn check_denied(&self, key: &Key) -> Result<(), RouteError> {
-        self.shared.upgrade().map_or(Ok(()), |shared| check_denied(&shared.context, &shared.lookup, key))
+    fn has(&self, setting: Setting<'_>) -> bool {
+        let Some(shared) = self.shared.upgrade() else { return false };
+        match setting {
+            Setting::Pin(key) => shared.lookup.policy.pinned(key).is_some(),
+            Setting::OwnLimits(key) => {
+                let present = shared.context.present.borrow();
+                let mut prefixes = present.upstreams.keys().chain(shared.context.config.prefix_replicas.keys());
+                prefixes.any(|prefix| prefix.trim_end_matches('/').contains('/') && key.as_str().starts_with(prefix))
+            }
+            Setting::OtherOrigin(fingerprint) => {
+                shared.gossip.settings.snapshot().iter().any(|difference| difference.there.contains(fingerprint))
+            }
+        }
     }
 
-    fn member_without(&self, name: &str) -> Option<NodeName> {
+    fn member_without(&self, feature: Feature<'_>) -> Option<NodeName> {
         let view = self.shared.upgrade()?.lookup.view.snapshot();
-        let mut owners = view.alive().filter(|member| member.is_eligible());
-        owners.find(|member| !member.serves.has_mirror(name)).map(|member| member.name.clone())
+        let capability = match feature {
+            Feature::Mirror(name) => {
+                let mut owners = view.alive().filter(|member| member.is_eligible());
+                return owners.find(|member| !member.serves.has_mirror(name)).map(|member| member.name.clone());
+            }
+            Feature::Revisions => Capability::REVISIONS,
+            Feature::Content => Capability::CONTENT,
+        };
+        // Before its first view, this node supports nothing.
+        (!view.all_support(capability)).then(|| view.member_without(capability).unwrap_or(&self.node).clone())
+    }
+
+    fn presence(&self, key: &Key) -> Presence {
+        let Some(shared) = self.shared.upgrade() else { return Presence::Missing };
+        if !shared.lookup.ready_holders(key).is_empty() {
+            Presence::Held
+        } else if Client::new(shared).is_held_or_fetching(key) {
+            Presence::Fetching
+        } else {
+            Presence::Missing
+        }
+    }
+
+    fn links(&self, key: &Key) -> Vec<Key> {
+        let Some(shared) = self.shared.upgrade() else { return Vec::new() };
+        let index = &shared.lookup.index;
+        if content::id(key).is_some() { index.links_to(key) } else { Vec::from_iter(index.link_of(key)) }
+    }
+
+    fn origin_state(&self, key: &Key) -> OriginState {
+        let Some(shared) = self.shared.upgrade() else { return OriginState::default() };
+        let now = shared.context.uptime();
+        let origin = shared.routing.origins.name_of(key);
+        let hangs = shared.routing.validations.breaker().hangs(now, &origin);
+        OriginState {
+            is_failing: hangs || shared.context.is_offline || shared.routing.origins.health().is_failing(now, &origin),
+            wait: if hangs { HANG_WAIT } else { shared.context.config.validation_wait() },
+        }
+    }
+
+    fn report(&self, key: &Key, report: Report) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        let routing = &shared.routing;
+        let origin = routing.origins.name_of(key);
+        match report {
+            Report::Answered(answer) => answers::share(&shared, key, answer.as_ref()),
+            Report::Delivered => routing.validations.breaker().end_silence(&origin),
+            Report::TimedOut => {
+                let now = shared.context.uptime();
+                let name = shared.lookup.policy.ancestors(key).next().unwrap_or_else(|| key.clone());
+                let mut breaker = routing.validations.breaker();
+                // A brief wait does not show that the origin still hangs.
+                if !breaker.hangs(now, &origin) {
+                    breaker.note_silence(now, &origin, name);
+                }
+            }
+            Report::Corrupt => report_corrupt(&shared, key),
+            Report::Deleted => routing.origins.record_deleted(key),
+        }
     }
 
     async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError> {
@@ -108,38 +168,14 @@ impl Cluster for Handle {
         Ok(())
     }
 
-    fn validation_timeout(&self) -> Duration {
-        self.shared.upgrade().map(|shared| shared.context.config.validation_wait()).unwrap_or_default()
-    }
-
-    fn supports_revisions(&self) -> bool {
-        self.shared.upgrade().is_some_and(|shared| shared.lookup.view.load().all_support(Capability::REVISIONS))
-    }
-
-    fn is_peers_origin(&self, fingerprint: &str) -> bool {
-        let Some(shared) = self.shared.upgrade() else { return false };
-        shared.gossip.settings.snapshot().iter().any(|difference| difference.there.contains(fingerprint))
-    }
-
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         if let Some(shared) = self.shared.upgrade() {
             shared.context.spawn(task);
         }
     }
 
-    fn share(&self, key: &Key, answer: Option<Answer>) {
-        if let Some(shared) = self.shared.upgrade() {
-            answers::share(&shared, key, answer.as_ref());
-        }
-    }
-
     async fn recall(&self, key: &Key) -> Option<Answer> {
         answers::recall(&*self.shared.upgrade()?, key).await
-    }
-
-    async fn mutable_children(&self, key: &Key) -> Vec<Key> {
-        let Some(shared) = self.shared.upgrade() else { return Vec::new() };
-        key_sets::mutable_children(&shared.as_ref().into(), key).await
     }
 
     async fn has_vanished(&self, missing: &Key) -> bool {
@@ -151,9 +187,11 @@ impl Cluster for Handle {
 
     async fn held_keys(&self, prefix: &str) -> Vec<Key> {
         let Some(shared) = self.shared.upgrade() else { return Vec::new() };
-        key_sets::find(&shared.as_ref().into(), Which::All, prefix, usize::MAX, |key| self.is_held(key))
-            .await
-            .unwrap_or_default()
+        key_sets::find(&shared.as_ref().into(), Which::All, prefix, usize::MAX, |key| {
+            self.presence(key) == Presence::Held
+        })
+        .await
+        .unwrap_or_default()
     }
 
     async fn is_complete(&self, key: &Key) -> bool {
@@ -163,26 +201,7 @@ impl Cluster for Handle {
 
     async fn store(&self, key: &Key, content: Bytes) -> bool {
         let Some(shared) = self.shared.upgrade() else { return false };
-        derived::store(&shared, key, content).await
-    }
-
-    fn supports_content(&self) -> bool {
-        self.shared.upgrade().is_some_and(|shared| shared.lookup.view.load().all_support(Capability::CONTENT))
-    }
-
-    fn has_own_settings(&self, key: &Key) -> bool {
-        let Some(shared) = self.shared.upgrade() else { return false };
-        let present = shared.context.present.borrow();
-        let mut prefixes = present.upstreams.keys().chain(shared.context.config.prefix_replicas.keys());
-        prefixes.any(|prefix| prefix.trim_end_matches('/').contains('/') && key.as_str().starts_with(prefix))
-    }
-
-    fn link_of(&self, name: &Key) -> Option<Key> {
-        self.shared.upgrade()?.lookup.index.link_of(name).filter(|link| self.is_held(link))
-    }
-
-    fn links_to(&self, content: &Key) -> Vec<Key> {
-        self.shared.upgrade().map(|shared| shared.lookup.index.links_to(content)).unwrap_or_default()
+        without_slot(derived::store(&shared, key, content)).await
     }
 
     async fn sync(&self) {
@@ -191,21 +210,9 @@ impl Cluster for Handle {
         }
     }
 
-    fn report_corrupt(&self, key: &Key) {
-        if let Some(shared) = self.shared.upgrade() {
-            report_corrupt(&shared, key);
-        }
-    }
-
-    fn note_deleted(&self, key: &Key) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.routing.origins.record_deleted(key);
-        }
-    }
-
     async fn replace(&self, key: &Key) {
         let Some(shared) = self.shared.upgrade() else { return };
-        if self.is_pinned(key) {
+        if self.has(Setting::Pin(key)) {
             let origins = &shared.routing.origins;
             let reason = "its index names another digest, but it is pinned";
             let origin = origins.name_of(key);

@@ -1,6 +1,6 @@
 //! Lets the conditional GET that finds a change be the download of the update that follows.
 //!
-//! The open response travels in a task-local slot, so wrappers need not pass it on.
+//! The open response travels in the context of the call, so wrappers need not pass it on.
 //!
 //! **A check that finds a change hands its response to the update**. The update is backdated to the check. Requests
 //! that arrive later wait for the next check, and an explicit update discards the response, because both must see later
@@ -8,53 +8,50 @@
 
 use std::{
     any::Any,
-    cell::Cell,
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use crate::key::Key;
 
-type Slot = Option<Box<dyn Any + Send>>;
+type Download = Option<Box<dyn Any + Send>>;
 
-tokio::task_local! {
-    static SLOT: Cell<Slot>;
-}
+/// Holds the download that a validation offers, or that an update may use. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Slot(Arc<Mutex<Download>>);
 
-/// Offers `download` to the update that the current validation causes.
-pub(crate) fn offer(download: impl Any + Send) {
-    let _ = SLOT.try_with(|slot| slot.set(Some(Box::new(download))));
-}
-
-/// Takes what was offered to the current update.
-pub(crate) fn take<T: Any>() -> Option<Box<T>> {
-    SLOT.try_with(Cell::take).ok()??.downcast().ok()
+impl Slot {
+    pub(super) fn replace(&self, download: Download) -> Download {
+        std::mem::replace(&mut self.0.lock().expect("no panic under this lock"), download)
+    }
 }
 
 /// A node's downloads between their validation and their update.
 #[derive(Debug, Default)]
-pub(crate) struct Handovers(Mutex<BTreeMap<Key, Slot>>);
+pub(crate) struct Handovers(Mutex<BTreeMap<Key, Download>>);
 
 /// Keeps a download available until it is dropped.
 pub(crate) struct Offer<'a>(&'a Handovers, &'a Key);
 
 impl Handovers {
-    /// Runs the only validation of `key`.
+    /// Runs the only validation of `key`, which may fill `slot`.
     pub(crate) async fn validate<'a, T>(
         &'a self,
         key: &'a Key,
+        slot: &Slot,
         check: impl Future<Output = T>,
     ) -> (T, Option<Offer<'a>>) {
         let offer = Offer(self, key);
         self.lock().insert(key.clone(), None);
-        let (result, download) = SLOT.scope(Cell::default(), async { (check.await, SLOT.with(Cell::take)) }).await;
+        let result = check.await;
+        let download = slot.replace(None);
         let kept = self.lock().get_mut(key).zip(download).map(|(slot, download)| *slot = Some(download));
         (result, kept.map(|()| offer))
     }
 
-    /// Runs an update of `key`.
-    pub(crate) fn update<F: Future>(&self, key: &Key, update: F) -> impl Future<Output = F::Output> + use<F> {
-        SLOT.scope(Cell::new(self.lock().remove(key).flatten()), update)
+    /// Takes what was offered to the update of `key`.
+    pub(crate) fn take(&self, key: &Key) -> Option<Slot> {
+        Some(Slot(Arc::new(self.lock().remove(key)?.into())))
     }
 
     /// Discards the download of `key`, because an update has been requested that must see later changes.
@@ -62,7 +59,7 @@ impl Handovers {
         self.lock().remove(key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Slot>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Download>> {
         self.0.lock().expect("no panic under this lock")
     }
 }

@@ -77,7 +77,7 @@ pub(crate) use self::{
     freshness::FRESH,
     header_names::BLOCK_MAP,
     messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
-    mount::{Answer, Cluster, FetchQuota, HEADER, MountError, QUERY},
+    mount::{Answer, Cluster, Feature, FetchQuota, HEADER, MountError, OriginState, Presence, QUERY, Report, Setting},
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
     update::{NoPeers, Progress},
     version::AskedAt,

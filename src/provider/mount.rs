@@ -152,6 +152,57 @@ pub(crate) enum MountError {
     Quota(Duration),
 }
 
+/// Whether a live node has a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Missing,
+    Fetching,
+    Held,
+}
+
+/// What a mirror asks about the members and their settings.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Setting<'a> {
+    Pin(&'a Key),
+    /// A replica count or an origin limit for a prefix of this key below its mirror.
+    OwnLimits(&'a Key),
+    /// A live member's origin has this fingerprint, and differs from this node's.
+    OtherOrigin(&'a str),
+}
+
+/// What a mirror may need of all members.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Feature<'a> {
+    Mirror(&'a str),
+    /// Versions that differ only in their headers.
+    Revisions,
+    /// Shared content, derived objects and the pointers of branches.
+    Content,
+}
+
+/// What the node knows about an origin.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OriginState {
+    /// The node is offline, or its latest request has failed.
+    pub(crate) is_failing: bool,
+    /// How long a request that has a fallback waits for it.
+    pub(crate) wait: Duration,
+}
+
+/// What a mirror has found out about a key.
+#[derive(Debug)]
+pub(crate) enum Report {
+    /// An answer, or its end, for the other nodes that would fetch the key.
+    Answered(Option<Answer>),
+    Delivered,
+    /// A request has stopped waiting for the origin.
+    TimedOut,
+    /// A download has failed its digest.
+    Corrupt,
+    /// The origin lacks it, but the copy stays.
+    Deleted,
+}
+
 /// The node, as a mirror sees it.
 #[async_trait]
 pub(crate) trait Cluster: Send + Sync {
@@ -159,81 +210,67 @@ pub(crate) trait Cluster: Send + Sync {
 
     fn unix_ms(&self) -> u64;
 
-    /// Returns whether a live node can serve `key` without a fetch.
-    fn is_held(&self, key: &Key) -> bool;
-
-    fn is_held_or_fetching(&self, key: &Key) -> bool;
-
-    fn is_pinned(&self, key: &Key) -> bool;
-
-    fn deny_rules(&self) -> Arc<DenyList>;
-
-    /// Fails if a rule denies `key` by its name.
-    fn check_denied(&self, key: &Key) -> Result<(), RouteError>;
-
-    /// Returns a live member that may own keys but does not have the mirror `name`.
-    fn member_without(&self, name: &str) -> Option<NodeName>;
-
-    /// Routes a request to a holder of `key`, which is fetched if there is none.
-    async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError>;
-
-    /// Waits until the rate limits allow a short origin request outside of an update.
-    async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
-
-    /// Returns how long a request waits for the origin if its last answer is known.
-    fn validation_timeout(&self) -> Duration;
-
-    /// Returns whether all members understand versions that differ only in their headers.
-    fn supports_revisions(&self) -> bool;
-
-    /// Returns whether a live member's origin has this fingerprint, and differs from this node's.
-    fn is_peers_origin(&self, fingerprint: &str) -> bool;
-
     /// Runs `task` until the node stops.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// Sends an answer, or its end, to the other nodes that would fetch `key`.
-    fn share(&self, key: &Key, answer: Option<Answer>);
+    fn has(&self, setting: Setting<'_>) -> bool;
 
-    /// Asks those nodes for the answer.
-    async fn recall(&self, key: &Key) -> Option<Answer>;
+    fn deny_rules(&self) -> Arc<DenyList>;
 
-    /// Returns the held indexes, tags and variants that belong to `key`.
-    async fn mutable_children(&self, key: &Key) -> Vec<Key>;
+    fn member_without(&self, feature: Feature<'_>) -> Option<NodeName>;
 
-    /// Checks whether the origin has lost most held keys together with `missing`.
-    async fn has_vanished(&self, missing: &Key) -> bool;
-
-    /// Returns the held keys with this prefix.
-    async fn held_keys(&self, prefix: &str) -> Vec<Key>;
+    fn presence(&self, key: &Key) -> Presence;
 
     /// Returns whether `key` is held with all its blocks.
     async fn is_complete(&self, key: &Key) -> bool;
 
-    /// Stores a small object that was derived from others. Returns whether a node has taken it.
-    async fn store(&self, key: &Key, content: bytes::Bytes) -> bool;
+    /// Returns the held keys with this prefix.
+    async fn held_keys(&self, prefix: &str) -> Vec<Key>;
 
-    /// Returns whether all members understand shared content, derived objects and the pointers of branches.
-    fn supports_content(&self) -> bool;
-
-    /// Returns whether a replica count or an origin limit is set for a prefix of `key` below its mirror.
-    fn has_own_settings(&self, key: &Key) -> bool;
-
-    /// Returns the held [link](super::content) of `name`.
-    fn link_of(&self, name: &Key) -> Option<Key>;
-
-    /// Returns the links to shared content, newest first.
-    fn links_to(&self, content: &Key) -> Vec<Key>;
+    /// Returns the [links](super::content) to shared content, newest first, or the link of a name.
+    fn links(&self, key: &Key) -> Vec<Key>;
 
     /// Pulls the latest claims of all members.
     async fn sync(&self);
 
-    /// Reports that a download of `key` has failed its digest.
-    fn report_corrupt(&self, key: &Key);
+    /// Routes a request to a holder of `key`, which is fetched if there is none.
+    async fn request(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, RouteError>;
 
-    /// Lists `key` as deleted at its origin, without dropping it.
-    fn note_deleted(&self, key: &Key);
+    /// Stores a small object that was derived from others. Returns whether a node has taken it.
+    async fn store(&self, key: &Key, content: bytes::Bytes) -> bool;
 
     /// Updates all replicas of an artifact that the origin has replaced, or reports the conflict if it is pinned.
     async fn replace(&self, key: &Key);
+
+    /// Asks the nodes that would fetch `key` for the origin's last answer.
+    async fn recall(&self, key: &Key) -> Option<Answer>;
+
+    fn origin_state(&self, key: &Key) -> OriginState;
+
+    /// Waits until the rate limits allow a short origin request outside of an update.
+    async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
+
+    /// Checks whether the origin has lost most held keys together with `missing`.
+    async fn has_vanished(&self, missing: &Key) -> bool;
+
+    fn report(&self, key: &Key, report: Report);
+}
+
+impl dyn Cluster + '_ {
+    pub(crate) fn is_held(&self, key: &Key) -> bool {
+        self.presence(key) == Presence::Held
+    }
+
+    pub(crate) fn is_held_or_fetching(&self, key: &Key) -> bool {
+        self.presence(key) != Presence::Missing
+    }
+
+    pub(crate) fn supports(&self, feature: Feature<'_>) -> bool {
+        self.member_without(feature).is_none()
+    }
+
+    /// Returns the held link of `name`.
+    pub(crate) fn link_of(&self, name: &Key) -> Option<Key> {
+        self.links(name).pop().filter(|link| self.is_held(link))
+    }
 }

@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 use http::request::Parts;
 use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
 
 use super::{UpdateContext, UpdateError, Validation, version::DataVersion};
 use crate::key::Key;
@@ -76,11 +75,6 @@ pub trait Scoped: Send + Sync {
     fn hidden_cause(&self, _key: &Key) -> Option<String> {
         None
     }
-}
-
-tokio::task_local! {
-    /// A provider cancels this when the origin starts a long response to a validation. The validation timeout then no longer applies.
-    pub(crate) static RESPONDED: CancellationToken;
 }
 
 #[cfg(test)]

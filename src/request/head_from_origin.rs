@@ -29,7 +29,7 @@ pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline:
     }
     let _permit = shared.routing.origin_heads.try_acquire().ok()?;
     let LowerTier { chain, max_age } = LowerTier::of(parts).cloned().unwrap_or_default();
-    let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age);
+    let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).for_request(parts);
     let asked = AssertUnwindSafe(call.run(provider.head_from_origin(key, parts))).catch_unwind();
     match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
         Ok(Ok((Ok(response), upstream))) => response.map(|mut response| {

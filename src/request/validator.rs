@@ -28,7 +28,8 @@ use crate::{
     provider::{
         DataVersion, Provider, Scope, UpdateError, UpdateReason, Validation,
         expiry::{CacheMeta, Lifetime},
-        scope::RESPONDED,
+        handover::Slot,
+        tier::OriginCall,
     },
     runtime::{
         Shared,
@@ -223,6 +224,8 @@ impl Validator {
     fn note_timeout(&self) {
         let error = UpdateError::Unavailable(format!("validation timed out after {:?}", self.wait_max()));
         self.shared.routing.origins.record(&self.key, Some(&error));
+        let name = self.provider.parent_of(&self.key).unwrap_or_else(|| self.key.clone());
+        self.shared.routing.validations.breaker().note_silence(self.now(), &self.origin, name);
         self.shared.routing.validations.count(Err(StaleReason::Timeout));
     }
 
@@ -232,10 +235,12 @@ impl Validator {
         let on_response = responded.clone();
         let result = Box::pin(async move {
             let Self { shared, key, .. } = &this;
-            let asked = RESPONDED.scope(on_response.clone(), Box::pin(this.ask_origin(max_age)));
+            let slot = Slot::default();
+            let call = this.call(max_age).with_responded(on_response.clone()).with_handover(Some(slot.clone()));
+            let asked = Box::pin(this.ask_origin(call, max_age));
             let asked = timeout(shared.context.config.request_patience, asked);
             let (checked, download) = if this.scope.is_all() {
-                shared.routing.validations.handovers.validate(key, asked).await
+                shared.routing.validations.handovers.validate(key, &slot, asked).await
             } else {
                 (asked.await, None)
             };
@@ -278,7 +283,13 @@ impl Validator {
                 let is_running = long.is_some();
                 let (responded, _) =
                     long.get_or_insert_with(|| (probe.detach(probe.begin(Duration::ZERO)), probe.now()));
-                let short = async { if is_running { probe.ask_origin(Duration::ZERO).await } else { pending().await } };
+                let short = async {
+                    if is_running {
+                        probe.ask_origin(probe.call(Duration::ZERO), Duration::ZERO).await
+                    } else {
+                        pending().await
+                    }
+                };
                 if timeout(probe.wait_max(), responded.run_until_cancelled(short)).await.is_ok() {
                     break;
                 }
@@ -305,12 +316,16 @@ impl Validator {
         Ok(())
     }
 
-    async fn ask_origin(&self, max_age: Duration) -> Checked {
+    fn call(&self, max_age: Duration) -> OriginCall {
+        self.shared.routing.tiers.origin_call(&self.key, Some(max_age))
+    }
+
+    async fn ask_origin(&self, call: OriginCall, max_age: Duration) -> Checked {
         let Self { shared, provider, key, origin, scope } = self;
         let state = &shared.routing.validations;
         let origins = &shared.routing.origins;
         let started = self.now();
-        let call = shared.routing.tiers.origin_call(key, Some(max_age));
+
         let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
             Some(scoped) => scoped.validate_scope(key, scope),
             None => provider.validate(key),

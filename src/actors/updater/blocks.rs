@@ -6,8 +6,8 @@ use super::Parts;
 use crate::{
     core::{membership::Capability, registry::HolderState, router::StaleReason},
     key::Key,
-    provider::{AskedAt, Provider, UpdateContext, UpdateError},
-    runtime::{blocks::FileChange, origins::tiers::Tiers},
+    provider::{AskedAt, Provider, UpdateContext, UpdateError, tier::OriginCall},
+    runtime::blocks::FileChange,
 };
 
 /// Returns a future that calls [`Provider::update`].
@@ -22,8 +22,9 @@ pub(super) fn update(
     async move {
         let is_refresh = context.peers().is_empty() && lookup.own_claim(&key).is_some_and(HolderState::is_there);
         let update = |context| {
-            let call = call_provider(&routing.tiers, &*provider, &key, context, is_refresh);
-            routing.validations.handovers.update(&key, call)
+            let call = routing.tiers.origin_call(&key, is_refresh.then_some(Duration::ZERO));
+            let call = call.with_handover(routing.validations.handovers.take(&key));
+            call_provider(call, &*provider, &key, context, is_refresh)
         };
         let Some(source) = provider.block_source(&key) else { return update(context).await };
         // Only the node that asks the origin reports a replacement.
@@ -44,7 +45,7 @@ pub(super) fn update(
 
 /// Runs the update. A refresh makes an upstream tier validate its copy, and fails if that tier is stale and has nothing new.
 async fn call_provider(
-    tiers: &Tiers,
+    call: OriginCall,
     provider: &dyn Provider,
     key: &Key,
     context: UpdateContext,
@@ -52,7 +53,7 @@ async fn call_provider(
 ) -> Result<(), UpdateError> {
     let held = if is_refresh { provider.version(key).await.ok().flatten() } else { None };
     let context = context.not_before(held.map(|held| AskedAt::after(0, held)).unwrap_or_default());
-    let call = tiers.origin_call(key, is_refresh.then_some(Duration::ZERO));
+
     let (result, upstream) = call.run(provider.update(key, context.clone())).await;
     let stale = upstream.stale.filter(|_| is_refresh && context.changed() == Some(false));
     match stale.map(|label| StaleReason::from_label(label.as_bytes())) {

@@ -3,6 +3,9 @@
 //! A timeout opens the circuit. Requests then skip validation, while background probes repeat it for a few keys. Any response
 //! closes the circuit, except for keys that are still being probed. The key that last succeeded is probed too, so one slow key
 //! does not make a healthy origin's other keys stale. Quick failures open nothing: they cost no waiting.
+//!
+//! Names without a copy cannot be probed. Once two names in a row have timed out, the origin *hangs*, and requests that have a
+//! fallback wait only briefly.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,6 +29,9 @@ struct Circuit {
     /// When a request last needed each probe.
     probes: BTreeMap<Key, Duration>,
     last_good: Option<Key>,
+    /// The first name that has timed out since the last response.
+    first_silent: Option<Key>,
+    hangs_until: Duration,
 }
 
 /// Whether a request may wait for the origin.
@@ -65,9 +71,30 @@ impl CircuitBreaker {
 
     /// Closes the circuit, because a validation ended in time.
     pub(crate) fn responded(&mut self, origin: &str, key: &Key) {
+        self.end_silence(origin);
         let circuit = self.circuit(origin);
         circuit.is_open = false;
         circuit.last_good = Some(key.clone());
+    }
+
+    /// Records a timeout. All keys of a package have one `name`.
+    pub(crate) fn note_silence(&mut self, now: Duration, origin: &str, name: Key) {
+        let circuit = self.circuit(origin);
+        match &circuit.first_silent {
+            Some(first) if *first != name => circuit.hangs_until = now + PROBE_IDLE_TIMEOUT,
+            _ => circuit.first_silent = Some(name),
+        }
+    }
+
+    pub(crate) fn end_silence(&mut self, origin: &str) {
+        if let Some(circuit) = self.0.get_mut(origin) {
+            circuit.first_silent = None;
+            circuit.hangs_until = Duration::ZERO;
+        }
+    }
+
+    pub(crate) fn hangs(&self, now: Duration, origin: &str) -> bool {
+        self.0.get(origin).is_some_and(|circuit| now < circuit.hangs_until)
     }
 
     pub(crate) fn needs_probe(&self, now: Duration, origin: &str, key: &Key) -> bool {
@@ -104,6 +131,18 @@ mod tests {
 
     fn key(name: impl ToString) -> Key {
         Key::new(name.to_string()).unwrap()
+    }
+
+    #[test]
+    fn an_origin_hangs_only_after_two_silent_names() {
+        let mut breaker = CircuitBreaker::default();
+        for (name, hangs) in [("slow", false), ("slow", false), ("other", true)] {
+            breaker.note_silence(Duration::ZERO, "npm", Key::new(name).unwrap());
+            assert_eq!(breaker.hangs(Duration::ZERO, "npm"), hangs);
+        }
+        assert!(!breaker.hangs(PROBE_IDLE_TIMEOUT, "npm"));
+        breaker.responded("npm", &Key::new("any").unwrap());
+        assert!(!breaker.hangs(Duration::ZERO, "npm"));
     }
 
     #[test]

@@ -16,6 +16,8 @@ mod chain;
 mod lower;
 mod origin_call;
 
+#[cfg(feature = "files")]
+pub(crate) use self::origin_call::LongQuery;
 pub(crate) use self::{
     chain::{Chain, NodeId},
     lower::{LowerTier, report_age},

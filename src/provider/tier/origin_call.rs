@@ -1,9 +1,10 @@
-//! The lower side: the context of a provider call that may contact the origin.
+//! The context of a provider call that may contact the origin.
 //!
 //! Like a tracing span, it is task-local. The node sets it and the HTTP clients read it, so the providers in between, including
 //! an application's wrappers, need not pass it on.
 
 use std::{
+    any::Any,
     cell::RefCell,
     pin::Pin,
     task::{Context, Poll},
@@ -14,11 +15,13 @@ use bytes::Bytes;
 use headers::{CacheControl, HeaderMapExt};
 use http::{HeaderMap, HeaderValue, header};
 use http_body::{Frame, SizeHint};
+use tokio_util::sync::CancellationToken;
 
 use super::chain::{CDN_LOOP, Chain};
 use crate::provider::{
     body::{self, Body},
     freshness::FRESH,
+    handover::Slot,
     header_names::{AGE_MS, VALIDATION},
 };
 
@@ -33,7 +36,14 @@ pub(crate) struct OriginCall {
     max_age: Option<Duration>,
     is_bypass: bool,
     upstream: UpstreamAge,
+    query: Option<LongQuery>,
+    handover: Option<Slot>,
+    responded: Option<CancellationToken>,
 }
+
+/// A request extension: the query for the origin, if it does not fit into the key.
+#[derive(Debug, Clone)]
+pub(crate) struct LongQuery(pub(crate) String);
 
 /// What an upstream tier has reported. The default stands for a real origin, which is always current.
 #[derive(Debug, Clone, Default)]
@@ -46,6 +56,44 @@ pub(crate) struct UpstreamAge {
 impl OriginCall {
     pub(crate) fn new(chain: Chain, max_age: Option<Duration>) -> Self {
         Self { chain, max_age, ..Self::default() }
+    }
+
+    /// Adds what only a client's request knows.
+    pub(crate) fn for_request(self, request: &http::request::Parts) -> Self {
+        Self { query: request.extensions.get().cloned(), ..self }
+    }
+
+    pub(crate) fn with_handover(self, handover: Option<Slot>) -> Self {
+        Self { handover, ..self }
+    }
+
+    pub(crate) fn with_responded(self, responded: CancellationToken) -> Self {
+        Self { responded: Some(responded), ..self }
+    }
+
+    pub(crate) fn long_query() -> Option<String> {
+        Some(CURRENT.try_with(|call| call.borrow().query.clone()).ok()??.0)
+    }
+
+    /// Returns the token to cancel when the origin starts a long response to a validation. The validation timeout then no longer applies.
+    pub(crate) fn responded() -> CancellationToken {
+        CURRENT.try_with(|call| call.borrow().responded.clone()).ok().flatten().unwrap_or_default()
+    }
+
+    /// Offers `download` to the update that the current validation causes.
+    pub(crate) fn offer(download: impl Any + Send) {
+        if let Some(slot) = Self::handover() {
+            slot.replace(Some(Box::new(download)));
+        }
+    }
+
+    /// Takes what was offered to the current update.
+    pub(crate) fn take_offer<T: Any>() -> Option<Box<T>> {
+        Self::handover()?.replace(None)?.downcast().ok()
+    }
+
+    fn handover() -> Option<Slot> {
+        CURRENT.try_with(|call| call.borrow().handover.clone()).ok()?
     }
 
     /// Marks a call whose response is not stored.

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        UpdateError, Validation, expiry, handover,
+        UpdateError, Validation, expiry,
         header_names::{BLOCK_MAP, REVISED},
         tier::{OriginCall, UpstreamAge},
     },
@@ -32,7 +32,7 @@ struct Change {
 
 /// Returns the content that a validation of `held` has begun to download. The update is backdated to that request.
 pub(super) fn take_change(key: &Key, held: &Metadata) -> Option<Content> {
-    let change = handover::take::<Change>().filter(|change| change.key == *key && change.held == *held)?;
+    let change = OriginCall::take_offer::<Change>().filter(|change| change.key == *key && change.held == *held)?;
     OriginCall::resume(UpstreamAge { age: change.upstream.age + change.asked.elapsed(), ..change.upstream });
     Some(change.content)
 }
@@ -69,7 +69,7 @@ impl Files {
         let Some(content) = self.read_changes(key, held).await? else { return Ok(true) };
         if !matches!(self.source, Source::Directory(_)) {
             let held = held.metadata();
-            handover::offer(Change { key: key.clone(), held, content, upstream: OriginCall::upstream_age(), asked });
+            OriginCall::offer(Change { key: key.clone(), held, content, upstream: OriginCall::upstream_age(), asked });
         }
         Ok(false)
     }

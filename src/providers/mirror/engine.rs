@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use url::Url;
 
@@ -19,20 +20,28 @@ use super::{
     accept,
     config::{MirrorConfig, MirrorError, MirrorKind},
     escape::{self, EMPTY},
-    exchange::Policy,
+    exchange::{Exchange, Policy, Reply},
     fetch::{Fetch, Fetched, Target},
-    pointers::record_targets,
+    name::Name,
+    outage::{generations, pointers::record_targets},
     preset::Preset,
     presets,
     resource::{with_header, with_query},
     rules::{self, CacheRule, Lifetime},
-    site::{LONG_QUERY, Site, TOO_LONG, base_name},
+    site::{Site, TOO_LONG, base_name},
 };
 use crate::{
     durable::Durable,
     key::{Key, KeyError},
-    provider::{Block, Body, UpdateError, content, expiry, header_names::REVISED, tier::OriginCall},
+    provider::{
+        Block, Body, Feature, Setting, UpdateError, content,
+        deny::{DenyList, Rule},
+        expiry,
+        header_names::{EARLIER, REVISED},
+        tier::OriginCall,
+    },
     providers::{AllowList, Transport, files::Upstream, origin::client::Redirects},
+    route_error::RouteError,
 };
 
 /// The path of all requests that the preset does not mirror. It is not canonical, so it is never fetched.
@@ -83,11 +92,37 @@ impl Engine {
     }
 
     pub(super) fn is_mutable(&self, key: &Key) -> bool {
-        Block::parse(key).is_none() && self.preset.lifetime(self.site.resource(key).path) != Lifetime::Forever
+        Block::parse(key).is_none()
+            && !generations::is_history(key)
+            && self.preset.lifetime(self.site.resource(key).path) != Lifetime::Forever
     }
 
     pub(super) fn family<'k>(&self, key: &'k Key) -> &'k str {
         self.preset.family(self.site.resource(key).path)
+    }
+
+    pub(super) fn name<'k>(&self, key: &'k Key) -> Name<'k> {
+        let Self { site, preset, kind, .. } = self;
+        let whole = base_name(key);
+        let path = whole.strip_prefix(&site.prefix).unwrap_or(whole);
+        let package = preset.family(path);
+        let (owner, file) = whole.split_at(whole.len() - path.len() + package.len());
+        Name {
+            whole,
+            owner: owner.trim_end_matches('/'),
+            package,
+            file: file.trim_start_matches('/'),
+            versions: kind.versions(),
+        }
+    }
+
+    /// Returns a rule that denies `key` by its name.
+    pub(super) fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
+        let file = Block::parse(key).map(|block| block.version.file);
+        let name = self.name(file.as_ref().unwrap_or(key));
+        // Shared content is reached only through its names.
+        name.rule(&rules.concerning(name.owner))
+            .filter(|_| content::id(key).is_none() && self.preset.handshake() != Some(name.package))
     }
 
     pub(super) fn keeps_deleted(&self, key: &Key) -> bool {
@@ -95,15 +130,13 @@ impl Engine {
             [key, &self.owner(key)].into_iter().flat_map(|key| self.rules(key)).any(|rule| rule.keeps_deleted)
         };
         !self.site.rules.is_empty()
-            && (keeps(key) || self.site.cluster().is_some_and(|cluster| cluster.links_to(key).iter().any(keeps)))
+            && (keeps(key) || self.site.cluster().is_some_and(|cluster| cluster.links(key).iter().any(keeps)))
     }
 
     /// Returns the query to send for a key. One that does not fit into the key is known only to its request.
     fn query_of(&self, key: &Key) -> Result<Option<String>, UpdateError> {
         match self.site.resource(key).query() {
-            Some(query) if query == TOO_LONG => {
-                LONG_QUERY.try_with(|query| Some(query.clone())).map_err(|_| UpdateError::NoStore)
-            }
+            Some(query) if query == TOO_LONG => OriginCall::long_query().map(Some).ok_or(UpdateError::NoStore),
             query => Ok(query),
         }
     }
@@ -187,6 +220,24 @@ impl Engine {
 }
 
 impl Policy for Engine {
+    fn is_mutable(&self, key: &Key) -> bool {
+        self.is_mutable(key)
+    }
+
+    fn owner(&self, key: &Key) -> Key {
+        self.owner(key)
+    }
+
+    fn check_denied(&self, key: &Key) -> Result<(), RouteError> {
+        let rules = self.site.cluster().map(|cluster| cluster.deny_rules()).filter(|rules| !rules.is_empty());
+        let reason = rules.and_then(|rules| Some(self.denial(&rules, key)?.explain()));
+        reason.map_or(Ok(()), |reason| Err(RouteError::Denied { key: key.clone(), reason }))
+    }
+
+    fn respond<'a>(&'a self, exchange: &'a Exchange<'a>) -> BoxFuture<'a, Reply> {
+        self.preset.respond(exchange)
+    }
+
     fn hides_removed(&self, key: &Key) -> bool {
         self.kind != MirrorKind::Files && self.is_mutable(key) && !self.keeps_deleted(key)
     }
@@ -291,7 +342,7 @@ impl Engine {
         let mut fetched = self.classify(&method, key, self.request(method.clone(), key, headers).await).await?;
         fetched = self.filtered(fetched, key, path);
         if fetched.response.status() == StatusCode::NOT_MODIFIED
-            && site.cluster().is_some_and(|it| it.supports_revisions())
+            && site.cluster().is_some_and(|it| it.supports(Feature::Revisions))
         {
             fetched.response.headers_mut().remove(header::AGE);
             fetched.store(REVISED.as_str(), "1".to_owned());
@@ -301,6 +352,13 @@ impl Engine {
         }
         if let Some(Target(target)) = fetched.response.extensions_mut().remove() {
             Box::pin(record_targets(self.preset, site, path, held, target, &mut fetched)).await;
+        }
+        if is_stored
+            && fetched.response.status() == StatusCode::OK
+            && let Some(format) = self.preset.hashed_index(path)
+            && let Some(history) = Box::pin(generations::retire(site, path, format)).await
+        {
+            fetched.store(EARLIER.as_str(), history);
         }
         let response = &mut fetched.response;
         let Redirects(redirects) = response.extensions_mut().remove().unwrap_or_default();
@@ -313,7 +371,7 @@ impl Engine {
             && response.status().is_success()
             && expiry::is_no_store(response.headers())
             && self.lifetime(key) == Lifetime::Origin
-            && site.cluster().is_some_and(|cluster| !cluster.is_pinned(key));
+            && site.cluster().is_some_and(|cluster| !cluster.has(Setting::Pin(key)));
         if is_refused { Err(UpdateError::NoStore) } else { Ok(fetched) }
     }
 }

@@ -5,12 +5,14 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use headers::{ContentLength, HeaderMapExt};
 use http::{
     Extensions, HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts,
     uri::Authority,
 };
 use http_body_util::{BodyExt, Limited};
+use tokio::time::Instant;
 
 use super::{
     admission::admit,
@@ -35,11 +37,23 @@ use crate::{
 
 pub(super) type Reply = Result<Response<Body>, MountError>;
 
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 pub(super) const ALWAYS_VALIDATE: Lifetime = Lifetime::Fixed(Duration::ZERO);
 
 /// What an exchange needs from the engine.
 pub(super) trait Policy: Upstream {
     fn lifetime(&self, key: &Key) -> Lifetime;
+
+    fn is_mutable(&self, key: &Key) -> bool;
+
+    /// Returns the key of its package, or else `key` without its query and headers.
+    fn owner(&self, key: &Key) -> Key;
+
+    /// Fails if a rule denies `key` by its name.
+    fn check_denied(&self, key: &Key) -> Result<(), RouteError>;
+
+    /// See `Preset::respond`.
+    fn respond<'a>(&'a self, exchange: &'a Exchange<'a>) -> BoxFuture<'a, Reply>;
 
     /// Returns whether clients get 404 for `key` once its origin has removed it.
     fn hides_removed(&self, key: &Key) -> bool;
@@ -65,6 +79,23 @@ pub(super) struct Exchange<'a> {
 }
 
 impl Exchange<'_> {
+    /// Responds as if the client had requested `key`.
+    pub(super) async fn respond_as(&self, key: &Key) -> Reply {
+        self.policy.check_denied(key)?;
+        let path = self.site.resource(key).path;
+        let reply = self.policy.respond(&Exchange { key, path, ..self.clone() }).await;
+        if is_failure(&reply) && !self.policy.is_mutable(key) {
+            self.site.failures.insert(self.policy.owner(key), (key.clone(), Instant::now()));
+        }
+        reply
+    }
+
+    /// Returns an immutable key of the same package as `key` that could not be served a moment ago.
+    pub(super) fn recent_failure(&self, key: &Key) -> Option<Key> {
+        let (failed, at) = self.site.failures.get(&self.policy.owner(key))?;
+        (at.elapsed() < FAILURE_TTL).then_some(failed)
+    }
+
     /// Serves `key` as it is stored, with the client's conditions and range.
     pub(super) async fn serve(&self, key: &Key) -> Reply {
         let route = |conditions| self.route(key, self.policy.lifetime(key), self.request.method.clone(), conditions);
@@ -118,7 +149,11 @@ impl Exchange<'_> {
 
     /// Reads a small object.
     pub(super) async fn text(&self, key: &Key, lifetime: Lifetime) -> Result<Response<String>, MountError> {
-        let (mut head, mut content) = self.whole(key, lifetime).await?.into_parts();
+        self.text_of(self.whole(key, lifetime).await?).await
+    }
+
+    pub(super) async fn text_of(&self, response: Response<Body>) -> Result<Response<String>, MountError> {
+        let (mut head, mut content) = response.into_parts();
         if head.headers.contains_key(DOCUMENT) {
             (_, content) = self.render(&mut head.extensions, content).await?;
         }
@@ -168,7 +203,7 @@ impl Exchange<'_> {
     async fn route(&self, key: &Key, lifetime: Lifetime, method: Method, conditions: &[HeaderName]) -> Reply {
         match self.cluster.is_held(key) {
             true => self.route_listed(key, lifetime, &method, conditions).await,
-            false => Box::pin(self.route_cold(key, lifetime, &method, conditions)).await,
+            false => Box::pin(self.fetch_or_recall(key, lifetime, &method, conditions)).await,
         }
     }
 
@@ -210,4 +245,9 @@ pub(super) fn copy_freshness(source: &HeaderMap, derived: &mut HeaderMap) {
 
 pub(super) fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
     headers.iter().filter(|(name, _)| names.contains(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Returns whether the origin or the cluster has failed, as opposed to giving an answer.
+pub(super) fn is_failure<T>(result: &Result<T, MountError>) -> bool {
+    matches!(result, Err(MountError::Route(error)) if error.status().is_server_error() || matches!(error, RouteError::Offline { .. }))
 }

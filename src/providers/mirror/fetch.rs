@@ -15,6 +15,7 @@ use super::{
     rewrite::{Parser, Rewriting, invalid},
     site::Site,
 };
+use crate::provider::Report;
 use crate::{
     key::Key,
     provider::{
@@ -236,7 +237,7 @@ impl Fetched {
             let key = key.clone();
             let report = move || {
                 if let Some(cluster) = cluster {
-                    cluster.report_corrupt(&key);
+                    cluster.report(&key, Report::Corrupt);
                 }
             };
             self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| digest.verify(bytes, report.clone()))));

@@ -5,7 +5,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use url::Url;
 
-use super::rewrite::{invalid, json};
+use super::rewrite::{compute, invalid, json};
 use crate::{
     provider::UpdateError,
     providers::{origin::error::host, parts::ByteStream},
@@ -49,7 +49,7 @@ impl Format {
                 start.extend_from_slice(&chunk);
                 return Ok(Some((once(Bytes::new()).boxed(), Some((url, download, start)))));
             }
-            let task = tokio::task::spawn_blocking(move || self.check(&url, &start).map(|()| start));
+            let task = compute(start.len().min(needed), move || self.check(&url, &start).map(|()| start));
             let start = task.await.map_err(|error| UpdateError::Failed(error.to_string()))??;
             Ok(Some((once(start.into()).chain(download).boxed(), None)))
         });

@@ -16,7 +16,7 @@ use super::{
     exchange::{Exchange, Reply},
     gate::Gate,
     gzip::{self, Compressor},
-    site::{LONG_QUERY, TOO_LONG, base_name},
+    site::{TOO_LONG, base_name},
 };
 use crate::{
     key::Key,
@@ -24,6 +24,8 @@ use crate::{
         Answer, Body, CacheOutcome, Cluster, Frontend, MountError, ServedBy, VALIDATION,
         deny::{DenyList, RefusalReason, Rule},
         expiry::Lifetime,
+        header_names::EARLIER,
+        tier::LongQuery,
     },
     providers::parts::plain,
     route_error::RouteError,
@@ -78,6 +80,7 @@ impl MirrorFrontend {
                 .get_or_insert(ServedBy { node: exchange.cluster.node().clone(), outcome: CacheOutcome::Stale });
         }
         let headers = response.headers_mut();
+        headers.remove(EARLIER);
         for name in varies_by {
             headers.append(header::VARY, name.into());
         }
@@ -160,12 +163,12 @@ impl Frontend for MirrorFrontend {
     }
 
     fn release<'k>(&self, key: &'k Key) -> (&'k str, Option<Cow<'k, str>>) {
-        let name = self.gate.name(key);
+        let name = self.engine.name(key);
         (name.owner, name.version())
     }
 
     fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
-        self.gate.denial(rules, key)
+        self.engine.denial(rules, key)
     }
 
     fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
@@ -197,7 +200,7 @@ impl Frontend for MirrorFrontend {
     }
 
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
-        let (request, body) = request.into_parts();
+        let (mut request, body) = request.into_parts();
         let path = self.engine.site.resource(key).path;
         let body = match request.method {
             Method::GET | Method::HEAD if path == UNMIRRORED => {
@@ -209,13 +212,10 @@ impl Frontend for MirrorFrontend {
             Method::POST if self.engine.preset.reads_by_post(path) => read_body(body).await?,
             _ => return Ok(self.refuse_write()),
         };
-        match request.uri.query().filter(|_| key.as_str().ends_with(TOO_LONG)) {
-            Some(query) => {
-                let query = self.engine.forwarded_query(base_name(key), query);
-                LONG_QUERY.scope(query, Box::pin(self.read(key, request, &body))).await
-            }
-            None => self.read(key, request, &body).await,
+        if let Some(query) = request.uri.query().filter(|_| key.as_str().ends_with(TOO_LONG)) {
+            request.extensions.insert(LongQuery(self.engine.forwarded_query(base_name(key), query)));
         }
+        self.read(key, request, &body).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use headers::{ContentLength, HeaderMapExt};
-use http::Method;
+use http::{Method, Response};
 use http_body_util::{BodyExt, Limited};
 
 use super::{
@@ -25,13 +25,22 @@ impl Site {
 
     /// Reads a small object of any age, if it is held.
     pub(super) async fn read_held(&self, path: &str) -> Option<Bytes> {
+        self.open_held(path).await.map(Response::into_body)
+    }
+
+    pub(super) fn holds(&self, path: &str) -> bool {
+        self.key(path).is_ok_and(|key| self.cluster().is_some_and(|cluster| cluster.is_held(&key)))
+    }
+
+    /// Like [`read_held`](Self::read_held), with the headers.
+    pub(super) async fn open_held(&self, path: &str) -> Option<Response<Bytes>> {
         let key = self.key(path).ok()?;
         let cluster = self.cluster().filter(|cluster| cluster.is_held(&key))?;
         let (head, mut body) = cluster.request(&key, request_for(&key)).await.ok()?.into_parts();
         if head.headers.contains_key(DOCUMENT) {
             (_, body) = Stored::open(body).await.ok()?.render(String::new()).await.ok()?;
         }
-        Some(Limited::new(body, TEXT_BYTES_MAX).collect().await.ok()?.to_bytes())
+        Some(Response::from_parts(head, Limited::new(body, TEXT_BYTES_MAX).collect().await.ok()?.to_bytes()))
     }
 
     /// Returns the size of a file if all of it is held, under its own name or by a link.

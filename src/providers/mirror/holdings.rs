@@ -1,6 +1,9 @@
-//! Compares what the cluster holds of the targets of a tag or a branch. Pure.
+//! Compares what the cluster holds of the targets of a tag or a branch, or of the generations of an index. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Beyond this many earlier targets or generations, only the best and the latest are kept.
+pub(super) const EARLIER_MAX: usize = 4;
 
 /// What is known about one image or commit. Its items are platforms or files.
 #[derive(Debug, Default)]

@@ -19,21 +19,23 @@
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission` | a client's request |
 //! | `fetch`, `links` | a request to the origin, and the lookup of an artifact in its index |
-//! | `refusals`, `answers`, `outage` | absences and refusals: recognizing, storing and repeating them |
+//! | `refusals`, `answers` | absences and refusals: recognizing and storing them |
 //! | `heads` | headers of immutable content without a copy |
 //! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
-//! | `gate`, `releases` | deny rules and the minimum age; how each kind names and lists versions (pure) |
+//! | `gate`, `name`, `releases` | deny rules and the minimum age; how each kind names and lists versions (pure) |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
 //! | `sharing`, `shared_origin` | content that is stored once by its digest: serving it, and fetching it |
-//! | `pointers`, `holdings`, `held` | tags and branches, and their target in an outage |
+//! | `outage` | the rule for a failing origin, and the fallbacks |
+//! | `holdings`, `history`, `held`, `choices` | which earlier target or generation is the most complete |
 //! | `store` | a directory or a bucket as the origin |
 //! | `registries` | the choice among several OCI mirrors |
 
 mod accept;
 mod admission;
 mod answers;
+mod choices;
 mod config;
 mod corruption;
 mod document;
@@ -48,11 +50,12 @@ mod gate;
 mod gzip;
 mod heads;
 mod held;
+mod history;
 mod holdings;
 mod html;
 mod links;
+mod name;
 mod outage;
-mod pointers;
 mod preset;
 mod presets;
 mod provider;

@@ -11,6 +11,7 @@ use super::{
     exchange::{Exchange, Reply},
     fetch::{Fetch, Fetched},
     format::Format,
+    history::HashedIndex,
     holdings::Holdings,
     rules::Lifetime,
     site::Site,
@@ -132,6 +133,16 @@ pub(super) trait Preset: Send + Sync {
 
     /// Returns the path and the id of each content that the manifest at `path` uses.
     async fn links_of(&self, _path: &str, _content: BoxFuture<'_, Option<Bytes>>) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// Returns the format of `path`, if it is an index that names its parts by hash.
+    fn hashed_index(&self, _path: &str) -> Option<&'static dyn HashedIndex> {
+        None
+    }
+
+    /// Returns small files that earlier clients will need because `path` has new content. Each has alternative paths.
+    async fn companions(&self, _site: &Site, _path: &str, _content: BoxFuture<'_, Option<Bytes>>) -> Vec<Vec<String>> {
         Vec::new()
     }
 

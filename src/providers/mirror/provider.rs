@@ -9,6 +9,7 @@ use http::{Request, Response, StatusCode, Uri, request::Parts};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
+use super::outage::generations;
 use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     engine::{Engine, UNMIRRORED},
@@ -110,6 +111,11 @@ impl Mirror {
     async fn update_from_origin(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         let Self { engine, files, .. } = self;
         let site = &self.engine.site;
+        if generations::is_history(key) && context.derived.is_none() {
+            // The origin has never had it.
+            context.report_changed(false);
+            return files.has(key).await?.then_some(()).ok_or(UpdateError::NotFound);
+        }
         let lists = engine.preset.lists_replaceable(site.resource(key).path);
         let artifacts = || async move { if lists { replaced::listed(engine, files, key).await } else { None } };
         let before = artifacts().await.unwrap_or_default();
@@ -121,8 +127,9 @@ impl Mirror {
             result => result?,
         }
         let stored =
-            async { Some(files.serve(key, Request::new(empty())).await.ok()?.collect().await.ok()?.to_bytes()) };
-        engine.link_in_background(engine.preset.links_of(site.resource(key).path, Box::pin(stored)).await);
+            || async { Some(files.serve(key, Request::new(empty())).await.ok()?.collect().await.ok()?.to_bytes()) };
+        engine.link_in_background(engine.preset.links_of(site.resource(key).path, Box::pin(stored())).await);
+        site.prefetch(engine.preset.companions(site, site.resource(key).path, Box::pin(stored())).await);
         // The clients that wait for this index request its artifacts next.
         if let Some((after, cluster)) = artifacts().await.zip(site.cluster()) {
             replaced::replace(&*cluster, &after - &before).await;

@@ -16,10 +16,11 @@ use super::{
     engine::Engine,
     exchange::{ALWAYS_VALIDATE, Exchange, Policy, Reply},
     rules::Lifetime,
+    site::base_name,
 };
 use crate::{
     key::Key,
-    provider::{FRESH, UpdateError, VALIDATION, header_names::REMOVED},
+    provider::{FRESH, Feature, Report, UpdateError, VALIDATION, header_names::REMOVED},
     providers::Files,
     route_error::RouteError,
 };
@@ -44,7 +45,8 @@ impl Removals {
     pub(super) async fn confirm(&self, engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
         let site = &engine.site;
         let noticed = Instant::now();
-        let cluster = site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports_revisions());
+        let cluster =
+            site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports(Feature::Revisions));
         let cluster = cluster.ok_or(UpdateError::NotFound)?;
         if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
             return Err(UpdateError::NotFound);
@@ -60,7 +62,7 @@ impl Removals {
             *last = Some(Survey { began, family: family.to_owned(), has_vanished: cluster.has_vanished(key).await });
         }
         if last.as_ref().is_some_and(|survey| survey.has_vanished) {
-            cluster.note_deleted(key);
+            cluster.report(key, Report::Deleted);
             return Err(UpdateError::Unavailable(format!(
                 "{} lacks most of the held names, so their copies are served",
                 site.origin()
@@ -104,7 +106,10 @@ impl Exchange<'_> {
     /// Checks the other variants of a removed name now, because an outage would leave them installable.
     async fn validate_relatives(&self, key: &Key) {
         let Ok(name) = self.site.key(self.site.resource(key).path) else { return };
-        let mut others = self.cluster.mutable_children(&name).await;
+        let mut others = self.cluster.held_keys(&format!("{name}/")).await;
+        others.retain(|other| {
+            self.policy.is_mutable(other) && (base_name(other) == name.as_str() || self.policy.owner(other) == name)
+        });
         others.push(name);
         others.retain(|other| other != key && self.cluster.is_held(other));
         let validate = |other: Key| async move {

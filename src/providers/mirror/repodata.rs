@@ -13,6 +13,7 @@ use url::Url;
 
 use super::{
     document::{Document, Editor},
+    history::{HashedIndex, PartPaths},
     rewrite::{json, json_error, read_all},
 };
 
@@ -71,9 +72,7 @@ pub(super) fn compressed(bytes: Vec<u8>, url: &Url) -> Result<Document, String> 
 
 /// Parses `repodata_shards.msgpack.zst`.
 pub(super) fn sharded(bytes: Vec<u8>, url: &Url) -> Result<Document, String> {
-    let mut packed = read_all(decoder(&bytes)?, SHARD_INDEX_BYTES_MAX)?;
-    let index = rmpv::decode::read_value_with_max_depth(&mut packed.as_slice(), DEPTH_MAX);
-    let mut index = index.map_err(|error| format!("malformed MessagePack: {error}"))?;
+    let mut index = unpack(&bytes)?;
     let info = field(&mut index, "info").ok_or("the index has no `info`")?;
     let mut links = Vec::new();
     for name in [PACKAGES, SHARDS] {
@@ -83,9 +82,52 @@ pub(super) fn sharded(bytes: Vec<u8>, url: &Url) -> Result<Document, String> {
     if links.iter().all(|(_, folder)| folder.is_empty()) {
         return Ok(Document::new(bytes, &links));
     }
-    packed.clear();
-    rmpv::encode::write_value(&mut packed, &index).map_err(|error| error.to_string())?;
-    Ok(Document::new(compress(&packed)?, &links))
+    Ok(Document::new(pack(&index)?, &links))
+}
+
+/// The index of shards.
+pub(super) struct Shards;
+
+impl HashedIndex for Shards {
+    fn parts(&self, path: &str, index: &[u8]) -> PartPaths {
+        let folder = path.trim_end_matches(|letter| letter != '/');
+        let part = |(name, hash): &(Value, Value)| {
+            let hex = match hash {
+                Value::Binary(bytes) => hex::encode(bytes),
+                text => text.as_str()?.to_owned(),
+            };
+            Some((name.as_str()?.to_owned(), vec![format!("{folder}{hex}.msgpack.zst")]))
+        };
+        unpack(index).unwrap_or(Value::Nil)["shards"].as_map().into_iter().flatten().filter_map(part).collect()
+    }
+
+    fn is_signed(&self) -> bool {
+        false
+    }
+
+    fn with_parts(&self, index: &[u8], parts: &PartPaths) -> Option<Vec<u8>> {
+        let mut index = unpack(index).ok()?;
+        let Value::Map(shards) = field(&mut index, "shards")? else { return None };
+        for (name, hash) in shards {
+            if let Some(paths) = parts.get(name.as_str()?) {
+                let hex = paths.first()?.rsplit('/').next()?.split('.').next()?;
+                *hash = Value::Binary(hex::decode(hex).ok()?);
+            }
+        }
+        pack(&index).ok()
+    }
+}
+
+fn unpack(bytes: &[u8]) -> Result<Value, String> {
+    let packed = read_all(decoder(bytes)?, SHARD_INDEX_BYTES_MAX)?;
+    let index = rmpv::decode::read_value_with_max_depth(&mut packed.as_slice(), DEPTH_MAX);
+    index.map_err(|error| format!("malformed MessagePack: {error}"))
+}
+
+fn pack(index: &Value) -> Result<Vec<u8>, String> {
+    let mut packed = Vec::new();
+    rmpv::encode::write_value(&mut packed, index).map_err(|error| error.to_string())?;
+    compress(&packed)
 }
 
 /// Returns whether the stream is complete, looks like an index, and never mentions `base_url`.

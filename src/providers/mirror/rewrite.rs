@@ -66,7 +66,8 @@ impl Rewriting {
 
     async fn run(self, bytes: Vec<u8>) -> Result<Document, UpdateError> {
         let permit = self.permits.clone().acquire_owned().await;
-        let task = tokio::task::spawn_blocking(move || {
+        let is_compressed = self.is_gzip || matches!(self.parser, Parser::Binary { .. });
+        let task = compute(if is_compressed { usize::MAX } else { bytes.len() }, move || {
             let _permit = permit;
             self.parse(bytes).map_err(|reason| invalid(&self.url, reason))
         });
@@ -89,6 +90,15 @@ impl Rewriting {
             }
         }
     }
+}
+
+/// Runs `work` on the blocking pool, unless it reads so few `bytes` that the change of threads would cost more.
+pub(super) async fn compute<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, tokio::task::JoinError> {
+    const INLINE_BYTES_MAX: usize = 16 << 10;
+    if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
 }
 
 /// Decompresses at most `limit` bytes.

@@ -107,7 +107,7 @@ impl Engine {
             let is_verified = Block::checksums_of(key).is_some_and(|checksums| cluster.is_held(&checksums));
             let supplies =
                 |link: &Key| is_verified || supplier.is_none_or(|tag| *tag == supplier_of(self.family(link)).0);
-            Vec::from_iter(cluster.links_to(key).into_iter().filter(|link| supplies(link) && self.check(link).is_ok()))
+            Vec::from_iter(cluster.links(key).into_iter().filter(|link| supplies(link) && self.check(link).is_ok()))
         };
         // The claim of a new link may still be on its way.
         if usable().is_empty() {

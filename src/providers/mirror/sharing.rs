@@ -6,6 +6,7 @@
 use headers::{ContentLength, HeaderMapExt, LastModified};
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 
+use super::outage::driver::{Equal, Outcome};
 use super::{
     exchange::{Exchange, Reply, select},
     heads,
@@ -13,6 +14,8 @@ use super::{
     rules::Lifetime,
     site::{Site, base_name, short_hash},
 };
+use crate::provider::Feature;
+use crate::provider::Setting;
 use crate::{
     key::Key,
     provider::{
@@ -24,13 +27,17 @@ use crate::{
     route_error::RouteError,
 };
 
+/// A response extension: the link is that of another name.
+#[derive(Clone)]
+struct Borrowed;
+
 impl Site {
     /// Returns whether `name` should be served from shared content.
     pub(super) fn shares(&self, name: &Key) -> bool {
         let is_plain = !self.prefix.is_empty() && base_name(name) == name.as_str();
         is_plain
             && self.cluster().is_some_and(|cluster| {
-                let is_enabled = || cluster.supports_content() && !cluster.has_own_settings(name);
+                let is_enabled = || cluster.supports(Feature::Content) && !cluster.has(Setting::OwnLimits(name));
                 !cluster.is_held_or_fetching(name) && (cluster.link_of(name).is_some() || is_enabled())
             })
     }
@@ -43,9 +50,9 @@ impl Exchange<'_> {
         let Some(known) = self.cluster.link_of(self.key).or_else(named).filter(|_| self.site.shares(self.key)) else {
             return self.serve_immutable(self.key).await;
         };
-        let own = Box::pin(async { Ok((self.text(&known, Lifetime::Forever).await?, true)) });
-        let (described, is_own) =
-            self.or_in_outage(own, Box::pin(async { Some(Ok((self.borrow_link(preset).await?, false))) })).await?;
+        let own = Box::pin(self.text(&known, Lifetime::Forever));
+        let described = self.with_fallback(own, &mut Equal(Box::pin(self.borrow_link(preset)))).await?;
+        let is_own = described.extensions().get::<Borrowed>().is_none();
         let mut headers = heads::decode(described.body());
         let link = preset.content_id(self.path, &headers).and_then(|id| content::link(self.key, &id));
         let Some((shared, link)) = link.as_ref().and_then(content::target).zip(link) else {
@@ -86,7 +93,7 @@ impl Exchange<'_> {
         let mut request = self.request.clone();
         request.extensions.insert(supplier_of(repository));
         let is_foreign = |link: &Key| preset.family(self.site.resource(link).path) != repository;
-        let may_be_foreign = || !self.cluster.is_held(shared) && self.cluster.links_to(shared).iter().any(is_foreign);
+        let may_be_foreign = || !self.cluster.is_held(shared) && self.cluster.links(shared).iter().any(is_foreign);
         let is_distrusted = || async { may_be_foreign() && self.site.was_corrupt(shared).await };
         // A range of a running download is not verified.
         let is_part = request.headers.get(header::RANGE).is_some_and(|range| !range.as_bytes().ends_with(b"-"));
@@ -105,7 +112,7 @@ impl Exchange<'_> {
     }
 
     /// Reads the link of another name that the client may read, if this repository lists the same content.
-    async fn borrow_link(&self, preset: &dyn Preset) -> Option<Response<String>> {
+    async fn borrow_link(&self, preset: &dyn Preset) -> Option<Outcome<String>> {
         let shared = content::target(&content::link(self.key, &preset.listed_id(self.site, self.path).await?)?)?;
         let may_read = |link: &Key| {
             let package = self.site.key(preset.family(self.site.resource(link).path));
@@ -114,9 +121,10 @@ impl Exchange<'_> {
                 .get()
                 .is_none_or(|MayRead(may_read)| package.is_ok_and(|package| may_read(&package)))
         };
-        let link =
-            self.cluster.links_to(&shared).into_iter().find(|link| self.cluster.is_held(link) && may_read(link))?;
-        self.text(&link, Lifetime::Forever).await.ok()
+        let link = self.cluster.links(&shared).into_iter().find(|link| self.cluster.is_held(link) && may_read(link))?;
+        let mut borrowed = self.text(&link, Lifetime::Forever).await.ok()?;
+        borrowed.extensions_mut().insert(Borrowed);
+        Some(Ok(borrowed))
     }
 }
 

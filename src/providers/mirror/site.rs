@@ -15,28 +15,27 @@ use url::Url;
 
 use super::{
     answers::Answers,
+    choices::Choices,
     config::MirrorConfig,
     escape::{IN_PATH, to_url},
+    history::Substitute,
     resource::Resource,
     rules::CacheRule,
 };
 use crate::{
     durable::Durable,
     key::{Key, KeyError},
-    provider::{Answer, Body, Cluster, empty, expiry::ANY_AGE, header_names::MAX_AGE},
+    provider::{Answer, Body, Cluster, Report, Setting, empty, expiry::ANY_AGE, header_names::MAX_AGE},
     providers::origin::{client::OriginHttp, identity, tokens::TokenClient},
 };
-
-tokio::task_local! {
-    /// The query of the current request, if it does not fit into its key.
-    pub(super) static LONG_QUERY: String;
-}
 
 /// Stands in a key for a query that does not fit, such as a long cursor. Such a request is passed through.
 pub(super) const TOO_LONG: &str = "!long";
 /// Bounds the CPU time and the memory that rewriting takes.
 const REWRITES_MAX: usize = 2;
 const CACHE_ENTRIES: usize = 1_024;
+/// Each has the size of an index.
+const SUBSTITUTES_MAX: usize = 32;
 
 pub(super) struct Site {
     /// `NAME/`, or empty.
@@ -50,14 +49,15 @@ pub(super) struct Site {
     pub(super) fingerprint: String,
     /// Which of an index's two possible URLs the origin has turned out to serve.
     pub(super) has_other_layout: Arc<OnceLock<bool>>,
-    /// When a request last gave up waiting for the origin, unless it has responded since.
-    pub(super) timed_out: ArcSwapOption<Instant>,
     /// The signed URL that the origin redirects each split file to, if any.
     pub(super) signed_urls: Cache<Key, Option<Url>>,
     /// For each package, the last immutable key that could not be served, and when.
-    pub(super) failures: Cache<String, (Key, Instant)>,
-    /// The target of each pointer for an outage and its expiry, by its list of targets and whether the outage had begun.
-    pub(super) fallbacks: Cache<(Key, String, bool), (String, Instant)>,
+    pub(super) failures: Cache<Key, (Key, Instant)>,
+    /// The target of each pointer for an outage, and the substitute of each index.
+    pub(super) targets: Choices<String>,
+    pub(super) substitutes: Choices<Option<Substitute>>,
+    /// For each checksum log, the size up to which its held tiles have been extended.
+    pub(super) logs: Cache<String, u64>,
     answers: Arc<Answers>,
 }
 
@@ -66,10 +66,11 @@ impl Site {
         Self {
             fingerprint: identity::fingerprint(&http.origin),
             has_other_layout: Arc::default(),
-            timed_out: ArcSwapOption::empty(),
+            logs: Cache::new(CACHE_ENTRIES),
             signed_urls: Cache::new(CACHE_ENTRIES),
             failures: Cache::new(CACHE_ENTRIES),
-            fallbacks: Cache::new(CACHE_ENTRIES),
+            targets: Choices::new(CACHE_ENTRIES),
+            substitutes: Choices::new(SUBSTITUTES_MAX),
             answers: Answers::open(durable, &config.files.data).into(),
             prefix: config.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default(),
             client: TokenClient::new(http),
@@ -105,7 +106,8 @@ impl Site {
 
     /// Returns whether a member still uses the origin with this fingerprint. Otherwise its answers are void.
     pub(super) fn is_in_use(&self, fingerprint: &str) -> bool {
-        fingerprint == self.fingerprint || self.cluster().is_some_and(|cluster| cluster.is_peers_origin(fingerprint))
+        fingerprint == self.fingerprint
+            || self.cluster().is_some_and(|cluster| cluster.has(Setting::OtherOrigin(fingerprint)))
     }
 
     pub(super) fn recall_here(&self, key: &Key) -> Option<Answer> {
@@ -133,7 +135,22 @@ impl Site {
         if (self.remember_here(key, answer.clone()) || answer.is_some())
             && let Some(cluster) = self.cluster()
         {
-            cluster.share(key, answer);
+            cluster.report(key, Report::Answered(answer));
+        }
+    }
+
+    /// Fetches files in the background, each from the first of its paths that works.
+    pub(super) fn prefetch(&self, files: Vec<Vec<String>>) {
+        for paths in files {
+            let Some(cluster) = self.cluster() else { return };
+            let keys = Vec::from_iter(paths.iter().filter_map(|path| self.key(path).ok()));
+            cluster.clone().spawn(Box::pin(async move {
+                for key in keys {
+                    if cluster.is_held_or_fetching(&key) || cluster.request(&key, request_for(&key)).await.is_ok() {
+                        break;
+                    }
+                }
+            }));
         }
     }
 
@@ -150,7 +167,7 @@ impl Site {
     }
 }
 
-pub(super) fn short_hash(text: &str) -> String {
+pub(super) fn short_hash(text: &(impl AsRef<[u8]> + ?Sized)) -> String {
     hex::encode(&Sha256::digest(text)[..16])
 }
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     key::{Key, NodeName},
-    provider::{Scope, ScrubThrottle, ServeError, UpdateContext, UpdateError, handover},
+    provider::{Scope, ScrubThrottle, ServeError, UpdateContext, UpdateError, tier::OriginCall},
     providers::{
         git::{
             origin::template::Remote,
@@ -91,8 +91,15 @@ impl Mirrors {
                 // The rest of a partial mirror can take minutes, so listings come from the origin until then.
                 let is_partial = self.references(key).await.is_ok_and(|ours| coverage::is_partial(&ours));
                 let _registration = is_partial.then(|| self.pending.register(key, remote, Serves::Listings));
-                self.sync(key, remote, &Scope::all(), handover::take().map(|listing| *listing), Dating::Now, context)
-                    .await
+                self.sync(
+                    key,
+                    remote,
+                    &Scope::all(),
+                    OriginCall::take_offer().map(|listing| *listing),
+                    Dating::Now,
+                    context,
+                )
+                .await
             }
         }
     }

@@ -12,17 +12,15 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::{activity::Activity, findings::Listing, ref_files, store::Mirrors, transfer::Transfer};
-use crate::providers::git::protocol::bases::bases;
 use crate::{
     durable::Durable,
     key::Key,
-    provider::{
-        DataVersion, Scope, UpdateContext, UpdateError, Validation, handover, scope::RESPONDED, tier::OriginCall,
-    },
+    provider::{DataVersion, Scope, UpdateContext, UpdateError, Validation, tier::OriginCall},
     providers::{
         git::{
             origin::{lister::Lister, template::Remote},
             protocol::{
+                bases::bases,
                 object::Format,
                 plan::{Broken, Plan},
                 references::References,
@@ -82,7 +80,7 @@ impl Dating {
 impl Mirrors {
     /// Compares `scope` with the origin, and keeps the listing for the update. Writes nothing.
     pub(crate) async fn validate(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
-        let responded = RESPONDED.try_with(Clone::clone).unwrap_or_default();
+        let responded = OriginCall::responded();
         let on_name = &|_: &[u8]| responded.cancel();
         let listing =
             self.origin.run(key, true, |remote| async move { self.list(key, &remote, scope, on_name).await }).await?;
@@ -97,7 +95,7 @@ impl Mirrors {
             }
         }
         if scope.is_all() {
-            handover::offer(listing)
+            OriginCall::offer(listing)
         } else {
             self.findings.keep(key, listing)
         }

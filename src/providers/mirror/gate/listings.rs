@@ -14,6 +14,7 @@ use crate::{
         document::{Editor, Stored},
         exchange::Exchange,
         releases::{IndexFormat, Refused, Release},
+        rewrite::compute,
         site::short_hash,
     },
     util::memory::SharedCache,
@@ -72,6 +73,13 @@ impl<'a> Index<'a> {
         Ok(Self { exchange, key, package: package.to_owned(), format, head, body: Some(body), text: Bytes::new() })
     }
 
+    /// Gives it an `ETag` that depends on the `refused` releases.
+    pub(super) fn retag(&mut self, refused: &Refused) {
+        if let Some(tag) = self.head.headers.get_mut(header::ETAG).filter(|_| !refused.is_empty()) {
+            *tag = format!("\"{}\"", short_hash(&format!("{tag:?}{refused:?}"))).parse().expect("it is hexadecimal");
+        }
+    }
+
     fn version(&self) -> Option<Version> {
         Some((self.key.clone(), self.head.headers.get(header::ETAG)?.clone()))
     }
@@ -92,7 +100,7 @@ impl<'a> Index<'a> {
         let permit = exchange.site.rewrites.clone().acquire_owned().await;
         let text = self.text.clone();
         let package = self.package.clone();
-        let task = tokio::task::spawn_blocking(move || {
+        let task = compute(text.len(), move || {
             let _permit = permit;
             work(&String::from_utf8_lossy(&text), &package)
         });
@@ -112,11 +120,8 @@ impl Listings {
         if let Some(version) = version { self.parsed.get_or_insert_async(&version, parse).await } else { parse.await }
     }
 
-    /// Returns the index without the `refused` releases, and gives it an `ETag` that depends on them.
+    /// Returns the index without the `refused` releases. It must have their [tag](Index::retag).
     pub(super) async fn filtered(&self, index: &mut Index<'_>, refused: Refused) -> Result<Bytes, MountError> {
-        if let Some(tag) = index.head.headers.get_mut(header::ETAG).filter(|_| !refused.is_empty()) {
-            *tag = format!("\"{}\"", short_hash(&format!("{tag:?}{refused:?}"))).parse().expect("it is hexadecimal");
-        }
         let version = index.version();
         let url = index.exchange.mirror_url()?;
         let format = index.format;

@@ -1,56 +1,14 @@
 //! Decides about the keys and releases of one package. Pure.
 
-use std::{
-    borrow::Cow,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use crate::{
     provider::deny::Rule,
-    providers::{
-        escape::unescape,
-        mirror::releases::{Refusal, Release, Versions},
+    providers::mirror::{
+        name::Name,
+        releases::{NOT_HELD, Refusal, Release},
     },
 };
-
-/// A key without its query and headers, in parts.
-#[derive(Clone, Copy)]
-pub(in crate::providers::mirror) struct Name<'k> {
-    pub(super) whole: &'k str,
-    /// The key of its package.
-    pub(in crate::providers::mirror) owner: &'k str,
-    /// The same without the mirror's name.
-    pub(super) package: &'k str,
-    /// What follows the package.
-    pub(super) file: &'k str,
-    pub(super) versions: Option<&'static dyn Versions>,
-}
-
-impl<'k> Name<'k> {
-    pub(in crate::providers::mirror) fn version(&self) -> Option<Cow<'k, str>> {
-        self.versions?.version(self.package, self.file).map(unescaped)
-    }
-
-    /// Returns a rule for this key, its package or the version in its name.
-    pub(super) fn rule<'r>(&self, rules: &[&'r Rule]) -> Option<&'r Rule> {
-        rules.first()?;
-        self.rule_for(rules, self.whole, self.version().as_deref())
-    }
-
-    fn rule_for<'r>(&self, rules: &[&'r Rule], key: &str, version: Option<&str>) -> Option<&'r Rule> {
-        let names = [key, self.owner, &unescaped(key)];
-        rules.iter().copied().find(|rule| {
-            let has_version = |(version, versions): (&str, &dyn Versions)| {
-                rule.matches_release(self.owner, version, |ruled| versions.covers(ruled, version))
-            };
-            names.iter().any(|name| rule.matches(name)) || version.zip(self.versions).is_some_and(has_version)
-        })
-    }
-}
-
-fn unescaped(text: &str) -> Cow<'_, str> {
-    if text.contains('%') { String::from_utf8_lossy(&unescape(text)).into_owned().into() } else { text.into() }
-}
 
 /// All that applies to one package.
 pub(super) struct Policy<'a> {
@@ -82,6 +40,7 @@ impl Policy<'_> {
         let min_age = humantime::format_duration(self.min_age.unwrap_or_default());
         match refusal {
             Refusal::Denied(message) => message,
+            Refusal::NotHeld => format!("{subject}: {NOT_HELD}"),
             Refusal::TooYoung(allowed) => {
                 // The formatter has no later years.
                 let allowed = allowed.min(SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799));

@@ -2,36 +2,32 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use headers::{Age, ContentLength, ETag, HeaderMapExt, IfNoneMatch};
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use headers::{Age, HeaderMapExt};
+use http::Method;
 use quick_cache::sync::Cache;
 
 use super::{
     listings::{Index, Listings},
-    policy::{Name, Policy},
+    policy::Policy,
+    steered::Steered,
+    view::{Viewer, dated_index, refuse},
 };
 use crate::{
     key::Key,
     provider::{
-        Block, MountError, content,
-        deny::{DenyList, Rule, split_version},
-        empty,
-        expiry::Lifetime,
-        full,
-        header_names::DOCUMENT,
+        MountError,
+        deny::{DenyList, split_version},
+        expiry::{self, Lifetime},
     },
     providers::mirror::{
         config::{MirrorConfig, MirrorError, MirrorKind},
         document::Stored,
         engine::Engine,
         exchange::{ALWAYS_VALIDATE, Exchange, Reply},
-        gzip::RenderedFor,
+        name::Name,
         preset::file_name,
-        releases::{IndexFormat, Refusal, Refused, Release, normalize_rule, npm},
-        resource::with_header,
-        site::base_name,
+        releases::{IndexFormat, Refusal, Release, normalize_rule, npm},
     },
-    route_error::RouteError,
 };
 
 const MATURE_ENTRIES: usize = 100_000;
@@ -54,30 +50,6 @@ impl Gate {
             exempt.set(pattern, Some(&Arc::default()));
         }
         Ok(Self { engine, min_age, exempt, mature: Cache::new(MATURE_ENTRIES), listings: Listings::new() })
-    }
-
-    pub(in crate::providers::mirror) fn name<'k>(&self, key: &'k Key) -> Name<'k> {
-        let Engine { site, preset, kind, .. } = &*self.engine;
-        let whole = base_name(key);
-        let path = whole.strip_prefix(&site.prefix).unwrap_or(whole);
-        let package = preset.family(path);
-        let (owner, file) = whole.split_at(whole.len() - path.len() + package.len());
-        Name {
-            whole,
-            owner: owner.trim_end_matches('/'),
-            package,
-            file: file.trim_start_matches('/'),
-            versions: kind.versions(),
-        }
-    }
-
-    /// Returns a rule that denies `key` by its name.
-    pub(in crate::providers::mirror) fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
-        let file = Block::parse(key).map(|block| block.version.file);
-        let name = self.name(file.as_ref().unwrap_or(key));
-        // Shared content is reached only through its names.
-        name.rule(&rules.concerning(name.owner))
-            .filter(|_| content::id(key).is_none() && self.engine.preset.handshake() != Some(name.package))
     }
 
     /// Accepts the path of a URL as well as a key.
@@ -123,7 +95,7 @@ impl Gate {
 
     /// Returns what applies to the package of `key`, if anything does.
     fn policy<'a>(&'a self, rules: &'a DenyList, key: &'a Key) -> Option<Policy<'a>> {
-        let name = (self.min_age.is_some() || !rules.is_empty()).then(|| self.name(key))?;
+        let name = (self.min_age.is_some() || !rules.is_empty()).then(|| self.engine.name(key))?;
         let denied = rules.concerning(name.owner);
         let exempt = self.exempt.concerning(name.owner);
         let min_age = self.min_age.filter(|_| name.rule(&exempt).is_none());
@@ -133,83 +105,54 @@ impl Gate {
     /// Responds to a read.
     pub(in crate::providers::mirror) async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
         let rules = exchange.cluster.deny_rules();
-        let preset = self.engine.preset;
         let key = exchange.key;
-        if let Some(policy) = self.policy(&rules, key).filter(|_| preset.package(exchange.path).is_some())
-            && let Some(format) = policy.name.versions.and_then(|versions| versions.index())
-        {
-            exchange.cluster.check_denied(key)?;
-            let name = policy.name;
-            let is_npm = self.engine.kind == MirrorKind::Npm;
-            let is_artifact = !self.engine.is_mutable(key);
-            let is_redirected = self.engine.kind == MirrorKind::Pypi
-                && name.file.is_empty()
-                && !exchange.request.uri.path().ends_with('/');
-            let is_tag = is_npm
-                && !is_artifact
-                && name.version().is_none()
-                && (name.file == npm::DIST_TAGS || !name.file.starts_with('@'));
-            if is_tag || format.is_index(name.package, name.file) && !is_redirected {
-                return Box::pin(self.serve_index(exchange, &policy, format)).await;
-            }
-            if (is_artifact || name.version().is_some()) && self.needs_index(&policy, key) {
-                Box::pin(self.check_release(exchange, &policy, format)).await?;
-            }
+        let name = self.engine.name(key);
+        let policy = self.policy(&rules, key);
+        let is_in_package = !name.file.is_empty() || self.engine.preset.package(exchange.path).is_some();
+        let Some(format) = name.versions.and_then(|versions| versions.index()).filter(|_| is_in_package) else {
+            return exchange.respond_as(key).await;
+        };
+        exchange.policy.check_denied(key)?;
+        if self.reads_index(exchange, name, format) {
+            return Box::pin(self.serve_index(exchange, policy, format)).await;
         }
-        exchange.respond_as(preset, key).await
+        if let Some(policy) = policy
+            && (!self.engine.is_mutable(key) || name.version().is_some())
+            && self.needs_index(&policy, key)
+        {
+            Box::pin(self.check_release(exchange, &policy, format)).await?;
+        }
+        exchange.respond_as(key).await
+    }
+
+    /// Returns whether the response is the index of a package, or is computed from it.
+    fn reads_index(&self, exchange: &Exchange<'_>, name: Name<'_>, format: &dyn IndexFormat) -> bool {
+        let is_redirected =
+            self.engine.kind == MirrorKind::Pypi && name.file.is_empty() && !exchange.request.uri.path().ends_with('/');
+        let is_derived = self.engine.is_mutable(exchange.key) && format.source_of(name.package, name.file).is_some();
+        is_derived || format.is_index(name.package, name.file) && !is_redirected
     }
 
     async fn serve_index(
         &self,
         exchange: &Exchange<'_>,
-        policy: &Policy<'_>,
+        policy: Option<Policy<'_>>,
         format: &'static dyn IndexFormat,
     ) -> Reply {
-        let name = policy.name;
-        let is_npm = self.engine.kind == MirrorKind::Npm;
-        let dated = dated_index(policy.name, format)?;
-        let tag = Some(name.file).filter(|file| is_npm && !file.is_empty());
-        // npm's abbreviated metadata has no times, and all clients accept the full form.
-        let key = if is_npm && policy.min_age.is_some() || tag.is_some() { &dated } else { exchange.key };
-        let open = |key: &Key| Index::open(exchange, key.clone(), name.package, format, exchange.policy.lifetime(key));
-        let mut index = open(key).await?;
-        let mut releases = self.listings.releases(&mut index).await?;
-        if policy.min_age.is_some() && *key != dated && releases.iter().any(|release| release.published.is_none()) {
-            let others = self.listings.releases(&mut open(&dated).await?).await?;
-            let times = BTreeMap::from_iter(others.iter().map(|other| (file_name(&other.file), other.published)));
-            releases = releases
-                .iter()
-                .map(|it| Release {
-                    published: it.published.or_else(|| *times.get(file_name(&it.file))?),
-                    ..it.clone()
-                })
-                .collect();
+        let is_filtered = policy.is_some();
+        let name = self.engine.name(exchange.key);
+        let policy = policy.unwrap_or(Policy { name, denied: Vec::new(), exempt: Vec::new(), min_age: None });
+        let viewer = Viewer { exchange, listings: &self.listings, policy: &policy, format };
+        let current = if is_filtered {
+            viewer.render(viewer.open(None).await?).await?
+        } else {
+            exchange.respond_as(exchange.key).await?
+        };
+        if !format.can_steer() {
+            return Ok(current);
         }
-        let now = exchange.site.now();
-        let refused = Refused::from_iter(
-            releases.iter().filter_map(|it| policy.judge(it, now).map(|refusal| (it.file.clone(), refusal))),
-        );
-        if !releases.is_empty() && releases.iter().all(|it| refused.get(&it.file) == Some(&Refusal::Undated)) {
-            return Err(refuse(exchange, policy, Refusal::Undated));
-        }
-        let mut content = self.listings.filtered(&mut index, refused).await?;
-        if let Some(tag) = tag {
-            content = npm::by_tag(&content, tag).ok_or_else(|| exchange.not_found())?.into();
-        }
-        let mut head = index.head;
-        for name in [DOCUMENT, header::ACCEPT_RANGES, header::LAST_MODIFIED] {
-            head.headers.remove(name);
-        }
-        head.headers.typed_insert(ContentLength(content.len() as u64));
-        head.headers.append(header::VARY, HeaderValue::from_static("x-forwarded-host, x-forwarded-proto"));
-        head.extensions.insert(RenderedFor(exchange.mirror_url()?));
-        let condition = exchange.request.headers.typed_get::<IfNoneMatch>().zip(head.headers.typed_get::<ETag>());
-        if condition.is_some_and(|(held, tag)| !held.precondition_passes(&tag)) {
-            head.status = StatusCode::NOT_MODIFIED;
-            head.headers.remove(header::CONTENT_LENGTH);
-        }
-        let has_body = head.status == StatusCode::OK && exchange.request.method == Method::GET;
-        Ok(Response::from_parts(head, if has_body { full(content) } else { empty() }))
+        let mut steered = Steered::new(viewer, current.headers());
+        exchange.with_fallback(Box::pin(async { Ok(current) }), &mut steered).await
     }
 
     /// Checks an artifact, or the metadata of one version, against the index.
@@ -261,14 +204,6 @@ impl Gate {
     }
 }
 
-fn dated_index(name: Name<'_>, format: &dyn IndexFormat) -> Result<Key, MountError> {
-    Ok(Key::new(
-        format
-            .dated_variant()
-            .map_or_else(|| name.owner.to_owned(), |variant| with_header(name.owner, &header::ACCEPT, variant)),
-    )?)
-}
-
 /// Returns the first name in `index` for the URL that `alias` links to.
 async fn conventional_name(
     exchange: &Exchange<'_>,
@@ -289,8 +224,4 @@ async fn age_of_copy(exchange: &Exchange<'_>) -> Option<Duration> {
     exchange.cluster.is_held(exchange.key).then_some(())?;
     let response = exchange.route_stored(exchange.key, Lifetime::Forever, &Method::HEAD, &[]).await.ok()?;
     response.headers().typed_get::<Age>().map(Into::into)
-}
-
-fn refuse(exchange: &Exchange<'_>, policy: &Policy<'_>, refusal: Refusal) -> MountError {
-    RouteError::Denied { key: exchange.key.clone(), reason: policy.explain(refusal) }.into()
 }

@@ -3,20 +3,21 @@
 //! An index must match the signed release file that the client has just read. So a request for `Packages.xz` is served from the
 //! immutable key `Packages.xz/sha256:HEX`, with the hash that the cluster's release file lists.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use http::{HeaderValue, header};
+use http::{HeaderValue, Response, header};
 
 use crate::{
-    provider::{MountError, UpdateError, digest::Digest},
+    key::Key,
+    provider::{Body, MountError, UpdateError, digest::Digest},
     providers::mirror::{
         exchange::{ALWAYS_VALIDATE, Exchange, Reply},
         fetch::{Fetch, Fetched},
         format::Format,
+        history::{Generation, HashedIndex, PartPaths},
         preset::{INDEX, Preset, file_name, segments},
         rules::Lifetime,
-        site::request_for,
     },
     route_error::RouteError,
 };
@@ -63,6 +64,10 @@ impl Preset for Apt {
         lifetime == Lifetime::Forever && !path.contains(".diff/")
     }
 
+    fn hashed_index(&self, path: &str) -> Option<&'static dyn HashedIndex> {
+        matches!(file_name(path), "InRelease" | "Release").then_some(&Self)
+    }
+
     fn streams(&self, path: &str) -> bool {
         listed(path).is_none()
     }
@@ -79,6 +84,15 @@ impl Preset for Apt {
             Box::pin(prefetch_whole(exchange, index)).await;
         }
         let name = file_name(exchange.path);
+        if self.hashed_index(exchange.path).is_some() {
+            return Box::pin(exchange.open_generation(exchange.key, &Self, &|| Box::pin(exchange.serve(exchange.key))))
+                .await;
+        }
+        if name == "Release.gpg"
+            && let Some(earlier) = Box::pin(earlier_signature(exchange)).await
+        {
+            return Ok(earlier);
+        }
         if self.lifetime(exchange.path) == Lifetime::Forever || !INDEXES.iter().any(|index| name.starts_with(index)) {
             return exchange.serve(exchange.key).await;
         }
@@ -93,6 +107,53 @@ impl Preset for Apt {
             reply => reply,
         }
     }
+}
+
+impl HashedIndex for Apt {
+    /// Leaves out patches. They serve only clients that have an index, and those ignore an older release file.
+    fn parts(&self, path: &str, index: &[u8]) -> PartPaths {
+        let folder = &path[..path.len() - file_name(path).len()];
+        let mut parts = PartPaths::new();
+        for (name, digest) in entries(&String::from_utf8_lossy(index)).filter(|(name, _)| !name.contains(".diff/")) {
+            let part = format!("{folder}{name}");
+            parts
+                .entry(name.to_owned())
+                .or_default()
+                .extend([format!("{part}/{digest}"), path_by_hash(&part, &digest)]);
+        }
+        parts
+    }
+
+    fn is_signed(&self) -> bool {
+        true
+    }
+
+    fn signature(&self, path: &str) -> Option<String> {
+        (file_name(path) == "Release").then(|| format!("{path}.gpg"))
+    }
+
+    fn expiry(&self, index: &[u8]) -> Option<SystemTime> {
+        let date = str::from_utf8(index).ok()?.lines().find_map(|line| line.strip_prefix("Valid-Until:"))?;
+        Some(chrono::DateTime::parse_from_rfc2822(&date.trim().replace("UTC", "GMT")).ok()?.into())
+    }
+}
+
+async fn open_release(exchange: &Exchange<'_>, key: &Key, lifetime: Lifetime) -> Reply {
+    Box::pin(exchange.open_generation(key, &Apt, &|| Box::pin(exchange.whole(key, lifetime)))).await
+}
+
+/// Returns the signature of the earlier `Release` that clients get, if they get one.
+async fn earlier_signature(exchange: &Exchange<'_>) -> Option<Response<Body>> {
+    let release = exchange.path.strip_suffix(".gpg").filter(|path| exchange.site.holds(path))?;
+    let (mut head, _) =
+        open_release(exchange, &exchange.site.key(release).ok()?, Lifetime::Forever).await.ok()?.into_parts();
+    let signature = head.extensions.remove::<Generation>()?.signature?;
+    Some(exchange.substitute(head, signature))
+}
+
+fn path_by_hash(index: &str, digest: &Digest) -> String {
+    let folder = &index[..index.len() - file_name(index).len()];
+    format!("{folder}by-hash/{}/{}", digest.algorithm.to_uppercase(), digest.hex)
 }
 
 /// Serves the version of an index that a release file within `lifetime` lists.
@@ -113,19 +174,10 @@ async fn prefetch_whole(exchange: &Exchange<'_>, index: &str) -> Option<()> {
     let (release, name) = release_of(exchange, index, Lifetime::Forever).await.ok()??;
     let (extension, digest) = COMPRESSIONS.iter().find_map(|it| Some((it, find(&release, &format!("{name}{it}"))?)))?;
     let path = match release.lines().any(|line| line.trim().eq_ignore_ascii_case("Acquire-By-Hash: yes")) {
-        true => format!(
-            "{}by-hash/{}/{}",
-            index.strip_suffix(file_name(index))?,
-            digest.algorithm.to_uppercase(),
-            digest.hex
-        ),
+        true => path_by_hash(index, &digest),
         false => format!("{index}{extension}/{digest}"),
     };
-    let cluster = exchange.cluster.clone();
-    let key = exchange.site.key(&path).ok().filter(|key| !cluster.is_held_or_fetching(key))?;
-    exchange.cluster.spawn(Box::pin(async move {
-        let _ = cluster.request(&key, request_for(&key)).await;
-    }));
+    exchange.site.prefetch(vec![vec![path]]);
     Some(())
 }
 
@@ -144,10 +196,15 @@ async fn release_of<'p>(
     // During an outage, the absence of the others cannot be confirmed.
     releases.sort_by_cached_key(|(key, _)| !exchange.cluster.is_held(key));
     for (key, name) in releases {
-        match exchange.text(&key, lifetime).await {
-            Err(MountError::Route(RouteError::NotFound { .. } | RouteError::Forbidden { .. })) => {}
-            release => return Ok(Some((release?.into_body(), name))),
-        }
+        let release = match open_release(exchange, &key, lifetime).await {
+            Err(MountError::Route(RouteError::NotFound { .. } | RouteError::Forbidden { .. })) => continue,
+            release => release?,
+        };
+        let text = match release.extensions().get::<Generation>() {
+            Some(earlier) => String::from_utf8_lossy(&earlier.index).into_owned(),
+            None => exchange.text_of(release).await?.into_body(),
+        };
+        return Ok(Some((text, name)));
     }
     Ok(None)
 }
@@ -162,16 +219,20 @@ fn release_folders(path: &str) -> Vec<(&str, &str)> {
 
 /// Returns the strongest hash that a release file lists for `name`.
 pub(in crate::providers::mirror) fn find(release: &str, name: &str) -> Option<Digest> {
+    entries(release).filter(|(file, _)| *file == name).map(|(_, digest)| digest).max_by_key(|digest| digest.hex.len())
+}
+
+/// Iterates over the names and hashes in a release file.
+fn entries(release: &str) -> impl Iterator<Item = (&str, Digest)> {
     let mut field = "";
-    let digests = release.lines().filter_map(|line| {
+    release.lines().filter_map(move |line| {
         if !line.starts_with([' ', '\t']) {
             field = line.trim_end().trim_end_matches(':');
         }
         let mut words = line.split_ascii_whitespace();
-        let hex = words.next().filter(|_| words.nth(1).is_some_and(|file| file.trim_start_matches("./") == name))?;
-        Digest::new(field.trim_end_matches("Sum"), hex)
-    });
-    digests.max_by_key(|digest| digest.hex.len())
+        let digest = Digest::new(field.trim_end_matches("Sum"), words.next()?)?;
+        Some((words.nth(1)?.trim_start_matches("./"), digest))
+    })
 }
 
 fn check_release(text: &str) -> Result<(), String> {

@@ -12,6 +12,7 @@ use crate::{
         escape::to_url,
         exchange::{Exchange, Reply},
         fetch::{Fetch, Fetched, Index},
+        history::HashedIndex,
         preset::{INDEX, Preset, file_name},
         repodata::{self, JSON_BYTES_MAX, PACKAGES, SHARD_INDEX_BYTES_MAX, SHARDS},
         rewrite::Parser,
@@ -33,6 +34,10 @@ impl Preset for Conda {
 
     fn is_text(&self, path: &str) -> bool {
         path.ends_with(".json")
+    }
+
+    fn hashed_index(&self, path: &str) -> Option<&'static dyn HashedIndex> {
+        (file_name(path) == INDEXES[0]).then_some(&repodata::Shards)
     }
 
     fn is_probed(&self, path: &str) -> bool {
@@ -58,6 +63,10 @@ impl Preset for Conda {
                 response.headers_mut().remove(name);
             }
             return Ok(response);
+        }
+        if let Some(format) = self.hashed_index(exchange.path) {
+            return Box::pin(exchange.open_generation(exchange.key, format, &|| Box::pin(exchange.serve_document())))
+                .await;
         }
         if parser(exchange.path).is_some() {
             return exchange.serve_document().await;

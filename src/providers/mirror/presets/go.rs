@@ -3,23 +3,33 @@
 //! Keys are the paths, except that a module's version list has the module's own key. Go's hashes cover the files in a zip, not
 //! the zip, so verification is left to the client.
 
+mod tiles;
+
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Response, StatusCode};
 
+use self::tiles::Tile;
 use crate::{
     provider::{Body, UpdateError},
     providers::{
         mirror::{
+            exchange::{Exchange, Reply},
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
+            outage::driver::Equal,
             preset::{INDEX, Preset},
             rules::Lifetime,
+            site::Site,
         },
         parts::plain,
     },
 };
 
 const LIST: &str = "/@v/list";
+/// How many tiles are extended after one lookup.
+const EXTENSIONS_MAX: usize = 128;
 const SUMDB: &str = "sumdb/";
 
 pub(super) struct Go;
@@ -58,9 +68,32 @@ impl Preset for Go {
         Some(plain(status, format!("{message}\n")))
     }
 
+    async fn companions(&self, site: &Site, path: &str, content: BoxFuture<'_, Option<Bytes>>) -> Vec<Vec<String>> {
+        let Some((log, _)) = path.split_once("/lookup/").filter(|_| path.starts_with(SUMDB)) else { return Vec::new() };
+        let size = content.await.and_then(|lookup| tiles::tree_size(&lookup));
+        let Some(size) = size.filter(|size| Some(*size) > site.logs.get(log)) else { return Vec::new() };
+        site.logs.insert(log.to_owned(), size);
+        let held = site.held_paths(&[log, tiles::FOLDER].concat()).await;
+        let missing = tiles::extensions(held.iter().filter_map(|path| Some(Tile::parse(path)?.1)), size);
+        // An origin may delete a partial tile once it is full.
+        missing.iter().rev().take(EXTENSIONS_MAX).map(|tile| vec![tile.path(log), tile.full().path(log)]).collect()
+    }
+
+    async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
+        let current = Box::pin(exchange.serve(exchange.key));
+        exchange.with_fallback(current, &mut Equal(Box::pin(cut_from_wider_tile(exchange)))).await
+    }
+
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         fetch.file(&[fetch.path, if is_module(fetch.path) { LIST } else { "" }].concat()).await
     }
+}
+
+async fn cut_from_wider_tile(exchange: &Exchange<'_>) -> Option<Reply> {
+    let (log, tile) = Tile::parse(exchange.path).filter(|(log, _)| log.starts_with(SUMDB))?;
+    let wider = tile.wider().map(|wider| wider.path(log)).find(|path| exchange.site.holds(path))?;
+    let (head, hashes) = exchange.site.open_held(&wider).await?.into_parts();
+    Some(Ok(exchange.substitute(head, hashes.get(..tile.bytes())?.to_vec().into())))
 }
 
 /// A module without tags has an empty list. Clients skip the lines that they do not understand.

@@ -19,7 +19,7 @@ mod masks;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use headers::{CacheControl, ContentLength, HeaderMapExt};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use serde_json::{Value, json};
@@ -28,9 +28,10 @@ use url::{Url, form_urlencoded};
 use crate::{
     key::Key,
     provider::{
-        Answer, Body, ClientName, MountError, UpdateError, content,
+        Answer, Body, ClientName, Feature, MountError, UpdateError, content,
         digest::{Digest, is_hex},
         header_names::EARLIER,
+        tier::LongQuery,
     },
     providers::{
         escape::to_url,
@@ -40,11 +41,12 @@ use crate::{
             fetch::{Fetch, Fetched, Index},
             format::{Format, TEXT_BYTES_MAX},
             holdings::Holdings,
+            outage::driver::Equal,
             preset::{INDEX, Preset, is_name, json_response, segments},
             resource::with_query,
             rewrite::{Parser, invalid, json},
             rules::Lifetime,
-            site::{LONG_QUERY, Site, TOO_LONG, base_name, short_hash},
+            site::{Site, TOO_LONG, base_name, short_hash},
         },
         origin::client::read_body,
     },
@@ -221,7 +223,9 @@ impl Preset for Hf {
             "" if repository == WHOAMI => Ok(whoami(exchange)),
             "" | "resolve" | "revision" | "tree" | PATHS_INFO if names_branch => Box::pin(serve_branch(exchange)).await,
             "resolve" | "tree" => {
-                exchange.or_in_outage(Box::pin(serve_named(exchange)), Box::pin(serve_unlisted(exchange))).await
+                exchange
+                    .with_fallback(Box::pin(serve_named(exchange)), &mut Equal(Box::pin(serve_unlisted(exchange))))
+                    .await
             }
             _ => serve_named(exchange).await,
         };
@@ -318,7 +322,7 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
     let Location { repository, section, revision, file } = Location::of(exchange.path);
     let (section, branch) = if section.is_empty() { ("revision", "main") } else { (section, revision) };
     let key = site.key(&format!("{repository}/@{BRANCH}/{branch}"))?;
-    if !cluster.supports_content() && !cluster.is_held(&key) {
+    if !cluster.supports(Feature::Content) && !cluster.is_held(&key) {
         return serve_named(exchange).await;
     }
     let file = if file.is_empty() { String::new() } else { format!("/{file}") };
@@ -352,7 +356,7 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
         (cluster.is_held(exchange.key) && !(section == "resolve" && cluster.is_held(&key))).then_some(())?;
         Some(serve_named(exchange).await)
     };
-    exchange.or_in_outage(Box::pin(through_pointer), Box::pin(by_name)).await
+    exchange.with_fallback(Box::pin(through_pointer), &mut Equal(Box::pin(by_name))).await
 }
 
 /// Answers a probe for an optional file or folder that the held metadata of its commit does not list.
@@ -395,7 +399,10 @@ async fn serve_paths_info(exchange: &Exchange<'_>) -> Reply {
     let queries = path_queries(exchange.body).map_err(RouteError::Request)?;
     let key_of = |query: &str| exchange.site.key(&with_query(exchange.path.to_owned(), query));
     let missing = queries.iter().filter(|query| !key_of(query).is_ok_and(|key| exchange.cluster.is_held(&key)));
-    if missing.count() > 1 && Hf.lifetime(exchange.path) == Lifetime::Forever && exchange.cluster.supports_content() {
+    if missing.count() > 1
+        && Hf.lifetime(exchange.path) == Lifetime::Forever
+        && exchange.cluster.supports(Feature::Content)
+    {
         let others = queries[1..].iter().filter_map(|query| Some(query.split_once('&')?.1));
         let form = Vec::from_iter([&*queries[0]].into_iter().chain(others)).join("&");
         let found = Box::pin(read_batch(exchange, form)).await?;
@@ -414,19 +421,21 @@ async fn read_batch(exchange: &Exchange<'_>, form: String) -> Result<String, Mou
     let key_of = |query: &str| exchange.site.key(&with_query(exchange.path.to_owned(), query));
     let first = key_of(&format!("!{}", short_hash(&form)))?;
     let successor = key_of(&format!("!{}", short_hash(&format!("unmasked {form}"))))?;
-    let read = |key| exchange.text(key, Lifetime::Forever).map_ok(Response::into_body);
     let passed = key_of(TOO_LONG)?;
-    let ask = LONG_QUERY.scope(form, read(&passed));
+    let mut request = exchange.request.clone();
+    request.extensions.insert(LongQuery(form));
+    let with_form = Exchange { request: &request, ..exchange.clone() };
+    let ask = Box::pin(with_form.text(&passed, Lifetime::Forever));
     let Some(key) = [&successor, &first].into_iter().find(|key| exchange.cluster.is_held(key)) else {
-        let found = ask.await?;
+        let found = ask.await?.into_body();
         exchange.cluster.store(&first, found.clone().into()).await;
         return Ok(found);
     };
-    let held = read(key).await?;
-    if !masks::is_masked(&held) {
-        return Ok(held);
+    let held = exchange.text(key, Lifetime::Forever).await?;
+    if !masks::is_masked(held.body()) {
+        return Ok(held.into_body());
     }
-    let found = exchange.or_in_outage(Box::pin(ask), Box::pin(async { Some(Ok(held)) })).await?;
+    let found = exchange.with_fallback(ask, &mut Equal(Box::pin(async { Some(Ok(held)) }))).await?.into_body();
     if !masks::is_masked(&found) {
         exchange.cluster.store(&successor, found.clone().into()).await;
     }

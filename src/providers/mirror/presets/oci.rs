@@ -23,12 +23,14 @@ use crate::{
         mirror::{
             accept,
             escape::EMPTY,
-            exchange::{Exchange, Reply},
+            exchange::{ALWAYS_VALIDATE, Exchange, Reply, is_failure},
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
             holdings::Holdings,
+            outage::cold::Variant,
             preset::{INDEX, Preset, is_name, json_response, segments},
             registries::namespace,
+            resource::with_header,
             rules::Lifetime,
             site::Site,
         },
@@ -177,20 +179,19 @@ impl Preset for Oci {
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
-        let mut response =
-            match split(exchange.path) {
-                (PING, ..) => json_response(StatusCode::OK, &json!({})),
-                (repository, "tags", _) => {
-                    let pointer = exchange.text(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
-                    Box::pin(exchange.serve_target(self, exchange.key, &pointer, &|digest| {
-                        format!("{repository}/@manifests/{digest}")
-                    }))
+        let mut response = match split(exchange.path) {
+            (PING, ..) => json_response(StatusCode::OK, &json!({})),
+            (_, "tags", _) if !exchange.cluster.is_held(exchange.key) => {
+                let current = Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key)));
+                exchange
+                    .with_fallback(current, &mut Variant::new(exchange, Box::pin(serve_other_variant(exchange))))
                     .await?
-                }
-                (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
-                (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
-                _ => exchange.serve(exchange.key).await?,
-            };
+            }
+            (_, "tags", _) => Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key))).await?,
+            (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
+            (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
+            _ => exchange.serve(exchange.key).await?,
+        };
         let headers = response.headers_mut();
         headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
         if let Some(namespace) = namespace(&exchange.request.uri).and_then(|name| name.parse().ok()) {
@@ -198,6 +199,34 @@ impl Preset for Oci {
         }
         Ok(response)
     }
+}
+
+async fn serve_tag(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
+    let pointer = exchange.text(exchange.key, lifetime).await?;
+    let path_of = |digest: &str| format!("{}/@manifests/{digest}", split(exchange.path).0);
+    exchange.serve_target(&Oci, exchange.key, &pointer, &path_of).await
+}
+
+/// Validates the tag as clients with another `Accept` header have got it, and returns a manifest that this client accepts.
+async fn serve_other_variant(exchange: &Exchange<'_>) -> Option<Reply> {
+    let Exchange { site, path, .. } = *exchange;
+    let values = exchange.request.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let accept = Vec::from_iter(values).join(",");
+    let mut paths = vec![path.to_owned()];
+    paths.extend(site.held_paths(&with_header(path, &header::ACCEPT, "")).await);
+    paths.retain(|path| site.holds(path));
+    for path in paths {
+        let key = &site.key(&path).ok()?;
+        let reply = Box::pin(serve_tag(&Exchange { key, ..exchange.clone() }, ALWAYS_VALIDATE)).await;
+        let media_type =
+            reply.as_ref().ok().and_then(|it| it.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next());
+        let is_accepted =
+            media_type.is_none_or(|it| accept.is_empty() || accept::allows(&accept, &[it, "application/*", "*/*"]));
+        if is_accepted && !is_failure(&reply) {
+            return Some(reply);
+        }
+    }
+    None
 }
 
 /// Repeats a refused HEAD as GET, because some registries and their storage support nothing else.

@@ -31,7 +31,9 @@ impl IndexFormat for Cargo {
     }
 
     fn list(&self, text: &str, _package: &str) -> Result<Vec<Release>, String> {
-        Ok(entries(text).map(|(_, version, _)| Release { file: version.clone(), version, published: None }).collect())
+        Ok(entries(text)
+            .map(|(_, version, _)| Release { file: version.clone(), version, published: None, rank: None })
+            .collect())
     }
 
     fn filter(&self, editor: &mut Editor<'_>, _package: &str, refused: &Refused) -> Result<(), String> {

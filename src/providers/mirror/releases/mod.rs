@@ -6,4 +6,4 @@ pub(super) mod paths;
 pub(super) mod pypi;
 mod scheme;
 
-pub(super) use self::scheme::{IndexFormat, Refusal, Refused, Release, Versions, normalize_rule};
+pub(super) use self::scheme::{IndexFormat, NOT_HELD, Rank, Refusal, Refused, Release, Versions, normalize_rule};

@@ -1,10 +1,14 @@
 //! npm packages. A refused version is omitted, and `latest` moves down to one that remains.
+//!
+//! In an outage, `latest` moves to a held version. For ranges below it, versions that are not held are deprecated, which resolvers avoid.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, value::RawValue};
 
-use super::scheme::{IndexFormat, Refused, Release, Versions, is_same_semver, parse_semver, parse_time};
+use super::scheme::{
+    IndexFormat, NOT_HELD, Refusal, Refused, Release, Versions, is_same_semver, parse_semver, parse_time, ranked,
+};
 use crate::providers::{
     escape::escape,
     mirror::{document::Editor, rewrite::json},
@@ -44,6 +48,19 @@ impl IndexFormat for Npm {
         file.is_empty()
     }
 
+    fn can_steer(&self) -> bool {
+        true
+    }
+
+    fn source_of(&self, package: &str, file: &str) -> Option<&'static str> {
+        let is_tag = !file.is_empty() && !file.starts_with('@') && self.version(package, file).is_none();
+        (is_tag || file == DIST_TAGS).then_some("")
+    }
+
+    fn derive(&self, index: &[u8], file: &str) -> Option<String> {
+        by_tag(index, file)
+    }
+
     fn list(&self, text: &str, package: &str) -> Result<Vec<Release>, String> {
         let root: Fields<'_> = json(text)?;
         let times = object(&root, "time");
@@ -51,31 +68,56 @@ impl IndexFormat for Npm {
             file: tarball(package, &version),
             published: times.get(&version).and_then(|time| parse_time(&string(time)?)),
             version,
+            rank: None,
         };
-        Ok(object(&root, "versions").into_keys().map(release).collect())
+        let latest = object(&root, "dist-tags").get("latest").and_then(|latest| parse_semver(&string(latest)?));
+        let releases = object(&root, "versions").into_keys().map(|version| {
+            let parsed = parse_semver(&version).filter(|parsed| Some(parsed) <= latest.as_ref());
+            (release(version), parsed)
+        });
+        Ok(ranked(releases.collect(), |version| version.pre.is_empty()))
     }
 
     fn filter(&self, editor: &mut Editor<'_>, package: &str, refused: &Refused) -> Result<(), String> {
         let root: Fields<'_> = json(editor.text)?;
-        let is_allowed = |version: &String| !refused.contains_key(&tarball(package, version));
+        let refusal = |version: &String| refused.get(&tarball(package, version));
+        let is_allowed = |version: &String| matches!(refusal(version), None | Some(Refusal::NotHeld));
+        let tags = object(&root, "dist-tags").into_iter().filter_map(|(tag, version)| match string(version)? {
+            version if tag == "latest" && refusal(&version).is_some() => {
+                let others = object(&root, "versions").into_keys().filter(|other| refusal(other).is_none());
+                Some((tag, highest_below(&version, others)?))
+            }
+            version => is_allowed(&version).then_some((tag, version)),
+        });
+        let tags = Value::from_iter(tags);
+        let latest = tags["latest"].as_str().and_then(parse_semver);
         for name in ["versions", "time"].into_iter().filter(|name| root.contains_key(*name)) {
             let mut kept = Vec::from_iter(object(&root, name).into_iter().filter(|(version, _)| is_allowed(version)));
             // Keeps the origin's order.
             kept.sort_by_key(|(_, value)| value.get().as_ptr());
-            let kept = Vec::from_iter(kept.into_iter().map(|(name, value)| format!("{}:{value}", Value::from(name))));
-            editor.replace(root[name].get(), format!("{{{}}}", kept.join(",")));
-        }
-        let Some(original) = root.get("dist-tags") else { return Ok(()) };
-        let tags = object(&root, "dist-tags").into_iter().filter_map(|(tag, version)| match string(version)? {
-            version if is_allowed(&version) => Some((tag, version)),
-            version if tag == "latest" => {
-                Some((tag, highest_below(&version, object(&root, "versions").into_keys().filter(is_allowed))?))
+            let mut entries = Vec::new();
+            for (version, value) in kept {
+                let changed = if refusal(&version).is_some() && parse_semver(&version) < latest {
+                    deprecated(value)
+                } else {
+                    None
+                };
+                entries.push(format!("{}:{}", Value::from(version), changed.as_deref().unwrap_or(value.get())));
             }
-            _ => None,
-        });
-        editor.replace(original.get(), Value::from_iter(tags).to_string());
+            editor.replace(root[name].get(), format!("{{{}}}", entries.join(",")));
+        }
+        if let Some(original) = root.get("dist-tags") {
+            editor.replace(original.get(), tags.to_string());
+        }
         Ok(())
     }
+}
+
+/// Returns `None` for anything but the entry of a version.
+fn deprecated(entry: &RawValue) -> Option<String> {
+    let mut fields: serde_json::Map<_, _> = json(entry.get()).ok()?;
+    fields.entry("deprecated").or_insert(NOT_HELD.into());
+    Some(Value::Object(fields).to_string())
 }
 
 /// Prefers stable versions. A prerelease only replaces another prerelease.

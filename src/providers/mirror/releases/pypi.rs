@@ -1,12 +1,12 @@
 //! Python distributions. A young file is omitted. A denied one is yanked (PEP 592), so that an installer which is told to use
-//! exactly that version shows the reason.
+//! exactly that version shows the reason. So is one that is not held in an outage.
 
 use std::collections::BTreeSet;
 
 use pep440_rs::Version;
 use serde_json::Value;
 
-use super::scheme::{IndexFormat, Refusal, Refused, Release, Versions, parse_time};
+use super::scheme::{IndexFormat, NOT_HELD, Refusal, Refused, Release, Versions, parse_time, ranked};
 use crate::providers::{
     escape::from_url,
     mirror::{
@@ -74,13 +74,25 @@ impl IndexFormat for Pypi {
         Some(JSON)
     }
 
+    fn can_steer(&self) -> bool {
+        true
+    }
+
     fn list(&self, text: &str, package: &str) -> Result<Vec<Release>, String> {
+        let mut releases = Vec::new();
+        let mut add = |release: Option<Release>, is_yanked: bool| {
+            let Some(release) = release else { return };
+            let version = release.version.parse::<Version>().ok().filter(|_| !is_yanked);
+            releases.push((release, version));
+        };
         if is_html(text) {
-            let mut releases = Vec::new();
-            visit_tags(text, |tag| releases.extend(of_anchor(&tag, package)))?;
-            return Ok(releases);
+            visit_tags(text, |tag| add(of_anchor(&tag, package), tag.attribute("data-yanked").is_some()))?;
+        } else {
+            for file in file_lists(&mut json(text)?).into_iter().flatten() {
+                add(of_object(file, package), !matches!(file["yanked"], Value::Null | Value::Bool(false)));
+            }
         }
-        Ok(file_lists(&mut json(text)?).into_iter().flatten().filter_map(|file| of_object(file, package)).collect())
+        Ok(ranked(releases, Version::is_stable))
     }
 
     fn filter(&self, editor: &mut Editor<'_>, package: &str, refused: &Refused) -> Result<(), String> {
@@ -95,8 +107,8 @@ impl IndexFormat for Pypi {
         for files in file_lists(&mut root) {
             files.retain_mut(|file| {
                 let Some(Release { file: name, version, .. }) = of_object(file, package) else { return true };
-                let is_kept = match refused.get(&name) {
-                    Some(Refusal::Denied(reason)) => {
+                let is_kept = match refused.get(&name).map(yank_reason) {
+                    Some(Some(reason)) => {
                         yank(file, reason);
                         true
                     }
@@ -119,6 +131,15 @@ impl IndexFormat for Pypi {
     }
 }
 
+/// Returns `None` for a file that is omitted.
+fn yank_reason(refusal: &Refusal) -> Option<&str> {
+    match refusal {
+        Refusal::Denied(reason) => Some(reason),
+        Refusal::NotHeld => Some(NOT_HELD),
+        Refusal::TooYoung(_) | Refusal::Undated => None,
+    }
+}
+
 fn yank(file: &mut Value, reason: &str) {
     let is_api = file.get("digests").is_some();
     file["yanked"] = true.into();
@@ -126,7 +147,7 @@ fn yank(file: &mut Value, reason: &str) {
 }
 
 fn filter_anchor<'a>(editor: &mut Editor<'a>, tag: &Tag<'a>, package: &str, refused: &Refused) -> Option<()> {
-    if let Refusal::Denied(reason) = refused.get(&of_anchor(tag, package)?.file)? {
+    if let Some(reason) = yank_reason(refused.get(&of_anchor(tag, package)?.file)?) {
         editor.replace(tag.name, format!("a data-yanked=\"{}\"", quick_xml::escape::escape(reason)));
         editor.replace(tag.attribute("data-yanked")?.source, "");
     } else {
@@ -170,6 +191,7 @@ fn release(package: &str, link: &str, time: Option<&str>) -> Option<Release> {
         version: Pypi.version(package, &file).unwrap_or_default().to_owned(),
         file,
         published: time.and_then(parse_time),
+        rank: None,
     })
 }
 

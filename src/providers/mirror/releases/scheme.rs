@@ -1,4 +1,4 @@
-//! What deny rules and the minimum age need to know about an ecosystem.
+//! What deny rules, the minimum age and steering need to know about an ecosystem.
 
 use std::{
     collections::BTreeMap,
@@ -14,6 +14,29 @@ pub(in crate::providers::mirror) struct Release {
     pub(in crate::providers::mirror) file: String,
     pub(in crate::providers::mirror) version: String,
     pub(in crate::providers::mirror) published: Option<SystemTime>,
+    /// `None` if resolvers do not choose it by themselves, because it is yanked or above `latest`.
+    pub(in crate::providers::mirror) rank: Option<Rank>,
+}
+
+/// The place of a version among those of its package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::providers::mirror) struct Rank {
+    /// The number of lower versions.
+    pub(in crate::providers::mirror) position: usize,
+    pub(in crate::providers::mirror) is_stable: bool,
+}
+
+/// Ranks the releases that come with a parsed version.
+pub(super) fn ranked<V: Ord + Clone>(
+    releases: Vec<(Release, Option<V>)>,
+    is_stable: impl Fn(&V) -> bool,
+) -> Vec<Release> {
+    let mut order = Vec::from_iter(releases.iter().filter_map(|(_, version)| version.clone()));
+    order.sort_unstable();
+    order.dedup();
+    let rank =
+        |version: V| Rank { position: order.partition_point(|other| *other < version), is_stable: is_stable(&version) };
+    releases.into_iter().map(|(release, version)| Release { rank: version.map(rank), ..release }).collect()
 }
 
 /// Why a release is not served.
@@ -24,7 +47,11 @@ pub(in crate::providers::mirror) enum Refusal {
     /// With the time at which it will be allowed.
     TooYoung(SystemTime),
     Undated,
+    /// It stays listed, but resolvers should avoid it during an outage.
+    NotHeld,
 }
+
+pub(in crate::providers::mirror) const NOT_HELD: &str = "this cache does not hold it, and cannot reach the origin";
 
 /// The refused releases of one package, by file.
 pub(in crate::providers::mirror) type Refused = BTreeMap<String, Refusal>;
@@ -61,6 +88,21 @@ pub(in crate::providers::mirror) trait IndexFormat: Sync {
 
     /// Returns the media type of the variant with publication times, unless that is the default form.
     fn dated_variant(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns whether resolvers can be led to other versions without the loss of an entry.
+    fn can_steer(&self) -> bool {
+        false
+    }
+
+    /// Returns the index below the package from which the mutable `file` can be computed.
+    fn source_of(&self, _package: &str, _file: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Computes such a file.
+    fn derive(&self, _index: &[u8], _file: &str) -> Option<String> {
         None
     }
 
