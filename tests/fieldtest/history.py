@@ -149,25 +149,27 @@ def size(report: Report, repository: History, cluster: Cluster, client: Client, 
 
 
 def jobs(report: Report, repository: History, cluster: Cluster) -> None:
-    """Compares the CPU time of the servers."""
-    with report.row(NAME, f"{JOBS} jobs between pushes") as row:
-        site = cluster.sites(repository.forge)[0]
-        repository.git("branch", "--force", "busy", "HEAD")
-        direct = 0.0
-        cached = 0.0
-        hits = metric(cluster, "git_answers_reused_total")
-        for _ in range(JOBS):
-            repository.push("refs/heads/busy", "busy", ["README.md"])
-            direct -= repository.forge.cpu_seconds()
-            repository.clone("git", repository.direct, 1)
-            direct += repository.forge.cpu_seconds()
-            cached -= sum(node.cpu_seconds() for node in cluster.nodes)
-            repository.clone("git", site, 1)
-            cached += sum(node.cpu_seconds() for node in cluster.nodes)
-        row.note = f"{cached:.2f} CPU seconds, {direct:.2f} directly; aim a third"
-        # The capabilities and the pack, which each of two holders may produce once.
-        if metric(cluster, "git_answers_reused_total") - hits < 2 * (JOBS - 2):
-            raise Failure("a push has emptied the pack cache")
+    """Compares the CPU time of the servers. With one push, it shows what a job costs apart from mirroring the pushes."""
+    site = cluster.sites(repository.forge)[0]
+    repository.git("branch", "--force", "busy", "HEAD")
+    for situation, pushes in [("between pushes", JOBS), ("after one more push", 1)]:
+        with report.row(NAME, f"{JOBS} jobs {situation}") as row:
+            direct = 0.0
+            cached = 0.0
+            hits = metric(cluster, "git_answers_reused_total")
+            for job in range(JOBS):
+                if job < pushes:
+                    repository.push("refs/heads/busy", "busy", ["README.md"])
+                direct -= repository.forge.cpu_seconds()
+                repository.clone("git", repository.direct, 1)
+                direct += repository.forge.cpu_seconds()
+                cached -= sum(node.cpu_seconds() for node in cluster.nodes)
+                repository.clone("git", site, 1)
+                cached += sum(node.cpu_seconds() for node in cluster.nodes)
+            row.note = f"{cached:.2f} CPU seconds, {direct:.2f} directly; aim a third"
+            # The capabilities and the pack, which each of two holders may produce once.
+            if metric(cluster, "git_answers_reused_total") - hits < 2 * (JOBS - 2):
+                raise Failure("a push has emptied the pack cache")
 
 
 def slow_requests(report: Report, repository: History, cluster: Cluster) -> None:

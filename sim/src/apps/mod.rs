@@ -3,6 +3,7 @@
 mod cache;
 mod carts;
 mod durable;
+mod packages;
 
 use crate::{
     env::Application,
@@ -14,5 +15,6 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Cache => cache::application(script),
         BuiltinApp::Carts => carts::application(script),
         BuiltinApp::Durable => durable::application(),
+        BuiltinApp::Packages => packages::application(script),
     }
 }

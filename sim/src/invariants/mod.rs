@@ -61,6 +61,7 @@ pub(crate) mod s39_stops_compose;
 pub(crate) mod s40_members_kept;
 pub(crate) mod s41_cache;
 pub(crate) mod s50_durable;
+pub(crate) mod s51_outages;
 
 use std::time::Duration;
 
@@ -122,4 +123,8 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (48, "actor state: deployments and short pauses lose nothing, and every other loss is counted"),
     (49, "actor calls: values arrive unchanged, waiting calls delay no others, and hand_over is the last message"),
     (50, "durable actors: calls are linearizable, and one that was not applied leaves no trace"),
+    (
+        51,
+        "package mirrors: what was installed once can be installed in an outage, and a working origin gives the newest",
+    ),
 ];

@@ -121,6 +121,8 @@ pub enum BuiltinApp {
     Carts,
     /// Durable actors.
     Durable,
+    /// Mirrors of npm and of a container registry, whose origin has outages.
+    Packages,
 }
 
 impl BuiltinApp {

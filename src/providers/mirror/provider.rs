@@ -67,6 +67,14 @@ impl Mirror {
         Self::open_on(config, Arc::new(Os), None)
     }
 
+    /// Like [`Mirror::open`], with a custom transport to the origin.
+    ///
+    /// # Errors
+    /// See [`MirrorError`].
+    pub fn open_with(config: MirrorConfig, transport: Arc<dyn Transport>) -> Result<Self, MirrorError> {
+        Self::open_on(config, Arc::new(Os), Some(transport))
+    }
+
     /// Like [`Mirror::open`], on a custom file system and optionally with a custom transport.
     ///
     /// # Errors

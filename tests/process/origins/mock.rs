@@ -13,6 +13,7 @@ use super::harness::{Upstream, send};
 
 pub(crate) struct Mock {
     pub(crate) url: String,
+    pub(crate) router: Router,
     requests: Arc<Mutex<Vec<Received>>>,
     _server: AbortOnDropHandle<()>,
 }
@@ -49,7 +50,12 @@ impl Mock {
             log.lock().unwrap().push(request.clone());
             respond(script(&request), port, request)
         });
-        Self { url, requests, _server: AbortOnDropHandle::new(tokio::spawn(serve(listener, router))) }
+        Self {
+            url,
+            requests,
+            router: router.clone(),
+            _server: AbortOnDropHandle::new(tokio::spawn(serve(listener, router))),
+        }
     }
 
     pub(crate) fn git_template(&self) -> String {

@@ -9,7 +9,7 @@ use super::{
     request,
 };
 
-fn is_stale(answer: &Answer) -> bool {
+pub(super) fn is_stale(answer: &Answer) -> bool {
     answer.header("cache-status").contains("stale")
 }
 
@@ -56,23 +56,6 @@ async fn absences_and_refusals_outlast_a_restart_and_a_node() {
 }
 
 #[tokio::test]
-async fn known_names_are_answered_while_the_origin_hangs() {
-    let origin = Registry::start().await;
-    origin.publish("a", "1.0.0", "code");
-    let cluster = origin.cluster(1, "npm=URL", &[]).await;
-    for (delay, headers) in [(0, ABBREVIATED), (3_600, &[])] {
-        origin.state().delay = Duration::from_secs(delay);
-        for (path, status) in [("/npm/absent", 404), ("/npm/a", 200)] {
-            let answer = request(cluster.nodes[0].http, "GET", path, headers).await;
-            assert!(
-                answer.status == status && (delay == 0 || answer.header("cache-status").ends_with("timeout")),
-                "{answer:?}"
-            );
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_reason_is_withheld_if_the_request_had_a_secret() {
     let origin = Registry::start().await;
     origin.respond("/t/canary/a", 403, "canary may not");
@@ -85,31 +68,6 @@ async fn a_reason_is_withheld_if_the_request_had_a_secret() {
         let answer = get(cluster.nodes[0].http, path).await;
         assert!(answer.status == status && !answer.text().contains("canary"), "{answer:?}");
     }
-}
-
-#[tokio::test]
-async fn variants_stand_in_for_each_other_in_an_outage() {
-    let origin = Registry::start().await;
-    ["short", "full"].iter().for_each(|name| origin.publish(name, "1.0.0", "code"));
-    origin.put("/simple/a/", "<a href=a-1.whl>");
-    let cluster = origin.cluster(1, "npm=URL,pypi=URL", &[]).await;
-    let (port, json) = (cluster.nodes[0].http, "application/vnd.pypi.simple.v1+json");
-    request(port, "GET", "/npm/short", ABBREVIATED).await;
-    for path in ["/npm/full", "/npm/absent", "/pypi/simple/a/"] {
-        get(port, path).await;
-    }
-    cluster.until_stored().await;
-    origin.state().outage = Some(503);
-    for (path, accept, status) in [
-        ("/npm/short", "application/json", 200),
-        ("/npm/full", ABBREVIATED[0].1, 200),
-        ("/npm/absent", ABBREVIATED[0].1, 404),
-        ("/pypi/simple/a/", &format!("{json}, text/html;q=0.01"), 200),
-    ] {
-        let answer = request(port, "GET", path, &[("accept", accept)]).await;
-        assert!(answer.status == status && is_stale(&answer), "{path}: {answer:?}");
-    }
-    assert_eq!(request(port, "GET", "/pypi/simple/a/", &[("accept", json)]).await.status, 502);
 }
 
 #[tokio::test]
@@ -179,21 +137,6 @@ async fn deleted_keys_are_dropped_without_a_refresh_policy() {
         request(node.http, "GET", path, RELOAD).await;
     }
     eventually("both are dropped", || async { node.ask(&["keys"]).await.unwrap().is_empty() }).await;
-}
-
-#[tokio::test]
-async fn a_slow_index_is_updated_after_its_client_has_left() {
-    let origin = Registry::start().await;
-    origin.publish("a", "1.0.0", "code");
-    let cluster = origin.cluster(1, "npm=URL", &[]).await;
-    let port = cluster.nodes[0].http;
-    get(port, "/npm/a").await;
-    cluster.until_stored().await;
-    origin.publish("a", "2.0.0", "code");
-    origin.state().delay = Duration::from_secs(5);
-    request(port, "GET", "/npm/a", RELOAD).await;
-    eventually("the new version is listed", || async { get(port, "/npm/a").await.text().contains("2.0.0") }).await;
-    assert_eq!(origin.take_log(), ["GET /a 200"; 2]);
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ fn ago(seconds: u64) -> String {
 }
 
 /// Publishes versions with these ages to npm, PyPI and cargo. The last one is `latest`.
-fn publish(origin: &Registry, name: &str, ages: &[(&str, u64)]) {
+pub(super) fn publish(origin: &Registry, name: &str, ages: &[(&str, u64)]) {
     let (mut npm, mut files, mut crates) = (json!({}), Vec::new(), String::new());
     for (version, age) in ages {
         let (tarball, wheel) = (format!("/{name}/-/other{version}.tgz"), format!("/{name}-{version}-py3-none-any.whl"));
@@ -38,7 +38,7 @@ fn publish(origin: &Registry, name: &str, ages: &[(&str, u64)]) {
     origin.put(&format!("/de/mo/{name}"), crates);
 }
 
-fn wheel(version: &str) -> String {
+pub(super) fn wheel(version: &str) -> String {
     format!("/pypi/files/demo/{}/demo-{version}-py3-none-any.whl", &sha256("code")[..16])
 }
 

@@ -101,11 +101,11 @@ impl Hub {
 }
 
 /// Downloads and verifies an image, and returns its digest.
-pub(super) async fn pull(port: u16, repository: &str, reference: &str) -> String {
-    let manifest = get(port, &format!("/v2/{repository}/manifests/{reference}")).await;
+pub(super) async fn pull(node: impl super::Entry, repository: &str, reference: &str) -> String {
+    let manifest = get(node, &format!("/v2/{repository}/manifests/{reference}")).await;
     assert_eq!(manifest.status, 200, "{manifest:?}");
     for layer in serde_json::from_slice::<Value>(&manifest.body).unwrap()["layers"].as_array().unwrap() {
-        let blob = get(port, &format!("/v2/{repository}/blobs/{}", layer["digest"].as_str().unwrap())).await;
+        let blob = get(node, &format!("/v2/{repository}/blobs/{}", layer["digest"].as_str().unwrap())).await;
         assert_eq!(format!("sha256:{}", sha256(&blob.body)), layer["digest"], "{:.300}", blob.text());
     }
     manifest.header("docker-content-digest").to_owned()

@@ -3,25 +3,28 @@
 mod answers;
 mod cold;
 mod commands;
+
 mod conda;
 mod control;
 mod digests;
-mod error_pages;
-mod gated;
+
 mod hub;
 mod images;
 mod installs;
 mod models;
 mod offline;
-mod pointers;
+
+mod presets;
 mod protocols;
-mod quirks;
+
 mod registry;
 mod settings;
+
 mod web;
 
+use bytes::Bytes;
 use http::Request;
-use http_body_util::Empty;
+use http_body_util::Full;
 
 use super::{
     harness::{self, Answer, QUICK},
@@ -33,12 +36,23 @@ fn config() -> String {
     QUICK.lines().filter(|line| !line.starts_with("refresh")).flat_map(|line| [line, "\n"]).collect()
 }
 
-async fn request(port: u16, method: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
-    let request = Request::builder().method(method).uri(path);
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    harness::send(port, request.body(Empty::new()).unwrap()).await.unwrap()
+/// Where a request enters: the port of a process, or a node in this one.
+trait Entry: Copy {
+    async fn send(self, request: Request<Full<Bytes>>) -> Answer;
 }
 
-async fn get(port: u16, path: &str) -> Answer {
-    request(port, "GET", path, &[]).await
+impl Entry for u16 {
+    async fn send(self, request: Request<Full<Bytes>>) -> Answer {
+        harness::send(self, request).await.unwrap()
+    }
+}
+
+async fn request(node: impl Entry, method: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
+    let request = Request::builder().method(method).uri(path);
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    node.send(request.body(Full::default()).unwrap()).await
+}
+
+async fn get(node: impl Entry, path: &str) -> Answer {
+    request(node, "GET", path, &[]).await
 }

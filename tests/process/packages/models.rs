@@ -1,4 +1,4 @@
-//! The error codes and the less common routes of a Hugging Face hub.
+//! The error codes  of a Hugging Face hub.
 
 use std::sync::{
     Arc,
@@ -47,22 +47,4 @@ async fn error_codes_are_repeated_in_an_outage_and_a_commit_is_not_asked_again()
         }
     }
     assert_eq!(origin.count(|request| request.path().ends_with(&format!("{COMMIT}/optional"))), 1);
-}
-
-#[tokio::test]
-async fn kernels_and_access_checks_are_mirrored_but_the_account_is_not() {
-    let origin = Mock::start(None, |request| Some(response(200, &[], format!("[\"{}\"]", request.path())))).await;
-    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("hf={}", origin.url)]).await;
-    let port = cluster.nodes[0].http;
-    assert!(get(port, "/hf/api/whoami-v2").await.text().contains("anonymous"));
-    assert_eq!(get(port, "/hf/api/models/a/b/auth-check/write").await.status, 403);
-    assert_eq!(origin.count(|_| true), 0);
-    for path in [
-        "/api/kernels/a/b/tree/main",
-        "/api/models/kernels/b/refs",
-        "/api/datasets/a/b/auth-check",
-        &format!("/kernels/a/b/resolve/{COMMIT}/file"),
-    ] {
-        assert_eq!(get(port, &format!("/hf{path}")).await.text(), format!("[\"{path}\"]"));
-    }
 }

@@ -1,4 +1,4 @@
-//! What well-behaved clients and origins do not show: wrong content, broken metadata and token services.
+//! What well-behaved clients and origins do not show: broken metadata and token services.
 
 use std::sync::{
     Arc,
@@ -20,39 +20,6 @@ use super::{
 
 fn sha256(text: &str) -> String {
     hex::encode(Sha256::digest(text))
-}
-
-#[tokio::test]
-async fn an_artifact_with_a_wrong_digest_is_never_kept() {
-    let origin = Mock::start(None, |request| {
-        let hash = sha256("right");
-        let body = match request.path() {
-            "/simple/a/" => format!("<a href='/a.whl#sha256={hash}' data-core-metadata='sha256={hash}'>"),
-            "/a" => json!({ "versions": { "1": { "dist": { "tarball": "/t", "shasum": hash[..40] } } } }).to_string(),
-            "/config.json" => json!({ "dl": format!("http://{}/dl", request.header("host")) }).to_string(),
-            "/1/a" => json!({ "name": "a", "vers": "1", "cksum": hash }).to_string(),
-            "/dists/a/InRelease" => format!("SHA256:\n {hash} 5 main/Packages\n"),
-            _ => "wrong".to_owned(),
-        };
-        Some(response(200, &[("x-linked-etag", &hash)], body))
-    })
-    .await;
-    let mirrors = ["pypi", "npm", "oci", "hf", "cargo", "apt"].map(|kind| format!("{kind}={}", origin.url)).join(",");
-    let cluster = Cluster::start(1, &config(), &["--mirror", &mirrors]).await;
-    let hash = sha256("right");
-    for path in [
-        format!("/pypi/files/a/{}/a.whl", &hash[..16]),
-        format!("/pypi/files/a/{}/a.whl.metadata", &hash[..16]),
-        "/npm/a/-/a-1.tgz".to_owned(),
-        format!("/v2/a/blobs/sha256:{hash}"),
-        format!("/hf/a/b/resolve/{}/c", &hash[..40]),
-        "/cargo/crates/a/1/download".to_owned(),
-        format!("/apt/dists/a/main/by-hash/SHA256/{hash}"),
-        "/apt/dists/a/main/Packages".to_owned(),
-    ] {
-        let refused = get(cluster.nodes[0].http, &path).await;
-        assert!(refused.status == 502 && refused.text().contains("does not match its digest"), "{path}: {refused:?}");
-    }
 }
 
 #[tokio::test]
@@ -136,30 +103,6 @@ async fn a_registry_gets_its_token_and_its_storage_does_not() {
 }
 
 #[tokio::test]
-async fn files_that_describe_each_other_change_together() {
-    const OLD: &str = "<metadata>old</metadata>";
-    const NEW: &str = "<metadata>new</metadata>";
-    let is_new = Arc::new(AtomicBool::new(false));
-    let new = is_new.clone();
-    let origin = Mock::start(None, move |request| {
-        let content = if new.load(SeqCst) { NEW } else { OLD };
-        let release = format!("SHA256:\n {0} 24 a/Packages\n {0} 24 b/Packages\n", sha256(content));
-        Some(response(200, &[], if request.path().ends_with("InRelease") { release } else { content.to_owned() }))
-    })
-    .await;
-    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("apt={0},maven={0}", origin.url)]).await;
-    let text = async |path: &str| get(cluster.nodes[0].http, path).await.text();
-    for _ in 0..2 {
-        assert_eq!([text("/apt/dists/s/a/Packages").await, text("/maven/g/a/maven-metadata.xml").await], [OLD; 2]);
-        cluster.until_stored().await;
-        is_new.store(true, SeqCst);
-    }
-    assert_eq!(text("/maven/g/a/maven-metadata.xml.sha256").await, sha256(OLD));
-    assert_eq!([text("/apt/dists/s/b/Packages").await, text("/apt/dists/s/a/Packages").await], [NEW; 2]);
-    assert!(text("/apt/dists/s/InRelease").await.contains(&sha256(NEW)));
-}
-
-#[tokio::test]
 async fn only_an_https_token_service_gets_the_credentials() {
     let service = Mock::start(None, |request| {
         Some(response(200, &[], json!({ "token": format!("for:{}", request.header("authorization")) }).to_string()))
@@ -185,26 +128,4 @@ async fn only_an_https_token_service_gets_the_credentials() {
         let tags = get(cluster.nodes[0].http, &format!("/v2/{repository}/tags/list")).await;
         assert_eq!(tags.text(), json!({ "tags": [sent] }).to_string());
     }
-}
-
-#[tokio::test]
-async fn paths_info_is_cached_by_path() {
-    let origin = Mock::start(None, |request| {
-        let entries = json!([{ "form": String::from_utf8_lossy(&request.body), "xetHash": "0" }]);
-        (request.head.method == "POST" && request.head.uri == "/api/datasets/a/b/paths-info/main")
-            .then(|| response(200, &[], entries.to_string()))
-    })
-    .await;
-    let cluster = Cluster::start(1, &config(), &["--mirror", &format!("hf={}", origin.url)]).await;
-    let post = async |section: &str, body: &'static str| {
-        let request = Request::post(format!("/hf/api/datasets/a/b/{section}/main"));
-        send(cluster.nodes[0].http, request.body(Full::new(Bytes::from(body))).unwrap()).await.unwrap()
-    };
-    let expected = json!([{ "form": "expand=true&paths=c%2Fd+e" }, { "form": "expand=true&paths=f" }]).to_string();
-    for body in ["paths=c/d%20e&paths=f&expand=True", r#"{"paths":["c/d e","f"],"expand":true}"#] {
-        assert_eq!(post("paths-info", body).await.text(), expected);
-    }
-    assert_eq!(post("paths-info", "").await.status, 400);
-    assert_eq!(post("commit", "paths=f").await.status, 405);
-    assert_eq!(origin.count(|request| request.head.method == "POST"), 2);
 }

@@ -32,6 +32,7 @@ pub(super) struct State {
 
 pub(super) struct Registry {
     pub(super) url: String,
+    pub(super) router: Router,
     state: Arc<Mutex<State>>,
     _server: AbortOnDropHandle<std::io::Result<()>>,
 }
@@ -49,9 +50,17 @@ impl Registry {
             let is_same = request.headers.get("if-none-match").is_some_and(|held| *held == tag);
             let status = state.outage.unwrap_or(if is_same { 304 } else { status });
             state.log.push(format!("{} {} {status}", request.method, request.uri));
-            Ok::<_, Infallible>(response(status, &[("etag", &tag)], Body::from(content)))
+            let manifest = serde_json::from_slice::<serde_json::Value>(&content).unwrap_or_default();
+            let mut headers = vec![("etag", &*tag)];
+            headers.extend(manifest["mediaType"].as_str().map(|name| ("content-type", name)));
+            Ok::<_, Infallible>(response(status, &headers, Body::from(content)))
         });
-        Self { url, state, _server: AbortOnDropHandle::new(tokio::spawn(axum::serve(listener, router).into_future())) }
+        Self {
+            url,
+            state,
+            router: router.clone(),
+            _server: AbortOnDropHandle::new(tokio::spawn(axum::serve(listener, router).into_future())),
+        }
     }
 
     /// Starts nodes with these mirrors, in which `URL` stands for this origin. Absences expire at once.

@@ -12,6 +12,7 @@ use std::{
 use axum::body::Body;
 use futures::{StreamExt, future::join_all, stream};
 
+use super::registry::RELOAD;
 use super::{
     config, get,
     harness::{Cluster, eventually, raw},
@@ -180,4 +181,40 @@ async fn responses_that_pass_through_count_against_the_concurrency_limit() {
         .collect();
     spans.sort();
     assert!(spans.concat().len() == 8 && spans.concat().is_sorted(), "{spans:?}");
+}
+
+#[tokio::test]
+async fn headers_of_a_304_reach_all_replicas_and_other_headers_are_obeyed() {
+    let origin = Mock::start(None, |request| {
+        let hour = ("cache-control", "max-age=3600");
+        Some(match (request.path(), request.header("if-none-match")) {
+            ("/revised", "") => response(200, &[("etag", "\"1\""), hour], "content"),
+            ("/revised", _) => response(304, &[("cache-control", "max-age=7200"), ("content-language", "de")], ""),
+            ("/old", _) => response(200, &[hour, ("age", "7200,0")], "old"),
+            ("/varies", _) => response(200, &[hour, ("vary", "accept, *")], "varies"),
+            ("/moved", _) => response(302, &[("location", "/größe")], ""),
+            ("/limited", _) => response(429, &[("ratelimit", "\"resolvers\";r=0;t=200")], ""),
+            (path, _) => response(200, &[], path.to_owned()),
+        })
+    })
+    .await;
+    let cluster = Cluster::start(2, &config(), &["--files", &origin.url]).await;
+    let port = cluster.nodes[0].http;
+    for path in ["/old", "/varies", "/revised"].repeat(2) {
+        get(port, path).await;
+        cluster.until_stored().await;
+    }
+    assert!(["/old", "/varies"].iter().all(|path| origin.count(|request| request.path() == *path) >= 2));
+    assert_eq!(request(port, "GET", "/revised", RELOAD).await.header("content-language"), "de");
+    cluster.until_converged().await;
+    for node in &cluster.nodes {
+        eventually("the replica is revised", || async {
+            get(node.http, "/revised").await.header("cache-control") == "max-age=7200"
+        })
+        .await;
+        assert_eq!(get(node.http, "/revised").await.text(), "content");
+    }
+    assert_eq!(origin.count(|request| request.path() == "/revised"), 2);
+    assert_eq!(get(port, "/moved").await.text(), "/gr%C3%B6%C3%9Fe");
+    assert!(get(port, "/limited").await.header("retry-after").parse::<u32>().unwrap() > 100);
 }

@@ -9,12 +9,17 @@ use http::Request;
 use http_body_util::Full;
 use serde_json::json;
 
-use super::{
-    harness::{Cluster, send},
+use super::nodes::Nodes;
+use crate::packages::{
+    Entry, get,
+    harness::{self, Answer, eventually},
+    hub::{Hub, MIB, content, pull},
     mock::{Mock, response},
+    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    request,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_listings_with_masked_hashes_expire() {
     let access = Arc::new(AtomicBool::new(false));
     let granted = access.clone();
@@ -23,7 +28,7 @@ async fn only_listings_with_masked_hashes_expire() {
         Some(response(200, &[], json!([{ "type": "file", "path": "a", "lfs": { "oid": oid } }]).to_string()))
     })
     .await;
-    let cluster = Cluster::start(1, "", &[&format!("--mirror=hf={}", hub.url)]).await;
+    let cluster = Nodes::start(1, &hub.router, "hf=URL").await;
     let assert_lists = async |letter: &str| {
         for (method, section, form) in
             [("GET", "tree", ""), ("POST", "paths-info", "paths=a"), ("POST", "paths-info", "paths=b&paths=c")]
@@ -31,7 +36,7 @@ async fn only_listings_with_masked_hashes_expire() {
             let request =
                 Request::builder().method(method).uri(format!("/hf/api/models/o/m/{section}/{}", "a".repeat(40)));
             let request = request.header("cache-control", "no-cache").body(Full::from(form)).unwrap();
-            let listing = send(cluster.nodes[0].http, request).await.unwrap();
+            let listing = cluster.nodes[0].send(request).await;
             assert!(listing.text().contains(&letter.repeat(64)), "{section} {form}: {}", listing.text());
             assert!(letter != "*" || !listing.header("cache-control").contains("immutable"));
         }

@@ -4,10 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use sha2::{Digest, Sha256};
 
-use super::{
-    config, get,
-    harness::Cluster,
+use super::nodes::Nodes;
+use crate::packages::{
+    Entry, get,
+    harness::{self, Answer, eventually},
+    hub::{Hub, MIB, content, pull},
     mock::{Mock, response},
+    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    request,
 };
 
 const PAGE: &str = "<!DOCTYPE html><link href=/a.css><h1>Maintenance</h1><a href='/status'>status</a>";
@@ -40,7 +44,7 @@ const WITHOUT_DIGEST: [&str; 8] = [
     "/apt/dists/a/Release.gpg",
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_kind_keeps_an_error_page() {
     let outage = Arc::new(Mutex::new(None));
     let current = outage.clone();
@@ -51,29 +55,29 @@ async fn no_kind_keeps_an_error_page() {
     })
     .await;
     let kinds = ["pypi", "npm", "oci", "hf", "cargo", "go", "maven", "conda", "apt", "files"];
-    let mirrors = kinds.map(|kind| format!("{kind}={}/{kind} max-age=0s", origin.url)).join(",");
-    let cluster = Cluster::start(1, &config(), &["--mirror", &mirrors]).await;
-    let (port, mut wrong) = (cluster.nodes[0].http, Vec::new());
+    let mirrors = kinds.map(|kind| format!("{kind}=URL/{kind} max-age=0s")).join(",");
+    let cluster = Nodes::start(1, &origin.router, &mirrors).await;
+    let (node, mut wrong) = (&cluster.nodes[0], Vec::new());
     for (path, body) in METADATA {
         *outage.lock().unwrap() = None;
-        let good = get(port, path).await;
+        let good = get(node, path).await;
         assert_eq!(good.status, 200, "{path}: {good:?}");
         cluster.until_stored().await;
         let truncated =
             Some(&body[..body.len() - 1]).filter(|_| !path.starts_with("/pypi") && body.ends_with(['}', '>', '-']));
         for broken in [PAGE, "Bad gateway", r#"{"name":"Error","error":"down"}"#].into_iter().chain(truncated) {
             *outage.lock().unwrap() = Some(broken);
-            if get(port, path).await.body != good.body {
+            if get(node, path).await.body != good.body {
                 wrong.push(format!("{path} was replaced by {broken}"));
             }
         }
     }
     *outage.lock().unwrap() = Some(PAGE);
     for path in ["/maven/g/a/1/a-1.html", "/files/a.txt"] {
-        assert_eq!(get(port, path).await.text(), PAGE);
+        assert_eq!(get(node, path).await.text(), PAGE);
     }
     for path in WITHOUT_DIGEST {
-        let refused = get(port, path).await;
+        let refused = get(node, path).await;
         if refused.status != 502 || !refused.text().contains("HTML page instead") {
             wrong.push(format!("{path}: {}", refused.text()));
         }

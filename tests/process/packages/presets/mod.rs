@@ -1,0 +1,11 @@
+//! What needs no real client and no command: nodes in this process, on a paused clock.
+
+mod error_pages;
+mod gated;
+mod generations;
+mod nodes;
+mod pointers;
+mod protocols;
+mod quirks;
+mod steering;
+mod variants;
