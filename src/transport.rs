@@ -185,6 +185,14 @@ impl PathTransport {
         self.shared.context.mount_of(key)
     }
 
+    /// Returns whether there are mirrors, and no origin for any other key.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn has_only_mirrors(&self) -> bool {
+        let origins =
+            self.shared.context.provider.as_ref().map(|provider| provider.origin_settings()).unwrap_or_default();
+        !origins.is_empty() && origins.keys().all(|setting| setting.starts_with("mirror."))
+    }
+
     /// Parses the URL of a request.
     pub(crate) fn plan(&self, uri: &Uri) -> Result<RequestPlan<'_>, KeyError> {
         let Some(provider) = self.shared.context.provider.as_deref() else {

@@ -300,6 +300,22 @@ pub struct IntentAck {
     /// Why the change may not have the intended effect, for instance because no node has the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
+    /// For a new deny rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub covered: Option<Covered>,
+}
+
+/// The held files that a deny rule covers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Covered {
+    /// The rule as it is stored. An ambiguous name gives several patterns.
+    pub patterns: Vec<Key>,
+    /// The number of files.
+    pub total: usize,
+    /// The first hundred of them.
+    pub files: Vec<Key>,
 }
 
 impl From<crate::core::catalog::IntentAck> for IntentAck {
@@ -311,6 +327,7 @@ impl From<crate::core::catalog::IntentAck> for IntentAck {
             lacking: documents(pending),
             keys: (keys != 1).then_some(keys),
             skipped: (skipped > 0).then_some(skipped),
+            covered: None,
             note: None,
         }
     }

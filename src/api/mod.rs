@@ -40,7 +40,7 @@ use std::borrow::Cow;
 pub(crate) use self::members::state_name;
 pub use self::{
     keys::{
-        Children, Data, DenyRule, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin,
+        Children, Covered, Data, DenyRule, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin,
         PlannedAction, RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys,
         UpdatedReplica,
     },

@@ -1,14 +1,18 @@
 //! The `deny` command.
 
+use std::path::{Path, PathBuf};
+
 use clap::Args;
-use datad_gossip::api::DenyRule;
+use datad_gossip::{api::DenyRule, syntax::lines};
 use reqwest::Method;
 
 use super::{
     ask::{Ask, print},
     failure::Failure,
+    input,
     intents::recorded,
-    table::Table,
+    progress,
+    table::{Table, visible},
     target::Target,
 };
 
@@ -18,13 +22,18 @@ Examples:
   datad-gossip deny npm/demo@1.0.1 --reason 'steals tokens; use 1.0.2'
   datad-gossip deny oci/team/app:1.2
   datad-gossip deny 'github.com/bad-org/*'
+  datad-gossip deny maven/org.example:lib:1.1
+  datad-gossip deny --file advisory.txt
   datad-gossip deny --remove npm/demo@1.0.1
 
-Lower tiers and the caches of clients keep what they have; see docs/control.md.")]
+Lower tiers and the caches of clients keep their files; see docs/control.md.")]
 pub(crate) struct Deny {
     /// A key, a client's URL, MIRROR/PACKAGE@VERSION, MIRROR/IMAGE:TAG or MIRROR/IMAGE@DIGEST. `*` matches any characters, and `?` one
-    #[arg(value_name = "PATTERN", required_unless_present = "list")]
-    pattern: Option<Target>,
+    #[arg(value_name = "PATTERN", required_unless_present_any = ["list", "file"])]
+    pattern: Option<String>,
+    /// Read one pattern per line, where `#` starts a comment. `-` is standard input, also in place of PATTERN
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["pattern", "list"])]
+    file: Option<PathBuf>,
     /// What clients are told, in at most 1000 bytes
     #[arg(long, value_name = "TEXT", conflicts_with = "remove")]
     reason: Option<String>,
@@ -38,17 +47,69 @@ pub(crate) struct Deny {
     ask: Ask,
 }
 
-pub(super) async fn deny(Deny { pattern, reason, remove, ask, .. }: &Deny) -> Result<(), Failure> {
-    let Some(pattern) = pattern else {
-        return print(ask.endpoint.get("deny", &[]).await?, ask.json, |rules: &Vec<DenyRule>| {
+pub(super) async fn deny(options: &Deny) -> Result<(), Failure> {
+    let ask = &options.ask;
+    match (options.pattern.as_deref(), &options.file) {
+        (_, Some(file)) => apply_all(options, file).await,
+        (Some("-"), None) => apply_all(options, Path::new("-")).await,
+        (Some(pattern), None) => {
+            let target =
+                pattern.parse().map_err(|reason| Failure::Usage(format!("invalid pattern {pattern:?}: {reason}")))?;
+            recorded(ask, ask.endpoint.change(options.method(), &route(&target), &options.query()).await?)
+        }
+        (None, None) => print(ask.endpoint.get("deny", &[]).await?, ask.json, |rules: &Vec<DenyRule>| {
             let mut table = Table::new(&["pattern", "reason"]);
             for rule in rules.iter() {
                 table.row([rule.pattern.to_string(), rule.reason.clone()]);
             }
             table.text()
-        });
-    };
-    let method = if *remove { Method::DELETE } else { Method::PUT };
-    let query = reason.as_deref().map(|text| ("reason", text));
-    recorded(ask, ask.endpoint.change(method, &format!("deny/{}", pattern.path), query.as_slice()).await?)
+        }),
+    }
+}
+
+/// A bad line does not stop the others, because they are urgent too.
+async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
+    let text = input::read(file).map_err(|error| Failure::Usage(format!("{error:#}")))?;
+    let total = lines(&text).count();
+    if total == 0 {
+        return Err(Failure::Usage(format!("{} has no pattern", file.display())));
+    }
+    let node = options.ask.endpoint.connect().await?;
+    let mut failed = 0;
+    for line in lines(&text) {
+        let number = line.number();
+        let result = match line.value().parse() {
+            Ok(target) => {
+                let request = node.request(options.method(), &format!("-/{}", route(&target)), &options.query());
+                node.json(node.send(request).await?).await.map_err(|error| format!("{error:#}"))
+            }
+            Err(reason) => Err(reason),
+        };
+        match result {
+            Ok(document) => recorded(&options.ask, document)?,
+            Err(reason) => {
+                progress::print_above(&visible(&format!("{}:{number}: {reason}", file.display())));
+                failed += 1;
+            }
+        }
+    }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(anyhow::anyhow!("{failed} of {total} patterns failed; the others are recorded").into())
+    }
+}
+
+fn route(target: &Target) -> String {
+    format!("deny/{}", target.path)
+}
+
+impl Deny {
+    fn method(&self) -> Method {
+        if self.remove { Method::DELETE } else { Method::PUT }
+    }
+
+    fn query(&self) -> Vec<(&str, &str)> {
+        Vec::from_iter(self.reason.as_deref().map(|text| ("reason", text)))
+    }
 }

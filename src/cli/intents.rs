@@ -200,7 +200,16 @@ pub(super) fn recorded(ask: &Ask, document: Value) -> Result<(), Failure> {
         )];
         lines.extend(recorded.keys.map(|keys| format!("{keys} keys forgotten")));
         lines.extend(recorded.lacking.iter().map(|lacking| format!("pending on {}: {}", lacking.node, lacking.reason)));
-        lines.extend(recorded.note.iter().map(|note| format!("note: {note}")));
+        if let Some(covered) = &recorded.covered {
+            let patterns = Vec::from_iter(covered.patterns.iter().map(|pattern| pattern.as_str())).join(" or ");
+            lines.push(format!("{patterns} covers {}", counted(covered.total, "held file", "held files")));
+            lines.extend(covered.files.iter().map(|file| format!("  {file}")));
+            if covered.total > covered.files.len() {
+                lines.push(format!("  and {} more", covered.total - covered.files.len()));
+            }
+        }
+        let label = if recorded.covered.is_some() { "warning" } else { "note" };
+        lines.extend(recorded.note.iter().map(|note| format!("{label}: {note}")));
         lines.join("\n")
     })
 }

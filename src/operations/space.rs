@@ -93,7 +93,7 @@ async fn measure(shared: &Shared, key: &Key, prefix: &str) -> Option<(Key, u64, 
         .filter(|name| name.as_str().starts_with(prefix))
         .min()?;
     let owner = lookup.policy.parent_of(&name).unwrap_or(name);
-    let package = context.mount_of(&owner).and_then(|mount| Key::new(mount.0.release(&owner).0).ok());
+    let package = context.mount_of(&owner).and_then(|mount| Key::new(mount.0.describe(&owner).owner).ok());
     let bytes = context.provider.as_ref()?.describe(key).await.ok()?.bytes?;
     Some((package.unwrap_or(owner), bytes, lookup.policy.pinned(key).is_some()))
 }

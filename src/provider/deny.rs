@@ -16,6 +16,46 @@ use crate::key::Key;
 #[derive(Debug, Clone)]
 pub(crate) struct RefusalReason(pub(crate) String);
 
+/// Begins the reason of a refusal by an upstream tier. Members exchange and store only the text of a refusal.
+const FROM_TIER: &str = "the upstream cache refuses it: ";
+
+/// Returns the reason for an upstream tier's refusal, given its header.
+pub(crate) fn from_tier(header: &str) -> String {
+    let reason = decode_header(header);
+    format!("{FROM_TIER}{}", reason.trim_start_matches(FROM_TIER))
+}
+
+pub(crate) fn is_from_tier(reason: &str) -> bool {
+    reason.starts_with(FROM_TIER)
+}
+
+/// Makes any text a valid header value.
+pub(crate) fn encode_header(text: &str) -> String {
+    const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b'%');
+    percent_encoding::utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+pub(crate) fn decode_header(value: &str) -> String {
+    const LETTERS_MAX: usize = 2_000;
+    let text = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
+    text.chars().filter(|letter| !letter.is_control()).take(LETTERS_MAX).collect()
+}
+
+/// What a typed rule may mean, as keys spell it.
+#[derive(Debug)]
+pub(crate) struct Spellings {
+    /// Never empty. An image may have several.
+    pub(crate) patterns: Vec<Key>,
+    /// Whether they name a package that only the names of its files reveal.
+    pub(crate) is_by_name: bool,
+}
+
+impl From<Key> for Spellings {
+    fn from(pattern: Key) -> Self {
+        Self { patterns: vec![pattern], is_by_name: false }
+    }
+}
+
 /// A key pattern, or `PACKAGE@VERSION`.
 #[derive(Debug)]
 pub(crate) struct Rule {

@@ -49,3 +49,7 @@ pub(crate) const DIGEST: HeaderName = HeaderName::from_static("x-datad-digest");
 pub(crate) const SHA256: HeaderName = HeaderName::from_static("x-datad-sha256");
 /// The earlier targets of a tag or a branch, oldest first and separated by commas.
 pub(crate) const EARLIER: HeaderName = HeaderName::from_static("x-datad-earlier");
+/// Marks a 403 by a rule of the cluster, and has the reason, percent-encoded. A lower tier stores it with the index that it hides.
+pub(crate) const DENIED: HeaderName = HeaderName::from_static("x-datad-denied");
+/// The package to which the origin has redirected a request, percent-encoded.
+pub(crate) const MOVED_TO: HeaderName = HeaderName::from_static("x-datad-moved-to");

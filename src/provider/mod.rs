@@ -50,7 +50,7 @@ pub use http;
 
 pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
-pub(crate) use self::mount::{ClientName, MayRead, RequiresLogin};
+pub(crate) use self::mount::{ClientName, KeyFacts, MayRead, RequiresLogin};
 #[doc(hidden)]
 pub use self::scope::{Scope, Scoped};
 pub use self::{

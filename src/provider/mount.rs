@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     body::Body,
-    deny::{DenyList, Rule},
+    deny::{DenyList, Rule, Spellings, is_from_tier},
     errors::UpdateError,
     expiry::Lifetime,
 };
@@ -70,9 +70,8 @@ pub(crate) trait Frontend: Send + Sync {
         key.as_str()
     }
 
-    /// Returns the key of the package that `key` belongs to, and the version that its name states.
-    fn release<'k>(&self, key: &'k Key) -> (&'k str, Option<Cow<'k, str>>) {
-        (key.as_str(), None)
+    fn describe<'k>(&self, key: &'k Key) -> KeyFacts<'k> {
+        KeyFacts::of_file(key)
     }
 
     /// Returns a rule that denies `key` by its name.
@@ -81,8 +80,8 @@ pub(crate) trait Frontend: Send + Sync {
     }
 
     /// Spells the package in a deny rule as keys do, and checks its version.
-    fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
-        Ok(pattern.clone())
+    fn normalize_rule(&self, pattern: &Key) -> Result<Spellings, String> {
+        Ok(pattern.clone().into())
     }
 
     /// Returns the origin's last answer for `key`, if this node remembers one.
@@ -103,6 +102,23 @@ pub(crate) trait Frontend: Send + Sync {
 
     /// Responds to an authorized request.
     async fn respond(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, MountError>;
+}
+
+/// What the name of a key says about it.
+pub(crate) struct KeyFacts<'k> {
+    /// The key of its package, or else its own.
+    pub(crate) owner: &'k str,
+    /// The package as a deny rule names it.
+    pub(crate) package: Cow<'k, str>,
+    pub(crate) version: Option<Cow<'k, str>>,
+    /// Resolvers also read metadata of versions that they do not install.
+    pub(crate) is_metadata: bool,
+}
+
+impl<'k> KeyFacts<'k> {
+    pub(crate) fn of_file(key: &'k Key) -> Self {
+        Self { owner: key.as_str(), package: key.as_str().into(), version: None, is_metadata: false }
+    }
 }
 
 /// A response of an origin that leaves no copy: an absence, a refusal, or a successful HEAD. It is a wire type, and is stored.
@@ -150,6 +166,18 @@ pub(crate) enum MountError {
     /// Carries the time to wait.
     #[error("this client has exceeded its rate limit for uncached keys")]
     Quota(Duration),
+}
+
+impl MountError {
+    /// Makes a refusal by an upstream tier count like one by this cluster's rules.
+    pub(crate) fn with_tiers_denial(self) -> Self {
+        match self {
+            Self::Route(RouteError::Forbidden { key, reason }) if is_from_tier(&reason) => {
+                RouteError::Denied { key, reason }.into()
+            }
+            other => other,
+        }
+    }
 }
 
 /// Whether a live node has a key.

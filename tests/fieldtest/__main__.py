@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import __doc__ as description
 from . import bulk, burst, busy, control, drills, guides, memory, offline, overhead, references, situations, soak
-from . import history, speed, upgrade
+from . import fallbacks, history, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -32,6 +32,8 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "history": (history.history, "git and libgit2 on a real history with pull requests; needs pygit2"),
     "oversized": (history.oversized, "the same for a repository that fits on no node"),
     "control": (control.control, "npm, pnpm, pip and uv with a denied and a young version"),
+    "overrides": (control.overrides, "go and Maven beside a denied version, and the recipe for the access log"),
+    "fallbacks": (fallbacks.fallbacks, "an outage after another client has refreshed an index"),
     "offline": (offline.offline, "lock files, an image and a model, prefetched and carried to an offline node"),
     "guides": (guides.guides, "the commands of the client guides in docs"),
     "rules": (overhead.rules_and_log, "the cost of 10,000 deny rules and the access log; needs wrk"),

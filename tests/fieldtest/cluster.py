@@ -43,8 +43,8 @@ class Node:
     def crash(self) -> None:
         kill(self.process)
 
-    def ask(self, *command: str) -> str:
-        return self.lab.run([self.program, *command, "--at", "unix:data/admin.sock"], self.folder)
+    def ask(self, *command: str, seconds: float = 300) -> str:
+        return self.lab.run([self.program, *command, "--at", "unix:data/admin.sock"], self.folder, None, seconds)
 
     def get(self, route: str) -> str:
         command = ["curl", "-sSf", "--unix-socket", "data/admin.sock", f"http://localhost/-/{route}"]

@@ -2,7 +2,7 @@
 
 from .client import Site
 from .cluster import Cluster
-from .lab import Failure, Lab
+from .lab import REPOSITORY, Failure, Lab
 from .report import Report
 from .workflow import Outcome, Workflow
 
@@ -28,6 +28,50 @@ def control(lab: Lab, report: Report) -> None:
         workflow.change_origin("PUBLISHED=yesterday publish 1.2.0; echo 1.2.0 >$ROOT/newest")
         cluster.nodes[1].ask("update", f"{workflow.name}/*", "--wait")
         check(report, cluster, workflow, "young", ["will be allowed at", "No matching distribution"])
+
+
+def overrides(lab: Lab, report: Report) -> None:
+    """A rule does not block its fix, and the manual's recipe finds exactly the clients that have downloaded a version."""
+    go, maven, image, wheel = workflows = [Workflow(lab, name) for name in ["go", "mvn", "containerd", "uv-two-indexes"]]
+    for workflow in workflows:
+        workflow.change_origin("publish 1.0.0")
+    go.change_origin("publish_tool tool; publish 1.1.0; publish 1.2.0")
+    maven.change_origin("publish 1.1.0; publish 1.2.0; publish_override")
+    cluster = Cluster(lab, [workflow.origin for workflow in workflows], size=1)
+    node = cluster.nodes[0]
+    node.stop()
+    node.flags = [*node.flags, "--access-log=access.log"]
+    node.start()
+    cluster.until_converged()
+    for version in ["1.0.0", "1.2.0"]:
+        node.ask("deny", f"go/example.test/Demo@v{version}")
+        node.ask("deny", f"mvn/test:demo:{version}")
+    for workflow, client, version in [
+        (go, "go", "1.1.0"),
+        (go, "go_override", "1.1.0"),
+        (maven, "mvn", "1.1.0"),
+        (maven, "mvn_override", "1.1.0"),
+        (image, "containerd", "1.0.0"),
+        (wheel, "uv_lock", "1.0.0"),
+    ]:
+        with report.row(client, "beside deny rules"):
+            if (found := workflow.install(lambda origin: cluster.site(origin, node), client)).version != version:
+                raise Failure(f"{found.summary}\n{found.error}")
+    node.stop()
+    recipe = "jq " + (REPOSITORY / "docs/control.md").read_text().partition("```sh\njq ")[2].partition("```")[0]
+    for package, version, downloads in [
+        ("go/example.test/!demo", "v1.0.0", 0),
+        ("go/example.test/!demo", "v1.1.0", 2),
+        ("mvn/test/demo", "1.0.0", 0),
+        ("mvn/test/demo", "1.1.0", 2),
+        ("containerd/team/demo", "latest", 1),
+        ("uv-two-indexes/demo", "1.0.0+cpu", 0),
+    ]:
+        with report.row(f"{package}@{version}", "access log"):
+            lines = lab.run(["sh", "-c", recipe.replace("npm/demo", package).replace("1.0.1", version)], node.folder)
+            is_logged = f'"package":"{package}","version":"{version}"' in (node.folder / "access.log").read_text()
+            if not is_logged or len(lines.splitlines()) != downloads:
+                raise Failure(f"expected {downloads} downloads among its requests\n{lines}")
 
 
 def check(report: Report, cluster: Cluster, workflow: Workflow, situation: str, messages: list[str]) -> None:

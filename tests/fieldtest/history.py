@@ -89,7 +89,7 @@ def metric(cluster: Cluster, name: str) -> int:
 def settle(cluster: Cluster, name: str) -> None:
     """Waits for all references, copies and indexes."""
     eventually("the mirror exists", lambda: cluster.nodes[0].copies()[name])
-    cluster.nodes[0].ask("update", name, "--wait")
+    cluster.nodes[0].ask("update", name, "--wait", seconds=1800)
     cluster.until_converged()
     eventually("maintenance has ended", lambda: not metric(cluster, "git_maintenance"))
 

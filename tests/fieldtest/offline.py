@@ -15,9 +15,11 @@ PREFETCHED = {
     "npm-origin-lock": ("package-lock.json", ["npm", "pnpm"]),
     "uv-origin-lock": ("uv.lock", ["pip", "uv"]),
     "cargo": ("Cargo.lock", []),
-    "skopeo": ("skopeo/team/demo:latest", ["containerd"]),
+    "skopeo": ("skopeo/team/demo:latest", ["containerd", "one_media_type", "cosign"]),
     "hf-file": ("hf-file/team/demo@main", ["snapshot_download", "transformers"]),
 }
+# What happens at an origin between the lock file and the prefetch.
+CHANGES = {"npm-origin-lock": "publish 1.0.1", "uv-origin-lock": "publish 1.0.1", "skopeo": "sign"}
 
 
 def offline(lab: Lab, report: Report) -> None:
@@ -27,6 +29,7 @@ def offline(lab: Lab, report: Report) -> None:
     for workflow in workflows:
         workflow.change_origin("publish 1.0.0")
         direct[workflow] = workflow.install(lambda origin: Site(origin.url))
+        workflow.change_origin(CHANGES.get(workflow.name, "true"))
         with report.row(workflow.name, "prefetch") as row:
             row.note = connected.ask("prefetch", "--pin", *arguments(workflow))
     connected.stop()
@@ -47,6 +50,34 @@ def offline(lab: Lab, report: Report) -> None:
         isolated.ask("doctor")
         if before != [workflow.origin.traffic() for workflow in workflows]:
             raise Failure("the node has contacted an origin")
+    with report.row("prefetch", "second delivery"):
+        deliver_again(cluster, isolated, workflows)
+
+
+def deliver_again(cluster: Cluster, isolated: Node, workflows: list[Workflow]) -> None:
+    """Joins a node with newer versions of some packages to the offline one, and drains it."""
+    lab = isolated.lab
+    renewed = [workflow for workflow in workflows if workflow.recipe.kind in ("npm", "oci")]
+    folder = lab.folder / "delivery-2"
+    carrier = Node(lab, isolated.program, folder, lab.port(), cluster.flags)
+    carrier.start()
+    eventually("the carrier is ready", carrier.is_ready)
+    for workflow in renewed:
+        workflow.change_origin("publish 1.1.0")
+        workflow.install(lambda origin: Site(origin.url))
+        carrier.ask("prefetch", "--pin", *arguments(workflow))
+    carrier.stop()
+    carrier.flags += ["--offline", f"--seed={isolated.address}"]
+    carrier.start()
+    eventually("the carrier is ready", carrier.is_ready)
+    carrier.ask("wait", "--members", "2")
+    carrier.ask("drain")
+    carrier.stop()
+    for workflow in workflows:
+        client = "npm" if workflow.recipe.kind == "npm" else None
+        found = workflow.install(lambda origin: cluster.site(origin, isolated), client)
+        if found.version != ("1.1.0" if workflow in renewed else "1.0.0"):
+            raise Failure(f"{workflow.name}: {found.summary}\n{found.error}")
 
 
 def arguments(workflow: Workflow) -> list[str]:

@@ -20,6 +20,8 @@ LONGEST_TTL_SECONDS = 62
 OUTAGE_DELAY_SECONDS_MAX = 45
 # Before a removal counts, a node probes the other held names of its origin, to rule out an outage.
 OTHER_NAMES_MAX = 5
+# The other kinds cannot lead a client that asks for the newest version to an older one.
+KINDS_WITH_FALLBACK = {"apt", "hf", "npm", "oci", "pypi"}
 CORES = len(os.sched_getaffinity(0))
 
 
@@ -49,6 +51,18 @@ class Trial:
                 del self.direct[workflow]
 
         side_by_side(change, list(self.workflows), CORES)
+
+    def refresh_indexes(self) -> None:
+        """Makes the cluster read all indexes again, without a download of what is new in them."""
+
+        def refresh(workflow: Workflow) -> None:
+            if workflow.recipe.kind in KINDS_WITH_FALLBACK:
+                workflow.change_origin("publish 1.2.0")
+            with self.report.row(workflow.name, "refreshed"):
+                pattern = "team/demo" if workflow.recipe.kind == "git" else f"{workflow.name}/*"
+                self.cluster.nodes[0].ask("update", pattern, "--wait")
+
+        side_by_side(refresh, self.workflows, CORES)
 
     def begin(self) -> None:
         self.change_origins("1.0.0")
@@ -137,11 +151,16 @@ def workflows(lab: Lab, report: Report) -> None:
         with trial.outage(kind):
             time.sleep(LONGEST_TTL_SECONDS)
             trial.compare(kind, is_outage=True)
+    # The last rate limit ends.
+    time.sleep(LONGEST_TTL_SECONDS)
+    trial.refresh_indexes()
+    with outlasting_ttls():
+        trial.cluster.until_converged()
     # A restart also resets what the nodes have learned about the outage.
     for kind in get_args(Outage):
         with trial.outage(kind):
             trial.restart_without_one_node()
-            trial.compare(f"{kind}, restarted", is_outage=True)
+            trial.compare(f"{kind}, refreshed, restarted", is_outage=True)
     with outlasting_ttls():
         trial.cluster.nodes[0].start()
         trial.change_origins(None)

@@ -62,6 +62,7 @@ RECIPES = {
     "mvn": Recipe("maven", "mvn", "repository/**/*.jar"),
     "micromamba": Recipe("conda", "micromamba", "env/*"),
     "pixi": Recipe("conda", "pixi", ".pixi/envs/default/version"),
+    "pixi-shards": Recipe("conda", "pixi", ".pixi/envs/default/version", "serve_shards"),
     "apt": Recipe("apt", "apt", "var/cache/apt/archives/*.deb"),
 }
 

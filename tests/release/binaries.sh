@@ -58,6 +58,7 @@ install_clients() {
   need containerd containerd
   need debootstrap debootstrap
   [ -x /usr/sbin/dnsmasq ] || missing+=(dnsmasq-base)
+  need jq jq
   need mvn maven
   need wrk wrk
   need zip zip
@@ -67,12 +68,12 @@ install_clients() {
   local tools=$PWD/target/clients
   # Debian lacks these, or has versions that are too old.
   command -v micromamba >/dev/null || { echo "install micromamba: it is a client, and provides others" >&2 && return 1; }
-  [ -e "$tools/complete" ] || {
+  [[ -e $tools/complete && -x $tools/conda/bin/cosign ]] || {
     rm -rf "$tools"
     python3 -m venv "$tools"
     "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pygit2 pypiserver poetry wheel
     npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun
-    micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny go-nocgo gradle jujutsu pixi
+    micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny cosign go-nocgo gradle jujutsu pixi
     touch "$tools/complete"
   }
   PATH=$tools/bin:$tools/node_modules/.bin:$PATH:$tools/conda/bin

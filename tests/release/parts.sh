@@ -250,6 +250,12 @@ mirrors() {
   ignored_tests 'test(/^packages::digests::/)'
 }
 
+# The recipes for RPM, Nix, RubyGems and others in docs/other-clients.md. Needs root.
+ecosystems() {
+  build_program
+  tests/ecosystems "$program"
+}
+
 # The bytes between zones with 10,000 keys, and zones that are added node by node.
 zones() {
   build_program
@@ -262,7 +268,7 @@ archives() {
   ignored_tests 'test(/^mirrors::browse::/)'
 }
 
-untimed_field_parts=(control offline guides drills memory soak)
+untimed_field_parts=(control overrides fallbacks offline guides drills memory soak)
 
 # The parts of the field test that judge no speed. Needs root.
 soak() {

@@ -71,13 +71,18 @@ impl Fetcher {
         read(self.get(path, accept).await?, |_| {}).await
     }
 
-    pub(super) async fn warm_if_present(&self, path: &str, accept: &str) -> anyhow::Result<()> {
+    pub(super) async fn get_if_present(&self, path: &str, accept: &str) -> anyhow::Result<Option<Response>> {
         let response = self.request(path, accept).await?;
-        if matches!(response.status().as_u16(), 403 | 404 | 406) {
-            Ok(())
+        if matches!(response.status().as_u16(), 400 | 403..=406) {
+            Ok(None)
         } else {
-            read(self.stored(response).await?, |_| {}).await
+            self.stored(response).await.map(Some)
         }
+    }
+
+    pub(super) async fn warm_if_present(&self, path: &str, accept: &str) -> anyhow::Result<()> {
+        let Some(response) = self.get_if_present(path, accept).await? else { return Ok(()) };
+        read(response, |_| {}).await
     }
 
     pub(super) async fn warm_all(&self, paths: BTreeSet<String>) -> anyhow::Result<()> {
@@ -190,7 +195,7 @@ fn retry_delay(response: &Response) -> Option<Duration> {
     is_temporary.then(|| Duration::from_secs(seconds).max(RETRY_DELAY_MIN))
 }
 
-fn header_text<'r>(response: &'r Response, name: &str) -> &'r str {
+pub(super) fn header_text<'r>(response: &'r Response, name: &str) -> &'r str {
     response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 

@@ -1,10 +1,11 @@
-//! Fetches the manifests, configs and layers of an image. The node verifies their digests.
+//! Fetches the manifests, configs and layers of an image and of its referrers. The node verifies their digests.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::fetcher::header_text;
 use super::fetcher::{ANY, Fetcher, encode};
 
 /// Splits `REPOSITORY:TAG`, `REPOSITORY@DIGEST` or the path of a manifest.
@@ -20,19 +21,29 @@ pub(super) fn parse(path: &str) -> Option<(&str, &str)> {
 }
 
 /// Fetches an image below `base`, the path of its repository. Without `platforms`, it fetches all.
-pub(super) async fn fetch(fetcher: &Fetcher, base: &str, reference: &str, platforms: &[String]) -> anyhow::Result<()> {
+///
+/// Returns a note if referrers could not be listed. Registries without that API fail in many ways.
+pub(super) async fn fetch(
+    fetcher: &Fetcher,
+    base: &str,
+    reference: &str,
+    platforms: &[String],
+) -> anyhow::Result<Option<String>> {
+    let mut note = None;
     let mut pending = vec![reference.to_owned()];
     let mut seen = BTreeSet::new();
     let mut blobs = BTreeSet::new();
     while let Some(reference) = pending.pop() {
-        let manifest: Value = fetcher
-            .get(&encode(&format!("{base}/manifests/{reference}")), ANY)
-            .await?
-            .json()
-            .await
-            .context("invalid manifest")?;
+        let response = fetcher.get(&encode(&format!("{base}/manifests/{reference}")), ANY).await?;
+        let subject = header_text(&response, "docker-content-digest").to_owned();
+        let manifest: Value = response.json().await.context("invalid manifest")?;
+        let mut attached = Vec::new();
+        let listed = list_referrers(fetcher, base, &subject, &mut attached).await;
+        let tagged = find_tags(fetcher, base, &subject, &mut attached).await;
+        note = note.or(listed.and(tagged).err().map(|error| format!("signatures may be missing: {error:#}")));
+        pending.extend(attached.into_iter().filter(|reference| seen.insert(reference.clone())));
         ensure!(manifest["schemaVersion"] == 2, "only manifests of schema version 2 are supported");
-        if let Some(images) = manifest["manifests"].as_array() {
+        if let Some(images) = manifest["manifests"].as_array().filter(|images| !images.is_empty()) {
             pending.extend(select(images, platforms)?.into_iter().filter(|digest| seen.insert(digest.clone())));
         }
         let all = manifest["layers"].as_array().into_iter().flatten().chain(manifest.get("config"));
@@ -41,7 +52,36 @@ pub(super) async fn fetch(fetcher: &Fetcher, base: &str, reference: &str, platfo
             blobs.insert(encode(&format!("{base}/blobs/{}", digest(blob)?)));
         }
     }
-    fetcher.warm_all(blobs).await
+    fetcher.warm_all(blobs).await?;
+    Ok(note)
+}
+
+async fn list_referrers(fetcher: &Fetcher, base: &str, subject: &str, found: &mut Vec<String>) -> anyhow::Result<()> {
+    const PAGES_MAX: usize = 100;
+    let list = encode(&format!("{base}/referrers/{subject}"));
+    let mut page = list.clone();
+    for _ in 0..PAGES_MAX {
+        let Some(response) = fetcher.get_if_present(&page, ANY).await? else { break };
+        let next = header_text(&response, "link").split(['?', '>']).nth(1).map(|query| format!("{list}?{query}"));
+        let index: Value = response.json().await?;
+        for referrer in index["manifests"].as_array().into_iter().flatten() {
+            found.push(digest(referrer)?);
+        }
+        let Some(next) = next else { break };
+        page = next;
+    }
+    Ok(())
+}
+
+/// Looks for the tag that replaces the referrers API, and for those of cosign.
+async fn find_tags(fetcher: &Fetcher, base: &str, subject: &str, found: &mut Vec<String>) -> anyhow::Result<()> {
+    for ending in ["", ".sig", ".att", ".sbom"] {
+        let tag = subject.replace(':', "-") + ending;
+        if fetcher.get_if_present(&encode(&format!("{base}/manifests/{tag}")), ANY).await?.is_some() {
+            found.push(tag);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the digests of the wanted images, and of their attestations.

@@ -1,5 +1,6 @@
 //! Reads `package-lock.json`, `uv.lock` and `Cargo.lock`. The format is recognized by the content. Pure.
 
+use super::{platform::Platforms, unsupported::ADVICE};
 use std::collections::BTreeSet;
 
 use anyhow::Context;
@@ -31,6 +32,15 @@ pub(super) struct LockedFile {
     pub(super) name: String,
     /// `ALGORITHM:HEX`, or Subresource Integrity.
     hashes: String,
+}
+
+impl Locked {
+    /// Returns whether npm takes it from whichever registry is configured.
+    pub(super) fn is_unresolved(&self) -> bool {
+        self.ecosystem == Ecosystem::Npm
+            && self.files[0].name.is_empty()
+            && self.version.parse::<semver::Version>().is_ok()
+    }
 }
 
 impl Ecosystem {
@@ -68,23 +78,23 @@ impl LockedFile {
 }
 
 /// Returns the packages of a lock file without those of the project itself, or `None` for a plain list.
-pub(super) fn parse(text: &str) -> anyhow::Result<Option<BTreeSet<Locked>>> {
-    const SUPPORTED: &str = "expected a package-lock.json, uv.lock or Cargo.lock, or a list of keys";
+pub(super) fn parse(text: &str, platforms: &[String]) -> anyhow::Result<Option<BTreeSet<Locked>>> {
     let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
     let mut found = BTreeSet::new();
     if text.trim_start().strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with(['"', '}'])) {
         let root: Value = serde_json::from_str(text).context("invalid JSON")?;
-        root.get("lockfileVersion").context(SUPPORTED)?;
-        read_npm(root.get("packages").unwrap_or(&root["dependencies"]), &mut found);
+        root.get("lockfileVersion").context(ADVICE)?;
+        read_npm(root.get("packages").unwrap_or(&root["dependencies"]), &Platforms::parse(platforms)?, &mut found);
     } else if ["# yarn lockfile", "__metadata:", "lockfileVersion:", "content-hash =", "lock-version ="]
         .into_iter()
         .any(has_line)
     {
-        anyhow::bail!(SUPPORTED);
+        anyhow::bail!(ADVICE);
     } else if has_line("requires-python =") || has_line("source = {") {
         let root: Value = toml::from_str(text).context("invalid uv.lock")?;
         anyhow::ensure!(root["version"] == 1, "expected a uv.lock of version 1");
-        found.extend(root["package"].as_array().into_iter().flatten().filter_map(read_uv));
+        let platforms = Platforms::parse(platforms)?;
+        found.extend(root["package"].as_array().into_iter().flatten().filter_map(|it| read_uv(it, &platforms)));
     } else if has_line("[[package]]") {
         found.extend(
             text.parse::<cargo_lock::Lockfile>()
@@ -100,12 +110,13 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Option<BTreeSet<Locked>>> {
 }
 
 /// Reads `packages` of versions 2 and 3, or the nested `dependencies` of version 1.
-fn read_npm(entries: &Value, found: &mut BTreeSet<Locked>) {
+fn read_npm(entries: &Value, platforms: &Platforms, found: &mut BTreeSet<Locked>) {
     let has_folders =
         entries.as_object().is_some_and(|all| all.keys().any(|path| path.is_empty() || path.contains("node_modules/")));
     for (path, entry) in entries.as_object().into_iter().flatten().filter(|(_, entry)| entry.is_object()) {
-        read_npm(&entry["dependencies"], found);
+        read_npm(&entry["dependencies"], platforms, found);
         if has_folders && !path.contains("node_modules/")
+            || !platforms.use_npm_entry(entry)
             || ["link", "inBundle", "bundled"].iter().any(|flag| entry[flag] == true)
         {
             continue;
@@ -130,15 +141,20 @@ fn read_npm(entries: &Value, found: &mut BTreeSet<Locked>) {
     }
 }
 
-fn read_uv(package: &Value) -> Option<Locked> {
+fn read_uv(package: &Value, platforms: &Platforms) -> Option<Locked> {
     let source = &package["source"];
-    let files = package["wheels"].as_array().into_iter().flatten().chain(package.get("sdist"));
+    let locked = |file: &Value| LockedFile::new(&text_of(&file["url"]), &file["hash"]);
+    let mut files = Vec::from_iter(package["wheels"].as_array().into_iter().flatten().map(locked));
+    files.retain(|wheel| platforms.use_wheel(&wheel.name));
+    if platforms.need_source(&Vec::from_iter(files.iter().map(|wheel| &*wheel.name))) {
+        files.extend(package.get("sdist").map(locked));
+    }
     source.get("virtual").or(source.get("editable")).is_none().then(|| Locked {
         name: text_of(&package["name"]),
         version: text_of(&package["version"]),
         ecosystem: Ecosystem::Pypi,
         registry: source["registry"].as_str().map(str::to_owned),
-        files: files.map(|file| LockedFile::new(&text_of(&file["url"]), &file["hash"])).collect(),
+        files,
     })
 }
 
@@ -163,6 +179,10 @@ fn text_of(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> anyhow::Result<Option<BTreeSet<Locked>>> {
+        super::parse(text, &[])
+    }
 
     #[test]
     fn npm_aliases_nesting_and_workspaces_are_read_in_both_layouts() {

@@ -6,7 +6,9 @@ mod list;
 mod lock_file;
 mod model;
 mod packages;
+mod platform;
 mod registries;
+mod unsupported;
 
 use std::{cell::RefCell, path::PathBuf, time::Duration};
 
@@ -43,14 +45,15 @@ pub(crate) struct Prefetch {
     /// With --pin: number of replicas, 1 to 8 [default: the cluster's setting]
     #[arg(long, value_name = "N", requires = "pin", value_parser = clap::value_parser!(u8).range(1..=8))]
     replicas: Option<u8>,
-    /// Fetch images only for these platforms, such as linux/amd64 [default: all]
+    /// Fetch images, wheels and npm packages only for these platforms, such as linux/amd64 [default: all]
     #[arg(long, value_name = "OS/ARCH", value_delimiter = ',')]
     platform: Vec<String>,
     /// Fetch only the files of models that match, such as '*.json'; repeatable [default: all]
     #[arg(long, value_name = "GLOB")]
     include: Vec<String>,
-    /// Fetch the packages that a lock file has from the registry URL through this mirror; repeatable
-    #[arg(long, value_name = "MIRROR=URL")]
+    /// Fetch the packages that a lock file has from the registry URL through this mirror; repeatable. Without a URL: the npm
+    /// packages that name no registry
+    #[arg(long, value_name = "MIRROR[=URL]")]
     mirror: Vec<registries::Mapping>,
     /// Number of concurrent fetches, 1 to 64
     #[arg(long, short, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
@@ -102,7 +105,11 @@ pub(super) async fn prefetch(options: &Prefetch) -> Result<(), Failure> {
     let usage = |error| Failure::Usage(format!("{error:#}"));
     let reference = file.to_str().filter(|text| text.contains([':', '@']) && !file.exists());
     let text = reference.map_or_else(|| input::read(file), |text| Ok(text.to_owned())).map_err(usage)?;
-    let locked = lock_file::parse(&text).with_context(|| file.display().to_string()).map_err(usage)?;
+    let locked =
+        lock_file::parse(&text, &options.platform).with_context(|| file.display().to_string()).map_err(usage)?;
+    if locked.is_none() && unsupported::is_unsupported(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {
+        return Err(Failure::Usage(format!("{}: {}", file.display(), unsupported::ADVICE)));
+    }
     let entries = if locked.is_none() { list::parse(&text) } else { Vec::new() };
     let first_node = entries.iter().find_map(|entry| entry.target.as_ref().ok()?.node.as_ref());
     let fetcher = Fetcher::new(&options.ask.endpoint.or_at(first_node), options.retry_for).await?;
@@ -120,6 +127,10 @@ pub(super) async fn prefetch(options: &Prefetch) -> Result<(), Failure> {
             Ok(mirror) => jobs.push((0, entry, run.package(&mirror.name, package).boxed_local())),
             Err(reason) => run.report.borrow_mut().skipped.push(Remark { entry, reason }),
         }
+    }
+    if !options.platform.is_empty() && locked.iter().flatten().any(|it| it.ecosystem == lock_file::Ecosystem::Cargo) {
+        let reason = "--platform has no effect, because the file names no platforms".to_owned();
+        run.report.borrow_mut().notes.push(Remark { entry: file.display().to_string(), reason });
     }
     run.report.borrow_mut().total = jobs.len();
     let work = stream::iter(jobs).for_each_concurrent(usize::from(options.jobs), async |(line, entry, job)| {
@@ -156,7 +167,8 @@ impl Run<'_> {
         let whole = match (kind, image::parse(rest), model::parse(rest)) {
             (Some("oci"), Some((repository, reference)), _) if target.query.is_none() => {
                 let base = format!("{mirror}/v2/{repository}").trim_start_matches('/').to_owned();
-                image::fetch(fetcher, &base, reference, &options.platform).await?;
+                let note = image::fetch(fetcher, &base, reference, &options.platform).await?;
+                self.report.borrow_mut().notes.extend(note.map(|reason| Remark { entry: entry.text.clone(), reason }));
                 fetcher::encode(&format!("{base}/tags/list"))
             }
             (Some("hf"), _, Some(model)) => model::fetch(fetcher, mirror, model, &options.include).await?,
@@ -218,6 +230,9 @@ impl Report {
             let skipped =
                 if self.skipped.is_empty() { String::new() } else { format!(", {} skipped", self.skipped.len()) };
             output::line(&format!("{} of {} fetched{pinned}{skipped}", self.fetched, self.total))?;
+        }
+        if let Some(Remark { entry, reason }) = self.skipped.first().filter(|_| self.total == 0) {
+            return Err(anyhow!("all entries were skipped, such as {}: {reason}", visible(entry)).into());
         }
         match self.failures.len() {
             0 => Ok(()),

@@ -76,7 +76,7 @@ async fn verify(fetcher: &Fetcher, path: &str, file: &LockedFile) -> anyhow::Res
     ensure!(
         hashes.contains(&hasher.finish().as_ref().to_vec()),
         "{} does not match its hash in the lock file",
-        file.name
+        if file.name.is_empty() { path } else { &file.name }
     );
     Ok(())
 }

@@ -17,19 +17,24 @@ use super::{
 #[derive(Clone)]
 pub(super) struct Mapping {
     pub(super) mirror: String,
-    registry: Url,
+    /// `None` stands for the entries that name no registry.
+    registry: Option<Url>,
 }
 
 impl FromStr for Mapping {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mapping = |(mirror, url): (&str, &str)| Some(Self { mirror: mirror.to_owned(), registry: parse_url(url)? });
+        if !text.contains(['=', '/']) {
+            return Ok(Self { mirror: text.to_owned(), registry: None });
+        }
+        let mapping =
+            |(mirror, url): (&str, &str)| Some(Self { mirror: mirror.to_owned(), registry: Some(parse_url(url)?) });
         let reversed = || text.rsplit_once('=').and_then(|(url, mirror)| mapping((mirror, url)));
         text.split_once('=')
             .and_then(mapping)
             .or_else(reversed)
-            .ok_or("expected MIRROR=URL, such as npm=https://registry.example")
+            .ok_or("expected MIRROR or MIRROR=URL, such as npm=https://registry.example")
     }
 }
 
@@ -39,16 +44,44 @@ pub(super) fn mirror_for<'f>(
     mappings: &[Mapping],
     package: &Locked,
 ) -> Result<&'f Mirror, String> {
-    let kind = package.ecosystem.kind();
+    if package.is_unresolved() {
+        return default_mirror(fetcher, mappings);
+    }
     let registry = package.registry.as_deref().and_then(parse_url).ok_or("it names no registry")?;
+    mirror_of_registry(fetcher, mappings, package.ecosystem, &registry)
+}
+
+/// Returns the one npm mirror that is named alone, or with its own registry.
+fn default_mirror<'f>(fetcher: &'f Fetcher, mappings: &[Mapping]) -> Result<&'f Mirror, String> {
+    let is_default = |mapping: &Mapping| {
+        mapping.registry.as_ref().is_none_or(|url| {
+            mirror_of_registry(fetcher, &[], Ecosystem::Npm, url).is_ok_and(|own| own.name == mapping.mirror)
+        })
+    };
+    let is_named =
+        |mirror: &&Mirror| mirror.kind == "npm" && mappings.iter().any(|it| it.mirror == mirror.name && is_default(it));
+    match Vec::from_iter(fetcher.mirrors.iter().filter(is_named))[..] {
+        [mirror] => Ok(mirror),
+        _ => Err("it has no `resolved`, and may be private; name the one mirror for such entries, as in --mirror npm"
+            .to_owned()),
+    }
+}
+
+fn mirror_of_registry<'f>(
+    fetcher: &'f Fetcher,
+    mappings: &[Mapping],
+    ecosystem: Ecosystem,
+    registry: &Url,
+) -> Result<&'f Mirror, String> {
+    let kind = ecosystem.kind();
     let mut root = registry.clone();
     let path = registry.path().trim_end_matches('/');
-    root.set_path(path.strip_suffix("/simple").filter(|_| package.ecosystem == Ecosystem::Pypi).unwrap_or(path));
-    let names = [&registry, &root].map(MirrorConfig::describe_origin);
+    root.set_path(path.strip_suffix("/simple").filter(|_| ecosystem == Ecosystem::Pypi).unwrap_or(path));
+    let names = [registry, &root].map(MirrorConfig::describe_origin);
     let is_it = |url: &Url| {
-        names.contains(&MirrorConfig::describe_origin(url)) || is_cargos_default(url) && is_cargos_default(&registry)
+        names.contains(&MirrorConfig::describe_origin(url)) || is_cargos_default(url) && is_cargos_default(registry)
     };
-    let mapped = mappings.iter().find(|mapping| is_it(&mapping.registry));
+    let mapped = mappings.iter().find(|mapping| mapping.registry.as_ref().is_some_and(is_it));
     let serves = |mirror: &Mirror| {
         let origin = mirror.origin.clone().unwrap_or_default();
         let host =

@@ -22,6 +22,8 @@ impl Capability<'static> {
     pub(crate) const SCOPES: Self = Self("scopes");
     /// Stores and enforces deny rules.
     pub(crate) const DENY: Self = Self("deny");
+    /// Applies deny rules to the package names of apt and conda.
+    pub(crate) const DENY_NAMES: Self = Self("deny-names");
     /// Reads messages in CBOR.
     pub(crate) const CBOR: Self = Self("cbor");
     /// Understands a cache's calls for many keys, its refreshes and its retries.
@@ -49,6 +51,7 @@ impl Capability<'static> {
         Self::CBOR,
         Self::BATCHES,
         Self::HOSTING,
+        Self::DENY_NAMES,
     ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[

@@ -12,6 +12,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::file::AccessLog;
+use crate::provider::KeyFacts;
 use crate::{
     gateway::auth::{access::Peer, principal::Identity},
     key::Key,
@@ -49,7 +50,8 @@ struct Fields<'a> {
     method: &'a str,
     path: &'a str,
     package: Option<&'a str>,
-    version: Option<Cow<'a, str>>,
+    version: Option<&'a str>,
+    kind: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     resolved: Option<Cow<'a, str>>,
     status: u16,
@@ -103,11 +105,10 @@ impl LogLine {
 
 impl Drop for LogLine {
     fn drop(&mut self) {
-        let release = self
-            .key
-            .get()
-            .map(|(key, mount)| mount.as_ref().map_or((key.as_str(), None), |mount| mount.0.release(key)));
-        let (package, version) = release.unzip();
+        let about = self.key.get().map(|(key, mount)| match mount {
+            Some(mount) => mount.0.describe(key),
+            None => KeyFacts { is_metadata: self.uri.path().ends_with("/info/refs"), ..KeyFacts::of_file(key) },
+        });
         let fields = Fields {
             time: &humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms))
                 .to_string(),
@@ -120,8 +121,9 @@ impl Drop for LogLine {
             forwarded_for: self.forwarded_for.as_ref().map(text),
             method: self.method.as_str(),
             path: self.uri.path(),
-            package,
-            version: version.flatten(),
+            package: about.as_ref().map(|it| &*it.package),
+            version: about.as_ref().and_then(|it| it.version.as_deref()),
+            kind: about.as_ref().map(|it| if it.is_metadata { "metadata" } else { "artifact" }),
             resolved: self.resolved.as_ref().map(text),
             status: self.status,
             bytes: self.bytes,

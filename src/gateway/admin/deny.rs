@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use axum::{extract::State as Shared, response::Response};
+use axum::{Extension, extract::State as Shared, response::Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::extract::{Parameters, Reader, ToDeny, json_response};
+use super::{
+    coverage,
+    extract::{Parameters, Reader, ToDeny, json_response},
+};
 use crate::{
     api,
-    gateway::{problem::Problem, state::State},
-    provider::deny::split_version,
+    core::catalog::Intent,
+    gateway::{auth::principal::Principal, problem::Problem, state::State},
 };
 
 #[derive(Deserialize, JsonSchema)]
@@ -29,20 +32,18 @@ pub(super) async fn list(Shared(state): Shared<Arc<State>>, Reader(principal): R
 
 pub(super) async fn add(
     Shared(state): Shared<Arc<State>>,
-    ToDeny(pattern): ToDeny,
+    ToDeny(patterns): ToDeny,
+    Extension(principal): Extension<Principal>,
     Parameters(DenyParams { reason }): Parameters<DenyParams>,
 ) -> Result<Response, Problem> {
-    let ack = state.client.deny(&pattern, &reason).await?;
-    let is_stray = split_version(pattern.as_str()).is_some()
-        && state.transport.mount_of(&pattern).is_none()
-        && !pattern.as_str().starts_with('*');
-    let note =
-        is_stray.then(|| format!("{pattern} does not begin with the name of a mirror, so it may match no version"));
-    Ok(json_response(api::IntentAck { note, ..ack.into() }))
+    let ack = state.client.add_rules(&patterns, &reason).await?;
+    let covered = coverage::of(&state, &patterns).await;
+    let note = coverage::warning(&state, &principal, &covered).await;
+    Ok(json_response(api::IntentAck { note, covered: Some(covered), ..ack.into() }))
 }
 
-pub(super) async fn remove(Shared(state): Shared<Arc<State>>, ToDeny(pattern): ToDeny) -> Result<Response, Problem> {
-    let note =
-        (!state.client.has_deny_rule(&pattern)).then(|| format!("there was no rule {pattern}; see `deny --list`"));
-    Ok(json_response(api::IntentAck { note, ..state.client.undeny(&pattern).await?.into() }))
+pub(super) async fn remove(Shared(state): Shared<Arc<State>>, ToDeny(patterns): ToDeny) -> Result<Response, Problem> {
+    let note = (!state.client.has_deny_rule(&patterns[0]))
+        .then(|| format!("there was no rule {}; see `deny --list`", patterns[0]));
+    Ok(json_response(api::IntentAck { note, ..state.client.write_rules(&patterns, Intent::Undeny).await?.into() }))
 }

@@ -184,20 +184,32 @@ impl FromRequestParts<Arc<State>> for ToUnpin {
     }
 }
 
-/// The normalized pattern of a deny rule. Requires the `deny` right.
-pub(super) struct ToDeny(pub(super) Key);
+/// The patterns that a typed deny rule stands for; at least one. Requires the `deny` right for each.
+pub(super) struct ToDeny(pub(super) Vec<Key>);
 
 impl FromRequestParts<Arc<State>> for ToDeny {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        let normalize = |pattern: Key| Ok(state.client.normalize_rule(&pattern)?);
-        let pattern = match Key::new(percent_decode_str(after_operation(&parts.uri)).decode_utf8_lossy()) {
-            Ok(pattern) if parts.method == http::Method::DELETE && state.client.has_deny_rule(&pattern) => Ok(pattern),
-            Ok(pattern) if is_pattern(&pattern) || state.transport.mount_of(&pattern).is_some() => normalize(pattern),
-            _ => provider_key(state, &parts.uri).and_then(normalize),
+        let is_removal = parts.method == http::Method::DELETE;
+        let client = &state.client;
+        let typed = match Key::new(percent_decode_str(after_operation(&parts.uri)).decode_utf8_lossy()) {
+            Ok(typed) if is_removal && client.has_deny_rule(&typed) => Ok(typed),
+            Ok(typed) if is_pattern(&typed) || state.transport.mount_of(&typed).is_some() => Ok(typed),
+            _ => provider_key(state, &parts.uri),
         };
-        allowed(pattern, |pattern| principal(parts).authorize_deny(pattern)).map(Self)
+        let principal = principal(parts);
+        let typed = typed.or_else(|problem| principal.authorize_deny(ALL).and(Err(problem)))?;
+        // This check comes before the search for held keys.
+        let first = client.normalize_rule(&typed).map_or_else(|_| typed.clone(), |mut it| it.patterns.remove(0));
+        principal.authorize_deny(first.as_str())?;
+        let mut patterns =
+            if is_removal { client.rules_to_remove(&typed)? } else { client.rules_to_add(&typed).await? };
+        patterns.retain(|pattern| principal.may_deny(pattern.as_str()));
+        if patterns.is_empty() {
+            patterns.push(first);
+        }
+        Ok(Self(patterns))
     }
 }
 

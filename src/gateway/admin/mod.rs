@@ -16,6 +16,7 @@ pub(super) mod background;
 mod bulk_update;
 mod changes;
 pub(super) mod control;
+mod coverage;
 mod deny;
 mod events;
 mod extract;

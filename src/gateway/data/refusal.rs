@@ -8,12 +8,17 @@ use hyper::ext::ReasonPhrase;
 
 use crate::{
     gateway::problem::Problem,
-    provider::{self, MountError, deny::RefusalReason},
+    provider::{
+        self, MountError,
+        deny::{RefusalReason, encode_header},
+        header_names::DENIED,
+    },
     route_error::RouteError,
 };
 
 /// Turns a refusal into a response, and passes on other errors.
 pub(super) fn respond(error: MountError, is_git: bool) -> Result<Response<provider::Body>, MountError> {
+    let error = error.with_tiers_denial();
     let MountError::Route(RouteError::Denied { .. } | RouteError::Offline { .. }) = &error else { return Err(error) };
     let reason = error.to_string();
     let mut response = Problem::from(error).into_response().map(provider::body);
@@ -30,6 +35,9 @@ pub(super) fn add_reason(head: &mut Parts) {
     let Some(RefusalReason(reason)) = head.extensions.get() else { return };
     let ascii = reason.replace(|letter: char| !matches!(letter, ' '..='~'), "?");
     head.headers.insert("x-error-message", ascii.parse().expect("it is printable ASCII"));
+    if head.status == StatusCode::FORBIDDEN {
+        head.headers.insert(DENIED, encode_header(reason).parse().expect("it is encoded"));
+    }
     head.extensions.insert(ReasonPhrase::try_from(ascii).expect("it is printable ASCII"));
 }
 

@@ -25,8 +25,10 @@ use crate::{
     durable::PIECE_BYTES,
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, ScrubThrottle, UpdateContext, UpdateError, VALIDATION, VERSION, empty,
-        header_names::{DOCUMENT, REMOVED},
+        AtLeast, Body, DataVersion, ScrubThrottle, UpdateContext, UpdateError, VALIDATION, VERSION,
+        deny::encode_header,
+        empty,
+        header_names::{DENIED, DOCUMENT, REMOVED},
         tier::OriginCall,
     },
     providers::parts::{
@@ -106,19 +108,29 @@ impl Files {
     /// Returns the mark of a held object that its origin has removed. `Some(None)` is an object without one.
     pub(crate) async fn removal(&self, key: &Key) -> Option<Option<String>> {
         let manifest = self.cache.manifest(key).await.ok()??;
-        Some(manifest.objects.get("")?.headers.get(REMOVED.as_str()).cloned())
+        let headers = &manifest.objects.get("")?.headers;
+        Some(headers.get(REMOVED.as_str()).filter(|_| !headers.contains_key(DENIED.as_str())).cloned())
     }
 
-    /// Stores that `origin` has removed the object, as a new version that replicas copy like any other.
+    /// Returns the version of a held object, if it is marked with this denial.
+    pub(crate) async fn denied_version(&self, key: &Key, reason: &str) -> Option<DataVersion> {
+        let manifest = self.cache.manifest(key).await.ok()??;
+        (*manifest.objects.get("")?.headers.get(DENIED.as_str())? == encode_header(reason)).then_some(manifest.data)
+    }
+
+    /// Stores that `origin` has removed or denied the object, as a new version that replicas copy like any other.
     pub(crate) async fn mark_removed(
         &self,
         key: &Key,
         origin: &str,
+        denial: Option<&str>,
         context: &UpdateContext,
     ) -> Result<(), UpdateError> {
         let held = self.held(key, context).await?;
         let mut object = held.object("").ok_or(UpdateError::NotFound)?.clone();
         object.headers.insert(REMOVED.to_string(), origin.to_owned());
+        object.headers.remove(DENIED.as_str());
+        object.headers.extend(denial.map(|reason| (DENIED.to_string(), encode_header(reason))));
         // If it returns unchanged, that is a change too.
         object.validator.clear();
         self.commit_if_changed(key, &held, Draft::new(&self.cache.store), [(String::new(), object)].into(), context)

@@ -58,10 +58,13 @@ impl MirrorKind {
             Self::Pypi => Some(&releases::pypi::Pypi),
             Self::Npm => Some(&releases::npm::Npm),
             Self::Cargo => Some(&releases::cargo::Cargo),
-            Self::Oci | Self::Hf => Some(&releases::paths::Sections),
-            Self::Go => Some(&releases::paths::Go),
-            Self::Maven => Some(&releases::paths::Maven),
-            Self::Files | Self::Conda | Self::Apt => None,
+            Self::Oci => Some(&releases::paths::Oci),
+            Self::Hf => Some(&releases::paths::Hf),
+            Self::Apt => Some(&releases::paths::Apt),
+            Self::Conda => Some(&releases::paths::Conda),
+            Self::Go => Some(&releases::go::Go),
+            Self::Maven => Some(&releases::maven::Maven),
+            Self::Files => None,
         }
     }
 

@@ -122,6 +122,7 @@ impl Engine {
         let name = self.name(file.as_ref().unwrap_or(key));
         // Shared content is reached only through its names.
         name.rule(&rules.concerning(name.owner))
+            .or_else(|| name.rule_for_alias(rules))
             .filter(|_| content::id(key).is_none() && self.preset.handshake() != Some(name.package))
     }
 
@@ -341,6 +342,7 @@ impl Engine {
         let held = headers.get(header::IF_NONE_MATCH).cloned();
         let mut fetched = self.classify(&method, key, self.request(method.clone(), key, headers).await).await?;
         fetched = self.filtered(fetched, key, path);
+        self.record_move(path, &mut fetched);
         if fetched.response.status() == StatusCode::NOT_MODIFIED
             && site.cluster().is_some_and(|it| it.supports(Feature::Revisions))
         {

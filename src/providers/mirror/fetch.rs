@@ -15,19 +15,18 @@ use super::{
     rewrite::{Parser, Rewriting, invalid},
     site::Site,
 };
-use crate::provider::Report;
 use crate::{
     key::Key,
     provider::{
-        Body, UpdateError,
+        Body, Report, UpdateError,
         digest::Digest,
         full,
-        header_names::{AGE_MS, DOCUMENT},
+        header_names::{AGE_MS, DOCUMENT, MOVED_TO},
     },
     providers::{
         files::{Filter, KeptHeaders},
         origin::{
-            client::{Redirects, read_body, request},
+            client::{Redirects, Visited, read_body, request},
             error::OriginError,
             transport::Bulk,
         },
@@ -296,6 +295,12 @@ impl Fetched {
         // An upstream tier states the lifetime of the name. That of other origins may describe the target.
         for value in headers.get_all(header::CACHE_CONTROL).iter().filter(|_| headers.contains_key(AGE_MS)) {
             response = response.header(header::CACHE_CONTROL, value);
+        }
+        if let Some(visited) = self.response.extensions().get::<Visited>() {
+            response = response.extension(visited.clone());
+        }
+        if let Some(package) = headers.get(MOVED_TO) {
+            response = response.header(MOVED_TO, package);
         }
         let response = response.body(full(target.to_owned())).map_err(|error| invalid(&url, error))?;
         Ok(Self { url, response })

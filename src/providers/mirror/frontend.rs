@@ -1,9 +1,6 @@
 //! What all kinds do with a client's request: refuse writes, choose the variant and complete the headers.
 
-use std::{
-    borrow::Cow,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,8 +18,8 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        Answer, Body, CacheOutcome, Cluster, Frontend, MountError, ServedBy, VALIDATION,
-        deny::{DenyList, RefusalReason, Rule},
+        Answer, Body, CacheOutcome, Cluster, Frontend, KeyFacts, MountError, ServedBy, VALIDATION,
+        deny::{DenyList, RefusalReason, Rule, Spellings},
         expiry::Lifetime,
         header_names::EARLIER,
         tier::LongQuery,
@@ -162,16 +159,21 @@ impl Frontend for MirrorFrontend {
         self.engine.family(key)
     }
 
-    fn release<'k>(&self, key: &'k Key) -> (&'k str, Option<Cow<'k, str>>) {
+    fn describe<'k>(&self, key: &'k Key) -> KeyFacts<'k> {
         let name = self.engine.name(key);
-        (name.owner, name.version())
+        let (package, version) = match name.aliases() {
+            Some((mut packages, version)) => (packages.swap_remove(0).into(), Some(version.into())),
+            None => (name.owner.into(), name.version()),
+        };
+        let is_metadata = name.versions.is_some_and(|versions| version.is_none() || versions.is_metadata(name.file));
+        KeyFacts { owner: name.owner, package, version, is_metadata }
     }
 
     fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
         self.engine.denial(rules, key)
     }
 
-    fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
+    fn normalize_rule(&self, pattern: &Key) -> Result<Spellings, String> {
         self.gate.normalize_rule(pattern)
     }
 

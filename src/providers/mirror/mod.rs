@@ -23,6 +23,7 @@
 //! | `heads` | headers of immutable content without a copy |
 //! | `removal`, `replaced` | indexes that the origin has removed, and artifacts that it has replaced |
 //! | `gate`, `name`, `releases` | deny rules and the minimum age; how each kind names and lists versions (pure) |
+//! | `moves` | packages that the origin redirects to another name |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
 //! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
@@ -54,6 +55,7 @@ mod history;
 mod holdings;
 mod html;
 mod links;
+mod moves;
 mod name;
 mod outage;
 mod preset;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::{escape::unescape, releases::Versions};
-use crate::provider::deny::Rule;
+use crate::provider::deny::{DenyList, Rule};
 
 /// A key without its query and headers, in parts.
 #[derive(Clone, Copy)]
@@ -26,7 +26,22 @@ impl<'k> Name<'k> {
     /// Returns a rule for this key, its package or the version in its name.
     pub(super) fn rule<'r>(&self, rules: &[&'r Rule]) -> Option<&'r Rule> {
         rules.first()?;
-        self.rule_for(rules, self.whole, self.version().as_deref())
+        let is_descriptor = self.versions.is_some_and(|versions| versions.is_descriptor(self.file));
+        self.rule_for(rules, self.whole, self.version().as_deref().filter(|_| !is_descriptor))
+    }
+
+    /// Returns the packages that the name of a file reveals, with the mirror's name, and its version.
+    pub(super) fn aliases(&self) -> Option<(Vec<String>, String)> {
+        let (packages, version) = self.versions?.in_file_name(&unescaped(self.package))?;
+        let mirror = &self.whole[..self.whole.len() - self.package.len()];
+        Some((packages.iter().map(|package| [mirror, package].concat()).collect(), version))
+    }
+
+    pub(super) fn rule_for_alias<'r>(&self, rules: &'r DenyList) -> Option<&'r Rule> {
+        let (packages, version) = self.aliases()?;
+        packages
+            .iter()
+            .find_map(|owner| Name { owner, ..*self }.rule_for(&rules.concerning(owner), owner, Some(&version)))
     }
 
     pub(super) fn rule_for<'r>(&self, rules: &[&'r Rule], key: &str, version: Option<&str>) -> Option<&'r Rule> {

@@ -9,7 +9,6 @@ use http::{Request, Response, StatusCode, Uri, request::Parts};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
-use super::outage::generations;
 use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     engine::{Engine, UNMIRRORED},
@@ -18,6 +17,7 @@ use super::{
     format::Format,
     frontend::MirrorFrontend,
     gate::Gate,
+    outage::generations,
     registries::Registries,
     removal::Removals,
     replaced,
@@ -28,9 +28,11 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RequestPlan, ServeError,
-        StalePolicy, UpdateContext, UpdateError, Validation, content, empty,
+        StalePolicy, UpdateContext, UpdateError, Validation, content,
+        deny::is_from_tier,
+        empty,
         expiry::{HEURISTIC_MIN, stated_max_age},
-        header_names::{DOCUMENT, MAX_AGE, REMOVED},
+        header_names::{DOCUMENT, MAX_AGE, MOVED_TO, REMOVED},
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
 };
@@ -130,7 +132,10 @@ impl Mirror {
         match files.update(key, context.clone()).await {
             Err(UpdateError::NotFound) => {
                 self.removals.confirm(engine, files, key).await?;
-                return Box::pin(files.mark_removed(key, &site.fingerprint, &context)).await;
+                return Box::pin(files.mark_removed(key, &site.fingerprint, None, &context)).await;
+            }
+            Err(UpdateError::Refused(reason)) if self.hides(key, &reason).await => {
+                return Box::pin(files.mark_removed(key, &site.fingerprint, Some(&reason), &context)).await;
             }
             result => result?,
         }
@@ -143,6 +148,11 @@ impl Mirror {
             replaced::replace(&*cluster, &after - &before).await;
         }
         Ok(())
+    }
+
+    /// Returns whether a refusal has to hide the copy of `key`, so that no outage brings it back.
+    async fn hides(&self, key: &Key, reason: &str) -> bool {
+        is_from_tier(reason) && self.engine.is_mutable(key) && self.files.removal(key).await.is_some()
     }
 
     /// Returns the file that a block belongs to, or `key` itself.
@@ -267,6 +277,11 @@ impl Provider for Mirror {
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         match self.files.validate(key).await {
             Err(UpdateError::NoStore) => Ok(Validation::Changed(None)),
+            Err(UpdateError::Refused(reason)) if self.hides(key, &reason).await => Ok(self
+                .files
+                .denied_version(key, &reason)
+                .await
+                .map_or(Validation::Changed(None), Validation::Unchanged)),
             Err(UpdateError::NotFound) => {
                 self.removals.confirm(&self.engine, &self.files, key).await.map(|()| Validation::Changed(None))
             }
@@ -286,12 +301,12 @@ impl Provider for Mirror {
 
     fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
         let cached = self.files.cached_object(key, request)?;
-        // Only a frontend can complete the links of a document or a page, or judge a removal.
+        // Only a frontend can complete the links of a document or a page, or judge a removal or a redirect.
         let needs_frontend = cached
             .response
             .headers()
             .keys()
-            .any(|name| name == DOCUMENT || name == REMOVED || name == http::header::LINK);
+            .any(|name| name == DOCUMENT || name == REMOVED || name == MOVED_TO || name == http::header::LINK);
         (!needs_frontend || request.headers.contains_key(MAX_AGE)).then_some(cached)
     }
 

@@ -5,6 +5,7 @@
 //! | 404, 410 | absent | deleted |
 //! | a denial of one name, such as a gated model; see `Preset::refusal` | 403 | stale |
 //! | another denial without credentials, by a bucket, a hub, a container registry or the origin of `--files` | absent | stale |
+//! | a rule of an upstream tier | 403 | 403, unless it is immutable |
 //! | a denial of the node's credentials | 502 | stale |
 //! | any other 400, 401, 403, 405, 406 or 451 | passed on | stale |
 
@@ -17,7 +18,7 @@ use url::Url;
 use super::{config::MirrorKind, engine::Engine, fetch::Fetched, heads};
 use crate::{
     key::Key,
-    provider::{Body, UpdateError, content},
+    provider::{Body, UpdateError, content, deny::is_from_tier},
     providers::origin::{client::chunks, error::OriginError},
 };
 
@@ -46,6 +47,9 @@ impl Engine {
                 if method != Method::HEAD || site.recall_here(key).is_none_or(|known| !heads::is_kept(&known)) {
                     site.remember(key, is_probe.then(|| (StatusCode::OK, String::new())));
                 }
+            }
+            Err(UpdateError::Refused(ref reason)) if is_from_tier(reason) => {
+                site.remember(key, Some((StatusCode::FORBIDDEN, reason.clone())))
             }
             Err(UpdateError::NotFound) => remember(StatusCode::NOT_FOUND),
             Err(UpdateError::Denied(_)) if !http.has_credentials(&http.origin) && !self.is_held(key) => {

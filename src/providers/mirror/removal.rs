@@ -1,4 +1,4 @@
-//! Indexes and tags that their origin has removed.
+//! Indexes and tags that their origin has removed, or that an upstream tier denies.
 //!
 //! A removal is a new version of the held index, with the header [`REMOVED`]. So it is replicated, and lasts exactly as long as the
 //! content that it hides.
@@ -20,7 +20,11 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{FRESH, Feature, Report, UpdateError, VALIDATION, header_names::REMOVED},
+    provider::{
+        FRESH, Feature, MountError, Report, UpdateError, VALIDATION,
+        deny::{decode_header, is_from_tier},
+        header_names::{DENIED, REMOVED},
+    },
     providers::Files,
     route_error::RouteError,
 };
@@ -81,7 +85,12 @@ impl Exchange<'_> {
         method: &Method,
         conditions: &[HeaderName],
     ) -> Reply {
-        let mut response = self.route_stored(key, lifetime, method, conditions).await?;
+        let mut response = match self.route_stored(key, lifetime, method, conditions).await {
+            Err(MountError::Route(RouteError::Forbidden { reason, .. })) if is_from_tier(&reason) => {
+                return Err(Box::pin(self.pass_on_denial(key, reason)).await);
+            }
+            reply => reply?,
+        };
         // It may have been published again.
         if response.headers().contains_key(REMOVED)
             && response.headers().get(VALIDATION).is_none_or(|state| state == FRESH)
@@ -89,7 +98,12 @@ impl Exchange<'_> {
             drop(response);
             response = self.route_stored(key, ALWAYS_VALIDATE, method, conditions).await?;
         }
+        self.check_moved(key, response.headers())?;
         let Some(origin) = response.headers_mut().remove(REMOVED) else { return Ok(response) };
+        if let Some(reason) = response.headers().get(DENIED).and_then(|reason| reason.to_str().ok()).map(decode_header)
+        {
+            return Err(Box::pin(self.pass_on_denial(key, reason)).await);
+        }
         if !(self.policy.hides_removed(key) && origin.to_str().is_ok_and(|origin| self.site.is_in_use(origin))) {
             return Ok(response);
         }
@@ -101,6 +115,11 @@ impl Exchange<'_> {
             None => Box::pin(self.validate_relatives(key)).await,
         }
         Err(RouteError::NotFound { key: key.clone() }.into())
+    }
+
+    async fn pass_on_denial(&self, key: &Key, reason: String) -> MountError {
+        self.validate_relatives(key).await;
+        RouteError::Denied { key: key.clone(), reason }.into()
     }
 
     /// Checks the other variants of a removed name now, because an outage would leave them installable.

@@ -54,6 +54,7 @@ impl Exchange<'_> {
         let described = self.with_fallback(own, &mut Equal(Box::pin(self.borrow_link(preset)))).await?;
         let is_own = described.extensions().get::<Borrowed>().is_none();
         let mut headers = heads::decode(described.body());
+        self.check_moved(self.key, &headers)?;
         let link = preset.content_id(self.path, &headers).and_then(|id| content::link(self.key, &id));
         let Some((shared, link)) = link.as_ref().and_then(content::target).zip(link) else {
             return self.serve_immutable(self.key).await;

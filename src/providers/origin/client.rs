@@ -18,7 +18,7 @@ use super::{
     wrong_content::is_substitute_page,
 };
 use crate::{
-    provider::{Body, UpdateError, tier::OriginCall},
+    provider::{Body, UpdateError, deny::from_tier, header_names::DENIED, tier::OriginCall},
     providers::credentials::OriginCredentials,
 };
 
@@ -27,6 +27,10 @@ const REDIRECTS_MAX: usize = 5;
 /// A response extension: the headers of the redirects that led to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Redirects(pub(crate) Vec<HeaderMap>);
+
+/// A response extension: the targets of those redirects.
+#[derive(Debug, Clone)]
+pub(crate) struct Visited(pub(crate) Vec<Url>);
 
 /// What is requested, which decides what a redirect means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +103,7 @@ impl OriginHttp {
                     return Err(UpdateError::Forbidden(format!("{} {reason}", host(url))));
                 }
                 response.extensions_mut().insert(Redirects(hops));
+                response.extensions_mut().insert(Visited(visited.clone()));
                 return Ok((current.clone(), response));
             };
             self.check_redirect(request.method(), current, &next)?;
@@ -170,6 +175,11 @@ impl OriginHttp {
             None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await?,
         };
         OriginCall::observe(response.headers_mut());
+        if response.status() == StatusCode::FORBIDDEN
+            && let Some(reason) = response.headers().get(DENIED)
+        {
+            return Err(UpdateError::Refused(from_tier(reason.to_str().unwrap_or_default())));
+        }
         Ok(response)
     }
 

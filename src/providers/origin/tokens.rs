@@ -16,7 +16,7 @@ use super::{
     error::{OriginError, host, is_denial},
 };
 use crate::{
-    provider::{Body, UpdateError},
+    provider::{Body, UpdateError, deny::is_from_tier},
     util::single_flight::SingleFlight,
 };
 
@@ -63,6 +63,7 @@ impl TokenClient {
         let is_head = request.method() == Method::HEAD;
         let sent = self.send_scoped(self.cached(scope), url, request, scope).await;
         let is_denied = match &sent {
+            Err(UpdateError::Refused(reason)) if is_from_tier(reason) => return sent,
             Ok((_, response)) if response.status().is_success() => {
                 self.granted.store(Some((url.clone(), scope.clone()).into()));
                 false

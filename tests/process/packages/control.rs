@@ -66,7 +66,7 @@ async fn a_denied_version_is_refused_under_each_spelling_at_every_node_until_the
     for rule in ["npm/demo@v1.1.0", "pypi/Demo@1.1", "cargo/demo@1.1.0"] {
         first.ask(&["deny", rule, "--reason", "<steals> tokens"]).await.unwrap();
     }
-    for range in ["npm/demo@^1.0.0", "npm/demo@latest", "pypi/demo==1.0"] {
+    for range in ["npm/demo@^1.0.0", "npm/demo@latest", "pypi/demo>=1.0"] {
         assert!(first.ask(&["deny", range]).await.unwrap_err().contains("PACKAGE@VERSION"), "{range}");
     }
     cluster.until_converged().await;

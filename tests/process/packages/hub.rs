@@ -117,6 +117,9 @@ impl State {
         let (revision, section, file) = match Vec::from_iter(path.split('/'))[1..] {
             _ if self.is_down || self.fails_blobs && path.contains("/blobs/") => return Some(response(500, &[], "")),
             _ if self.limits_gets && request.head.method == "GET" => return Some(response(429, &[], "")),
+            _ if path.contains("/former/") => {
+                return Some(response(307, &[("location", &path.replace("/former/", "/a/b/"))], ""));
+            }
             ["storage", hex] => return Some(self.download(request, &self.storage[hex].clone())),
             ["v2", .., "blobs", _] => return Some(self.redirect(self.images.get(path)?.clone(), "")),
             ["v2", ..] => {

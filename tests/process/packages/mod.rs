@@ -6,7 +6,9 @@ mod commands;
 
 mod conda;
 mod control;
+mod denials;
 mod digests;
+mod lock_files;
 
 mod hub;
 mod images;

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use super::{
-    config, get,
+    config,
     harness::Cluster,
     mock::{Mock, response},
     request,

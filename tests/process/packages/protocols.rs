@@ -5,15 +5,12 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use bytes::Bytes;
-use http::Request;
-use http_body_util::Full;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{
     config, get,
-    harness::{Cluster, Tls, eventually, send},
+    harness::{Cluster, Tls, eventually},
     mock::{Mock, response},
     request,
 };

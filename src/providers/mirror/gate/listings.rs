@@ -9,7 +9,7 @@ use quick_cache::Weighter;
 
 use crate::{
     key::Key,
-    provider::{MountError, expiry::Lifetime},
+    provider::{MountError, expiry::Lifetime, header_names::DOCUMENT},
     providers::mirror::{
         document::{Editor, Stored},
         exchange::Exchange,
@@ -90,9 +90,12 @@ impl<'a> Index<'a> {
         work: impl FnOnce(&str, &str) -> Result<T, String> + Send + 'static,
     ) -> Result<T, MountError> {
         let exchange = self.exchange;
-        if let Some(body) = self.body.take() {
+        if let Some(mut body) = self.body.take() {
+            let is_document = self.head.headers.contains_key(DOCUMENT);
             let read = async {
-                let (_, body) = Stored::open(body).await?.render(exchange.mirror_url().unwrap_or_default()).await?;
+                if is_document {
+                    (_, body) = Stored::open(body).await?.render(exchange.mirror_url().unwrap_or_default()).await?;
+                }
                 body.collect().await.map_err(std::io::Error::other)
             };
             self.text = read.await.map_err(|error| exchange.failure(error))?.to_bytes();

@@ -1,5 +1,6 @@
 //! Decides about the keys and releases of one package. Pure.
 
+use std::cell::LazyCell;
 use std::time::{Duration, SystemTime};
 
 use crate::{
@@ -21,8 +22,9 @@ pub(super) struct Policy<'a> {
 
 impl Policy<'_> {
     pub(super) fn judge(&self, release: &Release, now: SystemTime) -> Option<Refusal> {
-        let key = format!("{}/{}", self.name.owner, release.file);
-        let find = |rules| self.name.rule_for(rules, &key, Some(&release.version));
+        let key = LazyCell::new(|| format!("{}/{}", self.name.owner, release.file));
+        let find =
+            |rules: &[_]| if rules.is_empty() { None } else { self.name.rule_for(rules, &key, Some(&release.version)) };
         if let Some(rule) = find(&self.denied) {
             return Some(Refusal::Denied(rule.explain()));
         }

@@ -16,8 +16,8 @@ use crate::{
     key::Key,
     provider::{
         MountError,
-        deny::{DenyList, split_version},
-        expiry::{self, Lifetime},
+        deny::{DenyList, Spellings, split_version},
+        expiry::Lifetime,
     },
     providers::mirror::{
         config::{MirrorConfig, MirrorError, MirrorKind},
@@ -53,29 +53,29 @@ impl Gate {
     }
 
     /// Accepts the path of a URL as well as a key.
-    pub(in crate::providers::mirror) fn normalize_rule(&self, pattern: &Key) -> Result<Key, String> {
+    pub(in crate::providers::mirror) fn normalize_rule(&self, pattern: &Key) -> Result<Spellings, String> {
         let Engine { site, preset, kind, .. } = &*self.engine;
         let typed = pattern.as_str().strip_prefix(&site.prefix).unwrap_or_default();
-        let path = match preset
-            .resolve(typed)
-            .filter(|path| path != typed && (split_version(typed).is_none() || path.contains("/@")))
-        {
-            Some(path) => path,
-            None if matches!(kind, MirrorKind::Conda | MirrorKind::Apt) && file_name(typed).contains('@') => {
-                return Err(format!("{kind} mirrors take a pattern for files, such as {}*/NAME?VERSION*", site.prefix));
-            }
-            None if *kind == MirrorKind::Maven && typed.contains(':') => {
-                return Err(format!("write coordinates as a path, such as {}org/example/demo@1.0", site.prefix));
-            }
-            None => normalize_rule(kind.versions(), typed)?,
+        let key = |path: &str| site.key(path).map_err(|error| error.to_string());
+        let is_url = |path: &String| {
+            path != typed && !typed.contains("==") && (split_version(typed).is_none() || path.contains("/@"))
         };
-        site.key(&path).map_err(|error| error.to_string())
+        if let Some(path) = preset.resolve(typed).filter(is_url) {
+            return key(&path).map(Spellings::from);
+        }
+        let Some(versions) = kind.versions() else { return Ok(pattern.clone().into()) };
+        let meanings = versions.meanings(typed);
+        let patterns =
+            meanings.iter().map(|rule| key(&normalize_rule(Some(versions), rule)?)).collect::<Result<_, _>>()?;
+        Ok(Spellings { patterns, is_by_name: versions.is_by_name(&meanings[0]) })
     }
 
     /// Returns whether an artifact can be served without a look at its index.
     pub(in crate::providers::mirror) fn is_clear(&self, rules: &DenyList, key: &Key) -> bool {
-        self.policy(rules, key)
-            .is_none_or(|policy| policy.name.rule(&policy.denied).is_none() && !self.needs_index(&policy, key))
+        (rules.is_empty() || self.engine.name(key).rule_for_alias(rules).is_none())
+            && self
+                .policy(rules, key)
+                .is_none_or(|policy| policy.name.rule(&policy.denied).is_none() && !self.needs_index(&policy, key))
     }
 
     fn needs_index(&self, policy: &Policy<'_>, key: &Key) -> bool {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::Body,
+    provider::{Body, deny::is_from_tier},
     providers::mirror::{
         exchange::{ALWAYS_VALIDATE, Exchange, Reply},
         heads,
@@ -80,6 +80,7 @@ impl Exchange<'_> {
             let error = match answer.status {
                 200 => return (method == Method::HEAD).then(|| Ok(heads::response(&answer))),
                 _ if answer.is_absence() => RouteError::NotFound { key },
+                _ if is_from_tier(&answer.reason) => RouteError::Denied { key, reason: answer.reason },
                 status => RouteError::Forbidden { key, reason: format!("the origin responded with {status}") },
             };
             return Some(Err(error.into()));

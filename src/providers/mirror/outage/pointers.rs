@@ -11,7 +11,10 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, MountError, header_names::EARLIER},
+    provider::{
+        Body, MountError,
+        header_names::{EARLIER, MOVED_TO},
+    },
     providers::mirror::{
         choices::Question,
         exchange::{ALWAYS_VALIDATE, Exchange, Reply, copy_freshness},
@@ -33,7 +36,7 @@ pub(in crate::providers::mirror) async fn record_targets(
     pointer: &mut Fetched,
 ) {
     let mut targets = match held.as_ref().and_then(|tag| tag.to_str().ok()?.strip_prefix("W/")) {
-        Some(list) => list.trim_matches('"').split(',').map(str::to_owned).collect(),
+        Some(list) => list.trim_matches('"').split(',').filter(|it| !it.is_empty()).map(str::to_owned).collect(),
         None => preset.former_targets(site, path).await,
     };
     targets.retain(|earlier| *earlier != target);
@@ -45,6 +48,10 @@ pub(in crate::providers::mirror) async fn record_targets(
         pointer.store(EARLIER.as_str(), targets.join(","));
     }
     targets.push(target);
+    if pointer.kept().contains_key(MOVED_TO) {
+        // This makes a rename a change.
+        targets.push(String::new());
+    }
     let tag = HeaderValue::try_from(format!("W/\"{}\"", targets.join(",")));
     pointer.response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
 }
@@ -87,7 +94,9 @@ impl Exchange<'_> {
 }
 
 async fn serve_path(exchange: &Exchange<'_>, pointer: &Response<String>, path: String) -> Reply {
-    let mut response = exchange.respond_as(&exchange.site.key(&path)?).await?;
+    let key = exchange.site.key(&path)?;
+    exchange.check_moved(&key, pointer.headers())?;
+    let mut response = exchange.respond_as(&key).await?;
     copy_freshness(pointer.headers(), response.headers_mut());
     Ok(response)
 }

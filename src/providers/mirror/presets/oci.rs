@@ -27,7 +27,7 @@ use crate::{
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
             holdings::Holdings,
-            outage::cold::Variant,
+            outage::{cold::Variant, driver::Equal},
             preset::{INDEX, Preset, is_name, json_response, segments},
             registries::namespace,
             resource::with_header,
@@ -190,6 +190,13 @@ impl Preset for Oci {
             (_, "tags", _) => Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key))).await?,
             (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
             (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
+            (_, "referrers", _) => {
+                // Clients filter the list themselves unless the response says that it is filtered.
+                let all = exchange.site.key(exchange.path)?;
+                let unfiltered =
+                    async { if exchange.cluster.is_held(&all) { Some(exchange.serve(&all).await) } else { None } };
+                exchange.with_fallback(Box::pin(exchange.serve(exchange.key)), &mut Equal(Box::pin(unfiltered))).await?
+            }
             _ => exchange.serve(exchange.key).await?,
         };
         let headers = response.headers_mut();

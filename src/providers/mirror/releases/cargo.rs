@@ -12,6 +12,10 @@ impl Versions for Cargo {
         Some(file).filter(|file| !file.is_empty())
     }
 
+    fn meanings(&self, typed: &str) -> Vec<String> {
+        vec![typed.replacen(" v", "@", 1).replacen([' ', ':'], "@", 1)]
+    }
+
     fn is_version(&self, text: &str) -> bool {
         parse_semver(text).is_some()
     }
@@ -31,9 +35,7 @@ impl IndexFormat for Cargo {
     }
 
     fn list(&self, text: &str, _package: &str) -> Result<Vec<Release>, String> {
-        Ok(entries(text)
-            .map(|(_, version, _)| Release { file: version.clone(), version, published: None, rank: None })
-            .collect())
+        Ok(entries(text).map(|(_, version, _)| Release::named(&version)).collect())
     }
 
     fn filter(&self, editor: &mut Editor<'_>, _package: &str, refused: &Refused) -> Result<(), String> {

@@ -26,6 +26,10 @@ impl Versions for Npm {
         stem.get(unscoped(package).len()..)?.strip_prefix('-')
     }
 
+    fn is_metadata(&self, file: &str) -> bool {
+        !file.ends_with(".tgz")
+    }
+
     fn package(&self, typed: &str) -> String {
         typed.replace("%2f", "/").replace("%2F", "/")
     }

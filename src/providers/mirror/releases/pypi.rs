@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use pep440_rs::Version;
 use serde_json::Value;
+use serde_json::json;
 
 use super::scheme::{IndexFormat, NOT_HELD, Refusal, Refused, Release, Versions, parse_time, ranked};
 use crate::providers::{
@@ -42,6 +43,16 @@ impl Versions for Pypi {
         let stem = DISTRIBUTIONS.iter().find_map(|extension| name.strip_suffix(extension)).unwrap_or(name);
         let hyphen = stem.match_indices('-').map(|(at, _)| at).find(|at| fold(&stem[..*at]) == package);
         Some(&stem[hyphen.or(stem.rfind('-'))? + 1..])
+    }
+
+    fn is_metadata(&self, file: &str) -> bool {
+        file.starts_with(API) || file.ends_with(".metadata")
+    }
+
+    fn meanings(&self, typed: &str) -> Vec<String> {
+        let Some((project, version)) = typed.split_once("==") else { return vec![typed.to_owned()] };
+        let project = project.split('[').next().unwrap_or(project);
+        vec![format!("{}@{}", project.trim(), version.trim_start_matches(['=', ' ']))]
     }
 
     fn package(&self, typed: &str) -> String {
@@ -126,9 +137,33 @@ impl IndexFormat for Pypi {
         if let Some(Value::Object(releases)) = root.get_mut("releases") {
             releases.retain(|version, _| remains(version));
         }
+        lower_info(&mut root, package, refused);
         editor.replace(editor.text, root.to_string());
         Ok(())
     }
+}
+
+/// Makes `info` of the JSON API name the newest remaining version, if none of its own files remain.
+fn lower_info(root: &mut Value, package: &str, refused: &Refused) -> Option<()> {
+    let named: Version = root["info"]["version"].as_str()?.parse().ok()?;
+    let is_usable = |files: &Value| files.as_array().into_iter().flatten().any(|file| file["yanked"] != true);
+    let is_refused =
+        refused.keys().filter_map(|file| Pypi.version(package, file)?.parse().ok()).any(|it: Version| it == named);
+    if !is_refused || is_usable(&root["urls"]) {
+        return None;
+    }
+    let usable = root["releases"].as_object().into_iter().flatten().filter(|(_, files)| is_usable(files));
+    let newest = usable.max_by_key(|(version, _)| version.parse::<Version>().ok().map(|it| (it.is_stable(), it)));
+    let (version, files) = newest.map_or((Value::Null, json!([])), |(version, files)| (json!(version), files.clone()));
+    let info = &mut root["info"];
+    // Only the hidden version's values are known.
+    for name in ["requires_dist", "provides_extra", "release_url", "download_url"] {
+        info[name] = Value::Null;
+    }
+    info["version"] = version;
+    info["requires_python"] = files[0]["requires_python"].clone();
+    root["urls"] = files;
+    Some(())
 }
 
 /// Returns `None` for a file that is omitted.

@@ -18,6 +18,13 @@ pub(in crate::providers::mirror) struct Release {
     pub(in crate::providers::mirror) rank: Option<Rank>,
 }
 
+impl Release {
+    /// Returns a release of which only the version is known.
+    pub(super) fn named(version: &str) -> Self {
+        Self { file: version.to_owned(), version: version.to_owned(), published: None, rank: None }
+    }
+}
+
 /// The place of a version among those of its package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::providers::mirror) struct Rank {
@@ -59,7 +66,34 @@ pub(in crate::providers::mirror) type Refused = BTreeMap<String, Refusal>;
 /// An ecosystem's names for packages and versions.
 pub(in crate::providers::mirror) trait Versions: Sync {
     /// Returns the version in the key that is `file` below `package`.
-    fn version<'f>(&self, package: &str, file: &'f str) -> Option<&'f str>;
+    fn version<'f>(&self, _package: &str, _file: &'f str) -> Option<&'f str> {
+        None
+    }
+
+    /// Returns the packages and the version of the file at `path`, in a kind whose keys have no package.
+    fn in_file_name(&self, _path: &str) -> Option<(Vec<String>, String)> {
+        None
+    }
+
+    /// Returns whether `rule` depends on that.
+    fn is_by_name(&self, _rule: &str) -> bool {
+        false
+    }
+
+    /// Returns whether resolvers need `file` even if they select another version, so that a rule for its version lets it through.
+    fn is_descriptor(&self, _file: &str) -> bool {
+        false
+    }
+
+    /// Returns whether a request for this `file` of a version is no download of it.
+    fn is_metadata(&self, file: &str) -> bool {
+        self.is_descriptor(file)
+    }
+
+    /// Turns the notations of advisories and clients into `PACKAGE@VERSION`. The result is not empty.
+    fn meanings(&self, typed: &str) -> Vec<String> {
+        vec![typed.to_owned()]
+    }
 
     /// Spells a package, or a pattern for packages, as keys do.
     fn package(&self, typed: &str) -> String {

@@ -6,6 +6,16 @@ publish() {
   write_indexes "$1"
 }
 
+# Publishes the package in the component `contrib`, and another one in `main`.
+publish_components() {
+  (publish "$1")
+  cd "$ROOT"
+  rm -rf dists/stable/contrib
+  cp -r dists/stable/{main,contrib}
+  sed 's/^Package: demo/Package: other/' dists/stable/contrib/*/Packages | write_main
+  write_release "$1"
+}
+
 remove() {
   rm "$ROOT"/pool/*
   write_indexes 9.9.9
@@ -13,7 +23,13 @@ remove() {
 
 write_indexes() { # VERSION
   cd "$ROOT"
-  apt-ftparchive packages pool | tee dists/stable/main/binary-amd64/Packages | gzip >dists/stable/main/binary-amd64/Packages.gz
+  apt-ftparchive packages pool | write_main
+  write_release "$1"
+}
+
+write_main() { tee dists/stable/main/binary-amd64/Packages | gzip >dists/stable/main/binary-amd64/Packages.gz; }
+
+write_release() { # VERSION
   export GNUPGHOME=$ROOT/gnupg
   trap 'gpgconf --kill gpg-agent' EXIT
   if [ ! -e key.gpg ]; then
@@ -27,11 +43,15 @@ write_indexes() { # VERSION
   mv InRelease dists/stable
 }
 
-with_apt() {
+with_apt_update() { # [COMPONENTS]
   confine_apt
-  echo "deb [signed-by=$ROOT/key.gpg] $URL stable main" >etc/apt/sources.list
+  echo "deb [signed-by=$ROOT/key.gpg] $URL stable ${1:-main}" >etc/apt/sources.list
   echo "machine $URL login ci password $TOKEN" >etc/apt/auth.conf
   apt-get update --error-on=any
+}
+
+with_apt() {
+  with_apt_update "$@"
   apt-get install --yes --download-only demo
   dpkg-deb --fsys-tarfile var/cache/apt/archives/*.deb | tar xO ./version
 }

@@ -9,7 +9,7 @@ publish() {
 
 remove() { rm "$ROOT/de/mo/demo"; }
 
-with_cargo() {
+run_cargo() {
   mkdir src .cargo
   touch src/lib.rs
   printf '[package]\nname = "app"\nedition = "2021"\n[dependencies]\ndemo = "1"\n' >Cargo.toml
@@ -20,7 +20,16 @@ replace-with = "datad"
 index = "sparse+$URL/"
 credential-provider = "cargo:token"
 END
-  PATH=$(dirname "$CARGO"):$PATH CARGO_REGISTRIES_DATAD_TOKEN=$TOKEN cargo fetch
+  PATH=$(dirname "$CARGO"):$PATH CARGO_REGISTRIES_DATAD_TOKEN=$TOKEN cargo "$@"
+}
+
+with_cargo_lock() {
+  run_cargo generate-lockfile
+  grep '^version' Cargo.lock | cut -d'"' -f2
+}
+
+with_cargo() {
+  run_cargo fetch
   [ "$URL" != "$ORIGIN" ] || cp Cargo.lock "$ROOT"
   cat .cargo/registry/src/*/demo-*/src/lib.rs
 }

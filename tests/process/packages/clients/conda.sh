@@ -41,7 +41,10 @@ with_micromamba_shards() { MAMBA_USE_SHARDS=true with_micromamba; }
 
 with_pixi() {
   echo "machine 127.0.0.1 login ci password $TOKEN" >.netrc
-  printf '%s\n' '[workspace]' 'name = "app"' "channels = ['$URL']" 'platforms = ["linux-64"]' '[dependencies]' 'demo = "*"' >pixi.toml
+  printf '%s\n' '[workspace]' 'name = "app"' "channels = ['$URL']" 'platforms = ["linux-64"]' '[dependencies]' "${1:-demo} = '*'" >pixi.toml
   pixi install >&2
   cat .pixi/envs/default/version
 }
+
+# The origin lacks this package, so pixi reads no shard of `demo`.
+with_pixi_for_another() { ! with_pixi another; }

@@ -14,7 +14,7 @@ publish_jar() { # GROUP ARTIFACT VERSION [JAR]
   echo "$3" >version
   zip -q new.jar version
   cp "${4:-new.jar}" "$folder/$3/$2-$3.jar"
-  echo "<project><modelVersion>4.0.0</modelVersion>$(coordinates "$@")</project>" >"$folder/$3/$2-$3.pom"
+  echo "<project><modelVersion>4.0.0</modelVersion>$(coordinates "$@")${DEPENDENCIES:-}</project>" >"$folder/$3/$2-$3.pom"
   echo "<version>$3</version>" >>"$folder/versions"
   echo "<metadata><versioning><release>$3</release><versions>$(cat "$folder/versions")</versions></versioning></metadata>" \
     >"$folder/maven-metadata.xml"
@@ -62,7 +62,16 @@ write_pom() {
   cat >pom.xml <<END
 <project>
   <modelVersion>4.0.0</modelVersion>$(coordinates test app 1)
-  <build><extensions><extension>$(coordinates test demo RELEASE)</extension></extensions></build>
+  <build><extensions><extension>$(coordinates test "${EXTENSION:-demo}" RELEASE)</extension></extensions></build>
 </project>
 END
 }
+
+# `tool` requires 1.0.0, and `override` requires the tool and 1.1.0. Maven reads the POMs of both versions.
+publish_override() {
+  dependency() { echo "<dependency>$(coordinates test "$@")</dependency>"; }
+  DEPENDENCIES="<dependencies>$(dependency demo 1.0.0)</dependencies>" publish_jar test tool 1
+  DEPENDENCIES="<dependencies>$(dependency tool 1)$(dependency demo 1.1.0)</dependencies>" publish_jar test override 1
+}
+
+with_mvn_override() { EXTENSION=override with_mvn; }

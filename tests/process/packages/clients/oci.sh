@@ -45,3 +45,21 @@ with_containerd() {
   ctr --address "$PWD/socket" content fetch --hosts-dir hosts --user "ci:$TOKEN" "$registry/team/demo:latest"
   print_version root/io.containerd.content.v1.content
 }
+
+# Accepts only the type that the manifest has.
+with_one_media_type() {
+  curl --fail --oauth2-bearer "$TOKEN" --header 'Accept: application/vnd.oci.image.manifest.v1+json' "$URL/v2/team/demo/manifests/latest" >&2
+  with_skopeo
+}
+
+# A key pair and these options keep cosign from contacting any public service.
+sign() {
+  export COSIGN_PASSWORD=
+  cosign generate-key-pair --output-key-prefix "$ROOT/cosign"
+  cosign sign --yes --key "$ROOT/cosign.key" --use-signing-config=false --new-bundle-format=false --tlog-upload=false "127.0.0.1:$PORT/team/demo:latest"
+}
+
+with_cosign() {
+  cosign verify --key "$ROOT/cosign.pub" --insecure-ignore-tlog --registry-username ci --registry-password "$TOKEN" "${URL#*//}/team/demo:latest"
+  with_skopeo
+}

@@ -64,3 +64,9 @@ with_poetry() {
   poetry install --no-root --no-interaction >&2
   cat .venv/lib/*/site-packages/demo.txt
 }
+
+with_uv_lock() {
+  write_project
+  uv lock --no-config --no-python-downloads --default-index "$URL/simple/"
+  sed -n 's/^version = "\(.*\)+cpu"/\1/p' uv.lock
+}

@@ -6,12 +6,8 @@ use sha2::{Digest, Sha256};
 
 use super::nodes::Nodes;
 use crate::packages::{
-    Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
+    get,
     mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
-    request,
 };
 
 const PAGE: &str = "<!DOCTYPE html><link href=/a.css><h1>Maintenance</h1><a href='/status'>status</a>";

@@ -11,12 +11,8 @@ use serde_json::json;
 
 use super::nodes::Nodes;
 use crate::packages::{
-    Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
+    Entry,
     mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
-    request,
 };
 
 #[tokio::test(start_paused = true)]

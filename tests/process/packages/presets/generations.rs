@@ -5,13 +5,10 @@ use std::time::Duration;
 use rmpv::Value;
 
 use super::nodes::Nodes;
-use crate::packages::answers::is_stale;
 use crate::packages::{
-    Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
-    mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    answers::is_stale,
+    get,
+    registry::{RELOAD, Registry, sha256},
     request,
 };
 

@@ -7,5 +7,6 @@ mod nodes;
 mod pointers;
 mod protocols;
 mod quirks;
+mod rules;
 mod steering;
 mod variants;

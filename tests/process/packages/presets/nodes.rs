@@ -6,11 +6,13 @@ use async_trait::async_trait;
 use axum::Router;
 use bytes::Bytes;
 use datad_gossip::{
-    Client, NodeConfig, Profile,
+    Client,
+    config::{NodeConfig, Profile},
     gateway::{Gateway, GatewayService},
     provider::{Body, UpdateError, body},
     providers::{
-        BlockConfig, FilesConfig, Transport,
+        FilesConfig, Transport,
+        files::BlockConfig,
         mirror::{CacheRule, Mirror, MirrorConfig},
     },
     testing,

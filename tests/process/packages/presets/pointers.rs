@@ -7,10 +7,9 @@ use http_body_util::Full;
 use super::nodes::Nodes;
 use crate::packages::{
     Entry, get,
-    harness::{self, Answer, eventually},
+    harness::eventually,
     hub::{Hub, MIB, content, pull},
-    mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    registry::RELOAD,
     request,
 };
 
@@ -44,10 +43,8 @@ async fn a_tag_that_moved_falls_back_to_the_complete_image() {
         }
         hub.state().is_down = false;
         hub.state().limits_gets = false;
-        harness::eventually("the origin is back", || async {
-            get(node, TAG).await.header("docker-content-digest") == newest
-        })
-        .await;
+        eventually("the origin is back", || async { get(node, TAG).await.header("docker-content-digest") == newest })
+            .await;
     }
 }
 

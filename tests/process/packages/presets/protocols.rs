@@ -13,11 +13,8 @@ use serde_json::json;
 use super::nodes::Nodes;
 use crate::packages::{
     Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
     mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
-    request,
+    registry::sha256,
 };
 
 const COMMIT: &str = "0123456789012345678901234567890123456789";

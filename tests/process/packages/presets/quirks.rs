@@ -11,10 +11,8 @@ use sha2::Digest;
 use super::nodes::Nodes;
 use crate::packages::{
     Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
     mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    registry::{RELOAD, Registry, sha256},
     request,
 };
 

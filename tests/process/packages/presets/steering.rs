@@ -1,19 +1,16 @@
 //! In an outage, the indexes of npm and PyPI lead resolvers to held versions.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
-use super::nodes::Node;
-use super::nodes::Nodes;
-use crate::packages::control::{publish, wheel};
+use super::nodes::{Node, Nodes};
 use crate::packages::{
-    Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
-    mock::{Mock, response},
-    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    control::{publish, wheel},
+    get,
+    registry::{RELOAD, Registry},
     request,
 };
-use std::time::Duration;
 
 const INDEXES: [&str; 2] = ["/npm/demo", "/pypi/simple/demo/"];
 

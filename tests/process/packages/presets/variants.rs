@@ -5,12 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::nodes::Nodes;
-use crate::packages::answers::is_stale;
 use crate::packages::{
-    Entry, get,
-    harness::{self, Answer, eventually},
-    hub::{Hub, MIB, content, pull},
-    mock::{Mock, response},
+    answers::is_stale,
+    get,
+    harness::eventually,
     registry::{ABBREVIATED, RELOAD, Registry, sha256},
     request,
 };

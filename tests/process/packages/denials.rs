@@ -1,0 +1,131 @@
+//! What `deny` accepts and reports, and how far a rule reaches.
+
+use std::fs;
+
+use super::{
+    config, get,
+    harness::{Checkout, Cluster, Upstream, eventually},
+    registry::{ABBREVIATED, RELOAD, Registry, sha256},
+    request,
+};
+
+const MANIFEST: &str = r#"{"schemaVersion":2}"#;
+
+fn push(origin: &Registry, repository: &str, tag: &str) {
+    for reference in [tag, &format!("sha256:{}", sha256(MANIFEST))] {
+        origin.put(&format!("/v2/{repository}/manifests/{reference}"), MANIFEST);
+    }
+}
+
+#[tokio::test]
+async fn names_are_accepted_as_advisories_and_clients_spell_them() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(1, "maven=URL,apt=URL,oci=URL,conda=URL,go=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    push(&origin, "library/nginx", "1.25");
+    for (mirror, path, rules, others) in [
+        (
+            "maven",
+            "org/example/lib/1.1/lib-1.1.jar",
+            "org.example/lib@1.1 org.example:lib:1.1 org.example:lib org.example:lib:jar:1.1:compile",
+            "org.example:lib:1",
+        ),
+        (
+            "apt",
+            "pool/main/x/xz-utils/liblzma5_5.6.0-0.2+b1_amd64.deb",
+            "xz-utils liblzma5 xz-utils=1:5.6.0-0.2 liblzma5:amd64=5.6.0",
+            "xz xz-utils@5.6 main",
+        ),
+        ("oci", "v2/library/nginx/manifests/1.25", "nginx:1.25 nginx images.example/library/nginx:1.25", "nginx:1"),
+        (
+            "conda",
+            "main/noarch/my-lib-1.2-py_0.conda",
+            "my-lib my-lib=1.2 main::my-lib==1.2=py_0 main/my-lib@1.*",
+            "my other/my-lib my-lib@1",
+        ),
+        ("go", "a.test/!m/@v/v1.0.0.zip", "a.test/M@1.0.0", "a.test/M@v1.0.1"),
+    ] {
+        origin.put(&format!("/{path}"), MANIFEST);
+        let url = format!("/{mirror}/{path}");
+        assert_eq!(get(node.http, &url).await.status, 200, "{url}");
+        cluster.until_stored().await;
+        for (rules, status, printed) in
+            [(rules, 403, path.rsplit('/').next().unwrap()), (others, 200, "the nearest names are")]
+        {
+            for rule in rules.split(' ').map(|rule| format!("{mirror}/{rule}")) {
+                let output = node.ask(&["deny", &rule]).await.unwrap();
+                assert!(output.contains(printed) && output.contains("warning") == (status == 200), "{rule}: {output}");
+                assert_eq!(get(node.http, &url).await.status, status, "{rule}");
+                node.ask(&["deny", "--remove", &rule]).await.unwrap();
+                assert_eq!(get(node.http, "/-/deny").await.text().trim(), "[]", "{rule}");
+            }
+        }
+    }
+    for rule in ["mavne/org/lib@1", "debian/xz-utils", "apt"] {
+        assert!(node.ask(&["deny", rule]).await.unwrap().contains("CAN NEVER MATCH"), "{rule}");
+    }
+}
+
+#[tokio::test]
+async fn a_bad_line_of_a_list_does_not_stop_the_others() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(1, "npm=URL,pypi=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    let file = cluster.folder().join("advisory.txt");
+    fs::write(&file, "\u{feff}# advisory\r\nnpm/@s/a@1.0.0\r\nnpm/b@^1\r\n\r\npypi/My_Lib[extra]==2.0 # too\r\n")
+        .unwrap();
+    for (option, is_listed) in [("--reason=worm", true), ("--remove", false)] {
+        let error = node.ask(&["deny", "--file", file.to_str().unwrap(), option]).await.unwrap_err();
+        assert!(error.contains("advisory.txt:3: ") && error.contains("1 of 3"), "{error}");
+        let rules = node.ask(&["deny", "--list"]).await.unwrap();
+        assert_eq!(["npm/@s/a@1.0.0", "pypi/my-lib@2.0"].map(|rule| rules.contains(rule)), [is_listed; 2], "{rules}");
+    }
+}
+
+#[tokio::test]
+async fn a_lower_tier_passes_on_refusals_also_in_a_later_outage() {
+    const REASON: &str = "stiehlt 100% der Schlüssel";
+    let origin = Registry::start().await;
+    let upstream = Upstream::start().await;
+    origin.publish("demo", "1.0.0", "code");
+    push(&origin, "app", "1");
+    let mut upper = origin.cluster(1, "npm=URL,oci=URL", &["--git", &upstream.git_template()]).await;
+    let url = format!("http://127.0.0.1:{}", upper.nodes[0].http);
+    let options = [
+        &*format!("--mirror=npm={url}/npm deleted=keep,oci={url}/oci"),
+        &format!("--git={url}/{{key}}.git"),
+        "--not-found-ttl=1ms",
+    ];
+    let mut lower = Cluster::start(2, &config(), &options).await;
+    let port = lower.nodes[0].http;
+    let paths = ["/npm/demo", "/v2/app/manifests/1", "/npm/demo/-/demo-1.0.0.tgz"];
+    for (path, headers) in [(paths[0], ABBREVIATED), (paths[0], &[]), (paths[1], &[])] {
+        assert_eq!(request(port, "GET", path, headers).await.status, 200);
+    }
+    lower.until_converged().await;
+    for rule in ["npm/demo", "oci/app:1", "repo"] {
+        upper.nodes[0].ask(&["deny", rule, "--reason", REASON]).await.unwrap();
+    }
+    let assert_refused = async |headers| {
+        for path in paths {
+            let refused = request(port, "GET", path, headers).await;
+            assert!(
+                refused.status == 403
+                    && refused.text().contains(REASON)
+                    && !refused.header("x-datad-denied").is_empty(),
+                "{path}: {refused:?}"
+            );
+        }
+    };
+    assert_refused(RELOAD).await;
+    assert!(Checkout::clone(port, "/repo", &[]).await.err().unwrap().contains("stiehlt"));
+    lower.until_converged().await;
+    assert!(!lower.nodes[0].doctor().await.contains("credentials"));
+    upper.nodes[0].kill9();
+    lower.nodes[0].kill9();
+    lower.nodes[0].restart().await;
+    assert_refused(ABBREVIATED).await;
+    upper.nodes[0].restart().await;
+    upper.nodes[0].ask(&["deny", "--remove", "npm/demo"]).await.unwrap();
+    eventually("it is allowed again", || async { get(port, paths[0]).await.status == 200 }).await;
+}
