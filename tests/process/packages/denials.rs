@@ -45,7 +45,7 @@ async fn names_are_accepted_as_advisories_and_clients_spell_them() {
         ),
         ("go", "a.test/!m/@v/v1.0.0.zip", "a.test/M@1.0.0", "a.test/M@v1.0.1"),
     ] {
-        origin.put(&format!("/{path}"), MANIFEST);
+        origin.put(&format!("/{}", path.replace('+', "%2B")), MANIFEST);
         let url = format!("/{mirror}/{path}");
         assert_eq!(get(node.http, &url).await.status, 200, "{url}");
         cluster.until_stored().await;

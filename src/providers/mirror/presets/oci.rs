@@ -30,7 +30,6 @@ use crate::{
             outage::{cold::Variant, driver::Equal},
             preset::{INDEX, Preset, is_name, json_response, segments},
             registries::namespace,
-            resource::with_header,
             rules::Lifetime,
             site::Site,
         },
@@ -220,7 +219,7 @@ async fn serve_other_variant(exchange: &Exchange<'_>) -> Option<Reply> {
     let values = exchange.request.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let accept = Vec::from_iter(values).join(",");
     let mut paths = vec![path.to_owned()];
-    paths.extend(site.held_paths(&with_header(path, &header::ACCEPT, "")).await);
+    paths.extend(site.held_paths(&[path, crate::provider::HEADER].concat()).await);
     paths.retain(|path| site.holds(path));
     for path in paths {
         let key = &site.key(&path).ok()?;
