@@ -99,6 +99,11 @@ pub(super) trait Preset: Send + Sync {
         lifetime == Lifetime::Forever
     }
 
+    /// Returns whether `path` is one generation of an index, which the origin soon drops, and which an update leaves alone.
+    fn is_generation(&self, _path: &str) -> bool {
+        false
+    }
+
     /// Returns whether clients may read a download before it is verified.
     fn streams(&self, _path: &str) -> bool {
         true

@@ -124,7 +124,15 @@ impl Mirror {
         if generations::is_history(key) && context.derived.is_none() {
             // The origin has never had it.
             context.report_changed(false);
-            return files.has(key).await?.then_some(()).ok_or(UpdateError::NotFound);
+            return (!context.is_damaged() && files.has(key).await?).then_some(()).ok_or(UpdateError::NotFound);
+        }
+        if engine.preset.is_generation(site.resource(key).path)
+            && !context.is_damaged()
+            && !context.is_suspect
+            && files.has(key).await?
+        {
+            context.report_changed(false);
+            return Ok(());
         }
         let lists = engine.preset.lists_replaceable(site.resource(key).path);
         let artifacts = || async move { if lists { replaced::listed(engine, files, key).await } else { None } };

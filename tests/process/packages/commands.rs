@@ -127,3 +127,19 @@ async fn a_proxy_on_a_private_host_is_used() {
     .await;
     assert_eq!(get(cluster.nodes[0].http, "/a").await.text(), "cdn.invalid");
 }
+
+#[tokio::test]
+async fn an_update_of_an_apt_mirror_leaves_earlier_generations_alone() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(2, "apt=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    for index in ["one", "two", "six"] {
+        origin.put("/dists/s/InRelease", format!("SHA256:\n {} 3 a/Packages\n", super::registry::sha256(index)));
+        origin.put("/dists/s/a/Packages", index);
+        if index != "one" {
+            node.ask(&["update", "apt/*", "--wait"]).await.unwrap();
+        }
+        assert_eq!(get(node.http, "/apt/dists/s/a/Packages").await.text(), index);
+        cluster.until_converged().await;
+    }
+}

@@ -68,6 +68,10 @@ impl Preset for Apt {
         matches!(file_name(path), "InRelease" | "Release").then_some(&Self)
     }
 
+    fn is_generation(&self, path: &str) -> bool {
+        listed(path).is_some() || by_hash(path).is_some()
+    }
+
     fn streams(&self, path: &str) -> bool {
         listed(path).is_none()
     }
