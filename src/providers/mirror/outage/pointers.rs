@@ -131,7 +131,10 @@ impl Fallback<Body> for EarlierTarget<'_> {
     async fn search(&mut self) -> Option<Better> {
         let Exchange { site, path, .. } = *self.exchange;
         let older = self.choose(staleness(self.pointer.headers()).is_some()).await?;
-        if let Some(failed) = self.exchange.recent_failure(self.key) {
+        // A part that has arrived since its failure cannot test the origin.
+        if let Some(failed) = self.exchange.recent_failure(self.key)
+            && site.held_size(site.resource(&failed).path).await.is_none()
+        {
             return Some(Better { missing: Some((failed, Missing::Wanted)) });
         }
         let part = self.preset.missing_part(site, path, self.pointer.body(), &older).await;
