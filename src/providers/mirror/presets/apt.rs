@@ -3,7 +3,10 @@
 //! An index must match the signed release file that the client has just read. So a request for `Packages.xz` is served from the
 //! immutable key `Packages.xz/sha256:HEX`, with the hash that the cluster's release file lists.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 use async_trait::async_trait;
 use http::{HeaderValue, Response, header};
@@ -115,10 +118,15 @@ impl Preset for Apt {
 
 impl HashedIndex for Apt {
     /// Leaves out patches. They serve only clients that have an index, and those ignore an older release file.
+    /// Leaves out empty indexes and their compressed forms, which apt never downloads.
     fn parts(&self, path: &str, index: &[u8]) -> PartPaths {
         let folder = &path[..path.len() - file_name(path).len()];
         let mut parts = PartPaths::new();
-        for (name, digest) in entries(&String::from_utf8_lossy(index)).filter(|(name, _)| !name.contains(".diff/")) {
+        let release = String::from_utf8_lossy(index);
+        let empty = BTreeSet::from_iter(release.lines().filter_map(|line| Some(line.split_once(" 0 ")?.1.trim())));
+        let is_empty =
+            |name: &str| empty.contains(name) || name.rsplit_once('.').is_some_and(|(stem, _)| empty.contains(stem));
+        for (name, digest) in entries(&release).filter(|(name, _)| !name.contains(".diff/") && !is_empty(name)) {
             let part = format!("{folder}{name}");
             parts
                 .entry(name.to_owned())

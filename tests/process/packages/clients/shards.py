@@ -18,7 +18,9 @@ def compress(content):
 for path in ROOT.glob("*/repodata.json"):
     repodata = json.loads(path.read_text())
     packages = {name: record | {"sha256": bytes.fromhex(record["sha256"])} for name, record in repodata["packages"].items()}
-    shard = compress(msgpack.packb({"packages": packages, "packages.conda": {}}))
+    # As in a real channel, no two platforms have the same shard. pixi would download only one of them.
+    removed = ["demo-0.9.0-0.tar.bz2"] if path.parent.name == "noarch" else []
+    shard = compress(msgpack.packb({"packages": packages, "packages.conda": {}, "removed": removed}))
     (ROOT / f"shards/{sha256(shard).hexdigest()}.msgpack.zst").write_bytes(shard)
     info = repodata["info"] | {"base_url": f"{ORIGIN}/pool/", "shards_base_url": f"{ORIGIN}/shards/"}
     index = path.with_name("repodata_shards.msgpack.zst")
