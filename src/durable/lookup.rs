@@ -33,6 +33,11 @@ impl Durable {
         self.run(move |durable| lookup(durable.reads())).await
     }
 
+    /// Returns whether a lookup completes at once if the kernel has its data cached.
+    pub(crate) fn reads_inline(&self) -> bool {
+        self.is_local
+    }
+
     /// Returns the operations for a thread that may block.
     pub(crate) fn reads(&self) -> Reads<'_> {
         Reads { durable: self, may_block: true }

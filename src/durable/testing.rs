@@ -6,7 +6,7 @@ use std::{
     process::Command,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::SystemTime,
 };
@@ -97,11 +97,21 @@ struct State {
     fault: Fault,
     failing: AtomicBool,
     began_to_write: AtomicBool,
+    failed_opens: AtomicUsize,
 }
 
 impl Faulty {
     pub(crate) fn new(fault: Fault) -> Self {
-        Self(Arc::new(State { fault, failing: AtomicBool::new(false), began_to_write: AtomicBool::new(false) }))
+        Self(Arc::new(State {
+            fault,
+            failing: AtomicBool::new(false),
+            began_to_write: AtomicBool::new(false),
+            failed_opens: AtomicUsize::new(0),
+        }))
+    }
+
+    pub(crate) fn failed_opens(&self) -> usize {
+        self.0.failed_opens.load(Ordering::SeqCst)
     }
 
     /// Enables the fault.
@@ -128,7 +138,9 @@ impl FileSystem for Faulty {
     }
 
     fn open(&self, path: &Path, how: OpenAs) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(FaultyFile { file: Os.open(path, how)?, state: self.0.clone() }))
+        let file = Os.open(path, how);
+        self.0.failed_opens.fetch_add(file.is_err().into(), Ordering::SeqCst);
+        Ok(Arc::new(FaultyFile { file: file?, state: self.0.clone() }))
     }
 
     fn about(&self, path: &Path) -> io::Result<About> {

@@ -37,10 +37,9 @@ pub(crate) fn from_memory(
         needs_validation(lifetime, age::client_limit(request), &copy).is_none().then_some(())?;
         age::publish(lifetime, &copy, request, response.headers_mut());
     }
-    if seen.is_older(key, version) {
+    if !seen.note(key, version, false) {
         return None;
     }
-    seen.note(key, version, true);
     shared.routing.counts.began(Nature::First);
     shared.traffic.note_use(key);
     response.extensions_mut().insert(ServedBy { node: shared.context.name.clone(), outcome: CacheOutcome::Hit });

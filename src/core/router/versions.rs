@@ -23,14 +23,14 @@ impl SeenVersions {
     }
 
     /// Records a served version. An older one replaces the entry only if `was_sought`: the other holders had nothing
-    /// newer.
-    pub(crate) fn note(&self, key: &Key, version: DataVersion, was_sought: bool) {
-        if !was_sought && self.is_older(key, version) {
-            return;
-        }
+    /// newer. Returns whether it was recorded.
+    pub(crate) fn note(&self, key: &Key, version: DataVersion, was_sought: bool) -> bool {
         let [recent, before] = &mut *self.0.of(key);
+        let stays = |seen: &DataVersion| !was_sought && version.is_older_than(*seen);
         match recent.get_mut(key) {
+            Some(seen) if stays(seen) => return false,
             Some(seen) => *seen = version,
+            None if before.get(key).is_some_and(stays) => return false,
             None => {
                 recent.insert(key.clone(), version);
             }
@@ -39,6 +39,7 @@ impl SeenVersions {
             std::mem::swap(recent, before);
             recent.clear();
         }
+        true
     }
 }
 

@@ -13,6 +13,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Request, StatusCode, header, request};
 use http_body_util::BodyExt;
 
+use super::respond::{SEPARATOR, WITH_CONTENT};
 use super::{
     cache::Draft,
     content::{Content, Metadata, Representation},
@@ -243,6 +244,7 @@ impl Files {
             return Ok(());
         }
         let own = draft.download.take().filter(|(name, _)| name == key).zip(manifest.objects.get("").cloned());
+        draft.is_download = own.is_some();
         let version = manifest.data;
         let commit = Box::pin(self.cache.commit(draft, manifest));
         match own.zip(self.commit_wait) {
@@ -288,7 +290,9 @@ async fn copy_from(
     held: &Held,
     draft: &Draft,
 ) -> Result<Manifest, UpdateError> {
-    let mut body = send(key, peer, context, get("/manifest"), StatusCode::OK).await?;
+    // Peers of earlier releases ignore the query.
+    let path = if held.contents.is_empty() { WITH_CONTENT } else { "/manifest" };
+    let mut body = send(key, peer, context, get(path), StatusCode::OK).await?;
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(&frame.map_err(unavailable)?.into_data().unwrap_or_default());
@@ -296,6 +300,8 @@ async fn copy_from(
             return Err(UpdateError::Unavailable("the manifest is too large".to_owned()));
         }
     }
+    let mut bytes = Bytes::from(bytes);
+    let mut inline = memchr::memchr(SEPARATOR, &bytes).map(|at| bytes.split_off(at).slice(1..));
     let manifest = Manifest::parse(&bytes, key).map_err(UpdateError::Unavailable)?;
     let wanted: BTreeMap<&str, u64> = manifest.objects.values().map(|o| (o.sha256.as_str(), o.size)).collect();
     let mut missing = Vec::new();
@@ -305,8 +311,16 @@ async fn copy_from(
         }
     }
     context.expect_bytes(missing.iter().map(|(_, size)| size).sum());
+    if inline.is_some() {
+        // The updater checks the announced size when the update waits, and has to do so before the commit.
+        tokio::task::yield_now().await;
+    }
     for (sha256, size) in missing {
         let expected = Expected { size: Some(size), sha256: Some(sha256) };
+        if let Some(content) = inline.take() {
+            draft.write(stream::iter([Ok(content)]), expected, None).await?;
+            continue;
+        }
         if size >= multi_source::BYTES_MIN && context.peers().len() > 1 {
             let holders = [peer].into_iter().chain(context.peers().iter().filter(|other| *other != peer)).cloned();
             let sums = manifest.object_of(sha256).map(|object| object.sums.clone()).unwrap_or_default();

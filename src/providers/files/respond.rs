@@ -14,6 +14,7 @@ use super::{
     memory::{Memory, cache_key},
     setup::Files,
 };
+use crate::providers::parts::is_intact;
 use crate::{
     durable::FileReader,
     key::Key,
@@ -31,6 +32,12 @@ use crate::{
 const ATTEMPTS: usize = 3;
 /// The headers that the node and its gateway add to a response.
 const ADDED_HEADERS: usize = 5;
+
+/// Asks a peer for a manifest. The content of a single small object follows it after a [`SEPARATOR`], which JSON cannot contain.
+pub(super) const WITH_CONTENT: &str = "/manifest?with-content";
+pub(super) const SEPARATOR: u8 = 0;
+/// The size limit of content that is sent with its manifest, or read without leaving the path of a hit.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
 
 impl Files {
     /// Rejects a request that no copy can satisfy.
@@ -87,9 +94,12 @@ impl Files {
 
     /// Responds with the key's own object, if that needs no wait for the disk.
     pub(crate) fn cached_object(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
-        let manifest = match self.cache.memory.manifest(key).filter(|_| request.method == Method::GET)? {
-            (manifest, true) => manifest,
-            (_, false) => self.cache.manifest(key).now_or_never()?.ok()??,
+        (request.method == Method::GET).then_some(())?;
+        let may_read = self.cache.store.durable.reads_inline();
+        let manifest = match self.cache.memory.manifest(key) {
+            Some((manifest, true)) => manifest,
+            None if !may_read => return None,
+            _ => self.cache.manifest(key).now_or_never()?.ok()??,
         };
         let object = manifest.objects.get("")?;
         let version = manifest.data;
@@ -101,13 +111,28 @@ impl Files {
             *response.body_mut() = self.read_from_memory(*hash, &range.unwrap_or_default())?;
             response.headers_mut().insert(VERSION, AtLeast::Version(version).to_value());
         } else {
-            response = Response::new(self.read_from_memory(*hash, &(0..object.size))?);
+            response = Response::new(match self.read_from_memory(*hash, &(0..object.size)) {
+                None if may_read => full(self.read_small(key, object).now_or_never()??),
+                content => content?,
+            });
             *response.headers_mut() = HeaderMap::with_capacity(headers.len() + ADDED_HEADERS);
             for (name, value) in headers.iter() {
                 response.headers_mut().insert(name, value.clone());
             }
         }
         Some(CachedResponse { response, meta: *meta, version })
+    }
+
+    /// Returns the verified content of a small object.
+    async fn read_small(&self, key: &Key, object: &Object) -> Option<Bytes> {
+        let hash = cache_key(object).filter(|_| object.size <= SMALL_BYTES_MAX)?;
+        if let Some(mut pieces) = self.cache.memory.read(hash, &(0..object.size)) {
+            return pieces.pop();
+        }
+        let content = self.cache.open(key, object).await.ok()?.read(0..object.size).await.ok()?;
+        is_intact(&object.sums, 0, &content).then_some(())?;
+        self.cache.memory.note(hash, 0, &content);
+        Some(content)
     }
 
     fn read_from_memory(&self, hash: [u8; 32], range: &Range<u64>) -> Option<Body> {
@@ -131,7 +156,17 @@ impl Files {
         let path = request.uri.path();
         let manifest = self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?;
         if path == "/manifest" {
-            let mut response = Response::new(full(manifest.to_bytes()));
+            let mut bytes = manifest.to_bytes();
+            // After a failure, the peer's request for the content reports it.
+            if request.uri == WITH_CONTENT
+                && manifest.objects.len() == 1
+                && let Some(object) = manifest.objects.get("")
+                && let Some(content) = self.read_small(key, object).await
+            {
+                bytes.push(SEPARATOR);
+                bytes.extend_from_slice(&content);
+            }
+            let mut response = Response::new(full(bytes));
             response.headers_mut().insert(VERSION, AtLeast::Version(manifest.data).to_value());
             return Ok(response);
         }

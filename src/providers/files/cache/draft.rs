@@ -28,6 +28,8 @@ use crate::{
 pub(crate) struct Draft {
     /// The first finished download, which clients can read until the commit ends.
     pub(crate) download: OnceLock<(Key, Entry)>,
+    /// Whether it comes from the origin.
+    pub(crate) is_download: bool,
     store: Arc<KeyStore>,
     /// A hash and its content.
     buffered: OnceLock<(String, Bytes)>,
@@ -38,7 +40,7 @@ pub(crate) struct Draft {
 impl Draft {
     pub(crate) fn new(store: &Arc<KeyStore>) -> Self {
         let (download, buffered, staging, writes) = Default::default();
-        Self { download, store: store.clone(), buffered, staging, writes }
+        Self { download, is_download: false, store: store.clone(), buffered, staging, writes }
     }
 
     /// Returns a blob if it is in memory.

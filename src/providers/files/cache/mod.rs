@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | `state` | opening the cache |
 //! | `record`, `directory` | the two forms |
-//! | `read` | lookups, which take no lock |
+//! | `read`, `inventory` | lookups, which lock no key |
 //! | `draft` | the blobs of a running update |
 //! | `write`, `key_locks` | commits, removals, and the conversion of directories to records |
 //! | `journal`, `segment` | group commit, checkpoints and recovery |
@@ -24,6 +24,7 @@
 
 mod directory;
 mod draft;
+mod inventory;
 mod journal;
 mod key_locks;
 mod read;

@@ -39,6 +39,9 @@ pub(super) enum Form {
 
 impl Cache {
     pub(super) async fn form_of(&self, key: &Key) -> io::Result<Form> {
+        if self.inventory.lacks(key) {
+            return Ok(Form::Absent);
+        }
         let key_dir = self.store.key_dir(key);
         let path = key_dir.with_extension(record::EXTENSION);
         let form = self.store.durable.lookup(move |reads| {
@@ -166,12 +169,25 @@ impl Cache {
     /// Streams all keys. Directories come first, so that a concurrent conversion hides none.
     pub(crate) fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         let directories = self.store.keys(MANIFEST).try_filter_map(move |key| async move {
+            self.inventory.insert(&key);
             Ok(matches!(self.form_of(&key).await?, Form::Directory).then_some(key))
         });
         let scan = move |shard: PathBuf| self.store.durable.run(move |durable| records_in(durable, &shard));
         let shards = self.store.shards().map_ok(scan).try_buffered(SCAN_CONCURRENCY);
         let records = shards.flat_map(|keys| stream::iter(keys.unwrap_or_else(|error| vec![Err(error)])));
-        directories.chain(records.map_err(ProviderError::from)).boxed()
+        let mut all = directories.chain(records.map_err(ProviderError::from)).boxed();
+        let mut has_failed = false;
+        let recorded = stream::poll_fn(move |context| {
+            let next = std::task::ready!(all.poll_next_unpin(context));
+            match &next {
+                Some(Ok(key)) => self.inventory.insert(key),
+                Some(Err(_)) => has_failed = true,
+                None if has_failed => {}
+                None => self.inventory.complete(),
+            }
+            next.into()
+        });
+        recorded.boxed()
     }
 }
 

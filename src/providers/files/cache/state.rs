@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use super::inventory::Inventory;
 use super::{journal::Journal, key_locks::KeyLocks};
 use crate::{
     provider::Capacity,
@@ -15,6 +16,7 @@ pub(crate) struct Cache {
     pub(crate) memory: Arc<Memory>,
     pub(super) journal: Arc<Journal>,
     pub(super) locks: KeyLocks,
+    pub(super) inventory: Inventory,
 }
 
 impl Cache {
@@ -22,7 +24,7 @@ impl Cache {
     pub(crate) fn new(store: KeyStore) -> io::Result<Self> {
         let store = Arc::new(store);
         let journal = Arc::new(Journal::open(store.clone())?);
-        Ok(Self { store, memory: Arc::default(), journal, locks: KeyLocks::default() })
+        Ok(Self { store, memory: Arc::default(), journal, locks: KeyLocks::default(), inventory: Inventory::default() })
     }
 
     /// Returns the disk usage. The journal is emptied first if it is large enough to cause evictions.

@@ -192,3 +192,23 @@ async fn the_conversion_includes_a_key_that_is_being_written_in_the_old_form() {
     conversion.await.unwrap();
     assert!(record_path(&cache.store, &name).exists() && !cache.store.key_dir(&name).exists());
 }
+
+#[tokio::test]
+async fn after_a_scan_a_cold_file_opens_nothing_in_vain_and_its_loss_is_noticed() {
+    let root = tempfile::tempdir().unwrap();
+    put(&Arc::new(open(root.path())), "old", b"content").await.unwrap();
+    let disk = Arc::new(Faulty::new(Fault::Write));
+    let cache = Arc::new(Cache::new(KeyStore::open_on(root.path(), Durable::on(disk.clone())).unwrap()).unwrap());
+    assert_eq!(cache.keys().try_collect::<Vec<_>>().await.unwrap(), [key("old")]);
+    let before = disk.failed_opens();
+    assert!(!cache.exists(&key("new")).await.unwrap());
+    assert!(cache.version(&key("new")).await.unwrap().is_none());
+    assert!(cache.manifest(&key("new")).await.unwrap().is_none());
+    put(&cache, "new", b"content").await.unwrap();
+    assert_eq!(disk.failed_opens(), before);
+    for key in ["old", "new"].map(key) {
+        assert!(cache.exists(&key).await.unwrap());
+        fs::remove_file(record_path(&cache.store, &key)).unwrap();
+        assert!(!cache.exists(&key).await.unwrap());
+    }
+}

@@ -12,6 +12,7 @@ use super::{
     record,
     state::Cache,
 };
+use crate::{durable::PIECE_BYTES, providers::files::memory::cache_key};
 use crate::{
     key::Key,
     provider::DataVersion,
@@ -58,6 +59,7 @@ impl Cache {
             // In the other order, a crash could uncover an outdated directory.
             cache.remove_directory(&key).await?;
             cache.journal.remove(&key).await?;
+            cache.inventory.remove(&key);
             cache.forget(&key);
             Ok(())
         });
@@ -138,12 +140,20 @@ impl Cache {
         let key = manifest.key.clone();
         let object = manifest.objects.get_mut("").expect("it fits into a record");
         let content = self.small_content(&key, object, &draft).await?;
+        let is_download = draft.is_download;
         drop(draft);
         if object.sums.is_empty() {
             object.sums = Written::of(&content).sums;
         }
+        let hash = cache_key(object).filter(|_| is_download && object.size <= PIECE_BYTES);
+        let is_new = self.inventory.lacks(&key);
+        self.inventory.insert(&key);
         self.journal.put(&key, record::encode(&manifest, &content)).await?;
-        if let Err(error) = self.remove_directory(&key).await {
+        if let Some(hash) = hash {
+            // Its client and its other owners read it next. The copy has no spare capacity.
+            self.memory.note(hash, 0, &Bytes::copy_from_slice(&content));
+        }
+        if !is_new && let Err(error) = self.remove_directory(&key).await {
             tracing::warn!(%key, %error, "cannot delete a replaced copy; retrying at the next start");
         }
         Ok(manifest)
@@ -159,6 +169,7 @@ impl Cache {
             draft.stage(&reused.sha256, self.small_content(&key, reused, &draft).await?).await?;
         }
         let store = self.store.clone();
+        self.inventory.insert(&key);
         let staging = draft.into_staging().await?;
         let replace = move |_: &_| directory::replace(&store, staging, &manifest).map(|()| manifest);
         let manifest = self.store.durable.run(replace).await?;
