@@ -1,5 +1,7 @@
 //! The `top` command: a live terminal view of the cluster, as one node sees it.
 
+mod traffic;
+
 use std::{
     cell::RefCell,
     collections::VecDeque,
@@ -11,7 +13,7 @@ use std::{
 use clap::Args;
 use datad_gossip::{
     Event,
-    api::{Member, Status},
+    api::{Finding, Member, Status, Usage},
 };
 use futures::StreamExt;
 use ratatui::{
@@ -23,7 +25,7 @@ use ratatui::{
     text::Line,
     widgets::{Block, Paragraph, Row, Table, Widget, Wrap},
 };
-use tokio::time::{interval, sleep};
+use tokio::time::{Instant, interval, sleep};
 
 use super::{
     ask::typed,
@@ -31,11 +33,15 @@ use super::{
     events::{follow, line},
     failure::Failure,
     locate::with_zone,
+    status::CHECK,
     table::{bytes_text, visible, yes_no},
 };
 
 /// How often to fetch the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to fetch traffic and findings, for which the node asks all members.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
+const FINDINGS_SHOWN: usize = 4;
 /// How often to redraw.
 const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// How far back the events go.
@@ -57,6 +63,8 @@ struct Snapshot {
     members: Vec<Member>,
     /// Newest first.
     events: VecDeque<Event>,
+    traffic: Option<String>,
+    findings: Vec<Finding>,
     trouble: Option<String>,
 }
 
@@ -85,6 +93,22 @@ async fn ask(endpoint: &Endpoint) -> anyhow::Result<(Status, Vec<Member>)> {
     Ok((status, typed(endpoint.get("members", &[]).await?)?))
 }
 
+/// Keeps traffic and findings current. The status request reports connection errors.
+async fn survey(endpoint: &Endpoint, snapshot: &RefCell<Snapshot>) {
+    let mut last: Option<(Usage, Instant)> = None;
+    loop {
+        let now = Instant::now();
+        let (usage, status) = tokio::join!(endpoint.get("usage", &[]), endpoint.get("status", CHECK));
+        let usage: Option<Usage> = usage.ok().and_then(|json| typed(json).ok());
+        let status: Option<Status> = status.ok().and_then(|json| typed(json).ok());
+        snapshot.borrow_mut().findings = status.and_then(|status| status.findings).unwrap_or_default();
+        snapshot.borrow_mut().traffic =
+            last.zip(usage.as_ref()).and_then(|((before, then), after)| traffic::text(&before, after, now - then));
+        last = usage.map(|usage| (usage, now));
+        sleep(SURVEY_INTERVAL).await;
+    }
+}
+
 pub(super) async fn top(top: &Top) -> Result<(), Failure> {
     if !stdout().is_terminal() {
         return Err(Failure::Usage("`top` needs a terminal; in scripts, use `status --json` or `watch --json`".into()));
@@ -106,6 +130,7 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
             snapshot.borrow_mut().update(result);
         }
     });
+    let mut surveying = pin!(survey(&top.endpoint, &snapshot));
     let mut keys = EventStream::new();
     let mut frames = interval(FRAME_INTERVAL);
     let mut terminal = ratatui::init();
@@ -123,6 +148,7 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
             },
             ended = &mut following => break ended,
             () = &mut asking => {}
+            () = &mut surveying => {}
         }
     };
     ratatui::restore();
@@ -179,25 +205,47 @@ fn height(paragraph: &Paragraph<'_>, area: Rect) -> u16 {
 fn summary(snapshot: &Snapshot) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     if let Some(status) = &snapshot.status {
-        let state = if status.converged { "converged" } else { "converging" };
+        let dead: Vec<_> =
+            snapshot.members.iter().filter(|one| one.state == "dead").map(|one| one.name.as_str()).collect();
+        let state = match status.converged {
+            false => "converging",
+            true if dead.is_empty() && !snapshot.findings.iter().any(Finding::is_problem) => "converged",
+            true => "needs attention",
+        };
         lines.push(Line::from(format!(
             "{}: members {}, keys {}, under-replicated {}, fetching {}; {state}",
             status.node, status.members, status.keys, status.under_replicated, status.fetching
         )));
+        lines.extend(snapshot.traffic.clone().map(Line::from));
         let disk = status.disk.as_ref();
         lines.extend(disk.map(|disk| {
             Line::from(format!("disk of {}: {} of {} used", status.node, bytes_text(disk.used), bytes_text(disk.total)))
         }));
         let warning = status.waiting_for.iter().map(|what| format!("waiting for {what}"));
-        let dead: Vec<_> =
-            snapshot.members.iter().filter(|one| one.state == "dead").map(|one| one.name.as_str()).collect();
         let warning = (!dead.is_empty()).then(|| format!("dead: {}", dead.join(", "))).into_iter().chain(warning);
-        let warning = warning.chain(status.origin_problems.first().map(ToString::to_string));
+        let is_found = snapshot.findings.iter().any(|finding| finding.kind == "origin");
+        let warning = warning.chain(status.origin_problems.first().filter(|_| !is_found).map(ToString::to_string));
         let warning = warning.chain(status.repairs_paused.clone()).chain(status.trouble.clone());
         lines.extend(warning.map(|warning| Line::styled(visible(&warning), Color::Yellow)));
     }
+    lines.extend(finding_lines(&snapshot.findings));
     let alarm = Style::new().fg(Color::Red).add_modifier(Modifier::BOLD);
     lines.extend(snapshot.trouble.iter().map(|trouble| Line::styled(visible(trouble), alarm)));
+    lines
+}
+
+fn finding_lines(findings: &[Finding]) -> Vec<Line<'static>> {
+    // The summary names the dead members.
+    let mut findings = Vec::from_iter(findings.iter().filter(|finding| finding.kind != "dead"));
+    findings.sort_by_key(|finding| !finding.is_problem());
+    let mut lines = Vec::new();
+    for finding in findings.iter().take(FINDINGS_SHOWN) {
+        let color = if finding.is_problem() { Color::Yellow } else { Color::Reset };
+        lines.push(Line::styled(visible(&finding.message), color));
+    }
+    if findings.len() > FINDINGS_SHOWN {
+        lines.push(Line::from(format!("and {} more; run doctor", findings.len() - FINDINGS_SHOWN)));
+    }
     lines
 }
 
@@ -248,6 +296,19 @@ mod tests {
         let order =
             [at("NAME"), at("serving"), at("dead  "), at("was\u{fffd}[31m copied"), at("n2 is dead"), at("q: quit")];
         assert!(order.is_sorted(), "{screen}");
+    }
+
+    #[test]
+    fn a_dead_member_or_a_finding_is_not_called_converged() {
+        let mut snapshot = snapshot();
+        snapshot.status.as_mut().unwrap().converged = true;
+        assert!(drawn(&snapshot, 100, 20).contains("needs attention"));
+        snapshot.members.pop();
+        assert!(drawn(&snapshot, 100, 20).contains("converged"));
+        let finding = json!({ "severity": "warning", "kind": "degraded", "message": "a disk fails", "advice": "" });
+        snapshot.findings = vec![typed(finding).unwrap(); FINDINGS_SHOWN + 2];
+        let screen = drawn(&snapshot, 100, 20);
+        assert!(["needs attention", "a disk fails", "and 2 more"].iter().all(|text| screen.contains(text)), "{screen}");
     }
 
     #[test]
