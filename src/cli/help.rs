@@ -53,7 +53,8 @@ pub(super) fn layout(program: Command) -> Command {
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{commands}\n{header}Options:{header:#}\n{{options}}{{after-help}}"
     );
     program.help_template(template).mut_subcommands(|command| match command.get_name() {
-        "serve" | "check" | "doctor" | "dev" => with_short_help(with_groups(command)),
+        "serve" | "check" | "dev" => with_short_help(with_groups(command)),
+        "doctor" => without_settings(with_groups(command)),
         _ => command,
     })
 }
@@ -93,6 +94,15 @@ fn with_groups(mut command: Command) -> Command {
         }
     }
     command
+}
+
+/// Leaves the settings to the help of `serve`, except those that `doctor` usually gets.
+fn without_settings(command: Command) -> Command {
+    command.mut_args(|option| match option.get_long() {
+        Some("config" | "admin-token-file") => option.help_heading(None).hide_short_help(false),
+        _ if option.is_hide_short_help_set() => option.hide(true),
+        _ => option,
+    })
 }
 
 /// Makes `-h` show the main settings and the first paragraph of examples.

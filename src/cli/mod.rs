@@ -14,7 +14,7 @@
 //! | `prefetch`, `input` | warms the cache from a list; file arguments |
 //! | `record` | records a workload for the simulator |
 //! | `doctor` | diagnostics |
-//! | `help`, `manual` | the layout of the help; shell completions and man pages |
+//! | `help`, `manual`, `features` | the layout of the help; shell completions and man pages; options that this build lacks |
 //! | `init` | PID 1 in a container |
 //! | `migrate` | migration from etcd to gossip |
 //! | `failure`, `log`, `traces`, `signals`, `output`, `limits`, `watchdog` | process-wide concerns |
@@ -38,6 +38,7 @@ mod endpoint;
 mod etcd;
 mod events;
 mod failure;
+mod features;
 mod git_options;
 mod help;
 mod hints;
@@ -221,7 +222,8 @@ pub(crate) fn main() -> ExitCode {
 
 /// Parses the command line and the environment.
 fn parse() -> Cli {
-    let matches = settings::aliases::bind_variables(help::layout(Cli::command())).get_matches();
+    let program = settings::aliases::bind_variables(help::layout(Cli::command()));
+    let matches = program.try_get_matches().unwrap_or_else(|error| features::explain(error).exit());
     if let Some(message) = matches.subcommand().and_then(|(_, matches)| exposed_secret(matches)) {
         Cli::command().error(clap::error::ErrorKind::ValueValidation, message).exit();
     }

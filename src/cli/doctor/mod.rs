@@ -42,7 +42,7 @@ Examples:
   datad-gossip doctor --at http://10.0.0.1:8400
 
 Given a node's settings, which it reads like `serve`, it checks this machine and joins the cluster as an observer.
-It changes nothing. The exit status is 1 if it finds a problem.")]
+`serve --help` lists them. It changes nothing. The exit status is 1 if it finds a problem.")]
 pub(crate) struct Doctor {
     #[command(flatten)]
     place: Place,

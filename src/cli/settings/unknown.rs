@@ -3,6 +3,7 @@
 use clap::{Arg, Command, error::ContextKind};
 
 use super::aliases;
+use crate::cli::features;
 
 /// Variables that others set: a node for its `--exec` program, and Kubernetes for each service.
 const FOREIGN: [&str; 6] =
@@ -11,6 +12,9 @@ const PREFIX: &str = "DATAD_";
 
 /// Returns the error message for an unknown name in the config file.
 pub(super) fn setting(name: &str, value: &toml::Value, options: &Command) -> String {
+    if let Some(message) = features::missing(name) {
+        return message;
+    }
     let known: Vec<_> = options.get_arguments().map(aliases::standard_name).collect();
     let is_section = value.as_table().is_some_and(|table| table.keys().any(|key| known.contains(key)));
     match nearest(name, options).map(aliases::standard_name) {
@@ -26,6 +30,9 @@ pub(crate) fn variables(program: &Command) -> Vec<String> {
     let known: Vec<_> = options.flat_map(aliases::variables).collect();
     let warning = |name: String| {
         let nearest = nearest(name.strip_prefix(PREFIX)?, program.find_subcommand("serve")?).and_then(Arg::get_env);
+        if let Some(message) = features::missing(&name) {
+            return Some(format!("ignoring a variable: {message}"));
+        }
         let advice = nearest.map(|nearest| format!("; did you mean {}?", nearest.display())).unwrap_or_default();
         Some(format!("ignoring the unknown variable {name}{advice}"))
     };
