@@ -94,6 +94,7 @@
 //!
 //! - `gateway`: the HTTP server for clients and operators, with its JSON types in [`api`]. `Gateway::into_service`
 //!   mounts it in your own server; see `examples/service.rs`.
+//! - [`admin`]: the types with which operators inspect and manage a cluster.
 //! - [`placement`] and [`registry`]: which nodes should hold a key, and which ones do.
 //! - [`world`]: a node's interface to sockets, disk, clock and randomness.
 //! - `App` in the `datad-sim` crate: runs your application in a simulated cluster with faults.
@@ -125,6 +126,7 @@
 )]
 
 mod actors;
+pub mod admin;
 pub mod api;
 mod cache;
 mod client;
@@ -166,66 +168,59 @@ mod wiring;
 pub mod world;
 
 pub use self::core::{
-    balancer::{IntendedAction, PlannedAction},
-    catalog::{DenyRule, IntentAck, IntentError, PendingMember, Pin},
     events::{Cause, Event},
-    health::{CertificateKind, Finding, Severity},
-    membership::{
-        ClockDifference, Load, Member, MemberState, Obstacle, OriginProblem, OriginProblemKind, RemoveError,
-        SeedStatus, SettingDifference, View,
-    },
+    membership::{Member, MemberState, View},
     placement, registry,
-    registry::HoldingState,
-    router::AvoidedPeer,
 };
-pub use crate::core::updater::LaneStatus;
 pub use cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
-pub use client::{
-    Client, Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, MessageError, Nodes,
-    RemovedMember, Replied, RunningUpdate, Shortage, Status, WatchEvent,
-};
+pub use client::{Client, MessageError, Nodes, Replied, WatchEvent};
 pub use durable_actors::{Durable, DurableError};
 pub use key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};
-pub use operations::{
-    drain::{Drained, Draining},
-    events::{EventItem, History},
-    explain::{Explanation, NodeReport, RingStep, Unanswered},
-    update::UpdatedReplica,
-};
+pub use operations::events::EventItem;
 #[doc(no_inline)]
 pub use ractor;
 pub use route_error::{Attempt, AttemptError, RouteError};
-pub use runtime::lifecycle::ActorKind;
 pub use transport::{KeyTransport, PathError, PathTransport};
 pub use util::trace::TRACES;
 pub use wiring::{AdvertiseError, StartError, StopReason};
 
+// Their former paths.
+#[doc(hidden)]
+pub use admin::*;
+
 // Former names. Unlike a type alias, a re-export also works in `use Watched::*`.
+#[doc(hidden)]
 pub use self::{EventItem as Heard, KeyEntry as Listed, WatchEvent as Watched};
 
 /// The former name of [`NodeReport`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `NodeReport`")]
 pub type Insight = NodeReport;
 
 /// The former name of [`PlannedAction`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `PlannedAction`")]
 pub type Intention = PlannedAction;
 
 /// The former name of [`PendingMember`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `PendingMember`")]
 pub type Lacking = PendingMember;
 
 /// The former name of [`RingStep`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `RingStep`")]
 pub type Place = RingStep;
 
 /// The former name of [`IntentAck`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `IntentAck`")]
 pub type Recorded = IntentAck;
 
 /// The former name of [`Unanswered`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `Unanswered`")]
 pub type Silent = Unanswered;
 

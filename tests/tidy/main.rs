@@ -20,7 +20,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 32] = [
+const LIBRARY: [&str; 33] = [
     "syntax",
     "encoding",
     "key",
@@ -40,6 +40,7 @@ const LIBRARY: [&str; 32] = [
     "operations",
     "transport",
     "client",
+    "admin",
     "services",
     "key_actors",
     "durable_actors",
