@@ -1,0 +1,153 @@
+{{- include "datad.validate" . }}
+{{- $name := .Release.Name }}
+{{- $host := printf "%s.%s" $name .Release.Namespace }}
+{{- $scheme := empty .Values.tls.secret | ternary "HTTP" "HTTPS" }}
+{{- $secrets := dict "cluster" (.Values.secret | default $name) }}
+{{- $_ := set $secrets "origins" .Values.sources.credentialsSecret }}
+{{- $_ := set $secrets "tokens" .Values.tokens.secret }}
+{{- $_ := set $secrets "tls" .Values.tls.secret }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ include "datad.labels" . }}
+spec:
+  replicas: {{ .Values.replicas.pods }}
+  serviceName: {{ $name }}-nodes
+  # Nodes wait for each other before they are ready.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ include "datad.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "datad.labels" . }}
+    spec:
+      automountServiceAccountToken: false
+      # The variables for a Service named datad would look like settings.
+      enableServiceLinks: false
+      # Must cover preStop, --drain-timeout and twice --shutdown-timeout.
+      terminationGracePeriodSeconds: 300
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+        - topologyKey: {{ . }}
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "datad.labels" $ }}
+        {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 8400
+        runAsGroup: 8400
+        fsGroup: 8400
+        # Otherwise every mount changes the mode of every cached file.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: node
+          image: {{ quote .Values.image }}
+          args:
+            - serve
+            - --name=$(NAME)
+            - --cluster={{ include "datad.cluster" . }}
+            # These addresses work for both IPv4 and IPv6 pods.
+            - --listen=[$(ADDRESS)]:8400
+            - --advertise=[$(ADDRESS)]:8400
+            - --http=[::]:8400
+            # The seeds do not depend on the number of pods, so that scaling restarts none.
+            - --seed={{ $name }}-0.{{ $name }}-nodes:8400,{{ $name }}-1.{{ $name }}-nodes:8400
+            - --host-name={{ $name }},{{ $host }},{{ $host }}.svc,{{ $host }}.svc.cluster.local
+            - --cluster-key-file=/secrets/cluster/cluster.key
+            - --admin-token-file=/secrets/cluster/admin.token
+            - --shutdown-timeout=2m
+            - --replicas={{ .Values.replicas.perKey }}
+            {{- with .Values.sources.git }}
+            - {{ print "--git=" . | quote }}
+            {{- end }}
+            {{- range .Values.sources.mirrors }}
+            - {{ print "--mirror=" . | quote }}
+            {{- end }}
+            {{- range .Values.sources.allow }}
+            - {{ print "--allow=" . | quote }}
+            {{- end }}
+            {{- if .Values.sources.credentialsSecret }}
+            - --origin-credentials=/secrets/origins/credentials
+            {{- end }}
+            {{- if .Values.tokens.secret }}
+            - --auth=tokens
+            - --rules=/secrets/tokens/rules
+            - --tokens=/secrets/tokens/tokens
+            {{- end }}
+            {{- if .Values.tls.secret }}
+            - --http-tls-cert=/secrets/tls/tls.crt
+            - --http-tls-key=/secrets/tls/tls.key
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - name: NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: ADDRESS
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            # Since 1.35, Kubernetes copies this label from the node to the pod. Without it, the cluster has no zones.
+            - name: DATAD_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            # Commands run by `kubectl exec` then need neither a token nor a certificate.
+            - name: DATAD_AT
+              value: unix:/data/admin.sock
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          resources: {{ toJson .Values.resources }}
+          ports:
+            # UDP 8400 works without an entry; a patch would merge two entries with the same number.
+            - { name: http, containerPort: 8400 }
+          # Services and ingresses still send clients to a deleted pod for a few seconds.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "10"] }
+          readinessProbe:
+            httpGet: { path: /-/readyz, port: http, scheme: {{ $scheme }} }
+            periodSeconds: 5
+          livenessProbe:
+            httpGet: { path: /-/healthz, port: http, scheme: {{ $scheme }} }
+            initialDelaySeconds: 30
+            timeoutSeconds: 10
+            failureThreshold: 6
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: tmp, mountPath: /tmp }
+            {{- range $volume, $secret := $secrets }}
+            {{- if $secret }}
+            - { name: {{ $volume }}, mountPath: /secrets/{{ $volume }}, readOnly: true }
+            {{- end }}
+            {{- end }}
+      volumes:
+        - { name: tmp, emptyDir: {} }
+        {{- range $volume, $secret := $secrets }}
+        {{- if $secret }}
+        - name: {{ $volume }}
+          secret: { secretName: {{ quote $secret }}, defaultMode: 0440 }
+        {{- end }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.storage.size }} }
