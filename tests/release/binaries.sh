@@ -5,7 +5,29 @@ last_release=9e206ce9
 # Sets `program` to what we ship.
 build_program() {
   program=${LONG_PROGRAM:-$PWD/target/dist/datad-gossip}
-  [ -n "${LONG_PROGRAM:-}" ] || cargo build --quiet --profile dist --bin datad-gossip
+  [ -n "${LONG_PROGRAM:-}" ] || cargo build --quiet --profile dist --features etcd,otlp --bin datad-gossip
+}
+
+# Sets `artifacts` to a folder that ops/release has filled.
+build_artifacts() {
+  need jq jq
+  need mmdebstrap mmdebstrap
+  need skopeo skopeo
+  need umoci umoci
+  install_missing
+  artifacts=$PWD/target/artifacts/$tree
+  [ ! -e "$artifacts/SHA256SUMS" ] || return 0
+  build_program
+  rm -rf target/artifacts
+  ops/release "$artifacts" "$program"
+}
+
+install_kubernetes() {
+  local tools=$PWD/target/kubernetes
+  if [ ! -x "$tools/bin/kube-apiserver" ]; then
+    micromamba create --quiet --yes --prefix "$tools" --channel conda-forge etcd kubernetes-{client,helm,server}
+  fi
+  PATH=$tools/bin:$PATH
 }
 
 # Sets `simulator` to that of the tests.

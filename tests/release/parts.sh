@@ -126,6 +126,19 @@ rolling() {
   tests/rolling "$program"
 }
 
+# The archive, the package and the image, with three nodes from the image. Needs root.
+artifacts() {
+  build_artifacts
+  tests/artifacts "$artifacts"
+}
+
+# The Helm chart and the manifest, with a real API server. Needs root.
+kubernetes() {
+  build_artifacts
+  install_kubernetes
+  tests/kubernetes "$artifacts"
+}
+
 # Seeds of every kind.
 seeds() {
   build_simulator
