@@ -191,7 +191,8 @@ impl Journal {
         let path = record::path_of(&self.store, key);
         self.checkpoint(|segment| segment.may_contain(&path)).await?;
         let removed = self.store.durable.run(move |durable| {
-            durable.system().remove_file(&path)?;
+            // An earlier attempt may have ended between these two steps.
+            ignore_missing(durable.system().remove_file(&path))?;
             durable.sync(path.parent().expect("a record is in a shard"))
         });
         ignore_missing(removed.await)
