@@ -231,15 +231,19 @@ async fn files_outside_the_source_and_the_nodes_own_files_are_not_served() {
     assert!(Files::open(FilesConfig::new(lab.path("up/.own").to_str().unwrap(), lab.path("up/.own"))).is_err());
 }
 
-/// A peer that corrupts the contents that it serves.
+/// Peers that corrupt the contents that they serve, except `honest`. `old-liar` sends none with a manifest.
 struct Liar(Arc<Files>);
 
 #[async_trait]
 impl PeerFetch for Liar {
-    async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let spoils = peer.as_str() == "liar" && request.uri().path().starts_with("/contents/");
-        let response = self.0.export(key, request).await?;
-        Ok(if spoils { response.map(|_| full("jello")) } else { response })
+    async fn fetch(&self, peer: &NodeName, key: &Key, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if peer.as_str() == "old-liar" {
+            *request.uri_mut() = request.uri().path().parse()?;
+        }
+        let (parts, body) = self.0.export(key, request).await?.into_parts();
+        let text = String::from_utf8(body.collect().await?.to_bytes().to_vec())?;
+        let text = if peer.as_str() == "honest" { text } else { text.replace("hello", "jello") };
+        Ok(Response::from_parts(parts, full(text)))
     }
 }
 
@@ -253,7 +257,7 @@ async fn copies_from_peers_are_verified() {
     let name = |text| NodeName::new(text).unwrap();
     let fetch: Arc<dyn PeerFetch> = Arc::new(Liar(Arc::clone(&holder)));
     let context = |peers| UpdateContext::new(crate::provider::UpdateReason::Repair, peers, Arc::clone(&fetch));
-    let outcome = copy.update(&key("a.txt"), context(vec![name("liar")])).await;
+    let outcome = copy.update(&key("a.txt"), context(vec![name("liar"), name("old-liar")])).await;
     assert!(matches!(outcome, Err(UpdateError::Unavailable(_))), "{outcome:?}");
     assert!(!copy.has(&key("a.txt")).await.unwrap());
     copy.update(&key("a.txt"), context(vec![name("liar"), name("honest")])).await.unwrap();
@@ -323,7 +327,12 @@ async fn a_large_object_is_copied_from_all_holders_at_once_and_what_one_spoils_c
 async fn a_content_that_was_lost_is_noticed_and_fetched_again() {
     let lab = Lab::new();
     let files = lab.open("data", None);
-    files.update(&key("a.txt"), alone()).await.unwrap();
+    // A download would be served from memory, but a copy is read from disk.
+    let holder = lab.open("holder", None);
+    holder.update(&key("a.txt"), alone()).await.unwrap();
+    let peers = vec![NodeName::new("honest").unwrap()];
+    let copying = UpdateContext::new(crate::provider::UpdateReason::Repair, peers, Arc::new(Liar(holder)));
+    files.update(&key("a.txt"), copying).await.unwrap();
     let path = record_path(&files.cache.store, &key("a.txt"));
     fs::write(&path, fs::read(&path).unwrap().strip_suffix(b"hello").unwrap()).unwrap();
     assert!(matches!(ask(&files, "a.txt", Method::GET, &[]).await, Err(ServeError::Failed(_))));
