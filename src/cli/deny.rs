@@ -54,7 +54,7 @@ pub(super) async fn deny(options: &Deny) -> Result<(), Failure> {
         (Some("-"), None) => apply_all(options, Path::new("-")).await,
         (Some(pattern), None) => {
             let target =
-                pattern.parse().map_err(|reason| Failure::Usage(format!("invalid pattern {pattern:?}: {reason}")))?;
+                parse(pattern).map_err(|reason| Failure::Usage(format!("invalid pattern {pattern:?}: {reason}")))?;
             recorded(ask, ask.endpoint.change(options.method(), &route(&target), &options.query()).await?)
         }
         (None, None) => print(ask.endpoint.get("deny", &[]).await?, ask.json, |rules: &Vec<DenyRule>| {
@@ -78,7 +78,7 @@ async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
     let mut failed = 0;
     for line in lines(&text) {
         let number = line.number();
-        let result = match line.value().parse() {
+        let result = match parse(&line.value()) {
             Ok(target) => {
                 let request = node.request(options.method(), &format!("-/{}", route(&target)), &options.query());
                 node.json(node.send(request).await?).await.map_err(|error| format!("{error:#}"))
@@ -98,6 +98,11 @@ async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
     } else {
         Err(anyhow::anyhow!("{failed} of {total} patterns failed; the others are recorded").into())
     }
+}
+
+/// conda spells `CHANNEL/PACKAGE` with `::`, which no key can contain.
+fn parse(pattern: &str) -> Result<Target, String> {
+    pattern.parse().or_else(|reason| pattern.replacen("::", "/", 1).parse().map_err(|_| reason))
 }
 
 fn route(target: &Target) -> String {
