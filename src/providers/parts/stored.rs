@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::checksums::{Sums, is_intact};
 use crate::{
@@ -53,7 +53,7 @@ pub(crate) async fn checked(
 
 /// Computes the checksums of a file, or returns `None` if its hash is wrong.
 pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &ScrubThrottle) -> io::Result<Option<String>> {
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     let mut sums = Sums::default();
     let length = file.length;
     let mut pieces = std::pin::pin!(file.bytes(0..length));
@@ -62,5 +62,5 @@ pub(crate) async fn sums_of(file: FileReader, sha256: &str, reading: &ScrubThrot
         sums.update(&piece);
         reading.note(piece.len()).await;
     }
-    Ok((hex::encode(hash.finalize()) == sha256).then(|| sums.finish()))
+    Ok((hex::encode(hash.finish()) == sha256).then(|| sums.finish()))
 }

@@ -1,4 +1,6 @@
 //! Writes a download to disk while hashing it.
+//!
+//! Content is hashed by ring, which is faster than the crate `sha2` on processors without SHA instructions.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256, digest};
 use tokio::time::{Instant, timeout_at};
 
 use super::{checksums::Sums, incoming::Entry};
@@ -39,7 +41,7 @@ impl Written {
     pub(crate) fn of(content: &[u8]) -> Self {
         let mut sums = Sums::default();
         sums.update(content);
-        Self { sha256: hex::encode(Sha256::digest(content)), size: content.len() as u64, sums: sums.finish() }
+        Self { sha256: hex::encode(digest(&SHA256, content)), size: content.len() as u64, sums: sums.finish() }
     }
 
     /// Fails unless the size and hash are as expected.
@@ -112,7 +114,7 @@ where
     S: Stream<Item = Result<Bytes, UpdateError>> + Unpin,
 {
     let size = expected.size;
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     let mut sums = Sums::default();
     let mut written = 0u64;
     let mut looked_at = 0u64;
@@ -149,7 +151,7 @@ where
         flush_at = (shown < written).then(|| flush_at.unwrap_or_else(|| Instant::now() + FLUSH_DELAY));
     }
     let written =
-        Written { sha256: hex::encode(hash.finalize()), size: written, sums: sums.finish() }.verify(expected)?;
+        Written { sha256: hex::encode(hash.finish()), size: written, sums: sums.finish() }.verify(expected)?;
     if let Some(incoming) = incoming {
         incoming.verified();
     }

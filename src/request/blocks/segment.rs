@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use headers::{ContentRange, HeaderMapExt};
 use http::{HeaderMap, HeaderValue, Request, header};
 use http_body_util::BodyExt;
-use sha2::{Digest, Sha256};
+use ring::digest;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
@@ -120,7 +120,7 @@ async fn checked_from_origin(
     let mut body =
         from_origin(shared, &Segment { block: segment.block.clone(), range: 0..block.range.end - block.range.start })
             .await?;
-    let mut hasher = Sha256::new();
+    let mut hasher = digest::Context::new(&digest::SHA256);
     let mut offset = 0;
     let mut wanted = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -131,7 +131,7 @@ async fn checked_from_origin(
         hasher.update(&chunk);
         offset += chunk.len() as u64;
     }
-    checksums.matches(block, &hasher.finalize()).then(|| provider::full(wanted))
+    checksums.matches(block, hasher.finish().as_ref()).then(|| provider::full(wanted))
 }
 
 /// Reads from the origin, within its own rate limit and the operator's.

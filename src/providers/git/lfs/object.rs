@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyDataStream;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::{batch::Batches, origin::Server, pointer::Pointer};
 use crate::{
@@ -183,14 +183,17 @@ impl LfsObject<'_> {
         };
         let bytes =
             read.await.map_err(|error| if server.remote.host_from_key { redact(self.key, error) } else { error })?;
-        let verified =
-            stream::try_unfold((bytes, Sha256::new(), self.pointer.oid.clone()), |(mut bytes, hash, oid)| async {
-                match bytes.try_next().await? {
-                    Some(chunk) => Ok(Some((chunk.clone(), (bytes, hash.chain_update(chunk), oid)))),
-                    None if hex::encode(hash.finalize()) == oid => Ok(None),
-                    None => Err(unavailable("the download does not match its expected SHA-256")),
-                }
-            });
+        let start = (bytes, Context::new(&SHA256), self.pointer.oid.clone());
+        let verified = stream::try_unfold(start, |(mut bytes, mut hash, oid)| async move {
+            if let Some(chunk) = bytes.try_next().await? {
+                hash.update(&chunk);
+                return Ok(Some((chunk, (bytes, hash, oid))));
+            }
+            if hex::encode(hash.finish()) != oid {
+                return Err(unavailable("the download does not match its expected SHA-256"));
+            }
+            Ok(None)
+        });
         Ok(verified.boxed())
     }
 
