@@ -188,6 +188,18 @@ fn unresolvable() -> String {
 }
 
 #[tokio::test]
+async fn an_invalid_proxy_variable_fails_requests_instead_of_bypassing_the_proxy() {
+    let origin = Mock::start(None, |_| None).await;
+    let cluster = node_for(&origin.url, "http_proxy=ftp://proxy.example").await;
+    for path in ["/files/file", "/bucket/file"] {
+        let response = get(cluster.nodes[0].http, path).await.unwrap();
+        assert_eq!(response.status, 502, "{path}");
+        assert!(response.text().contains("not an HTTP or SOCKS URL"), "{path}: {}", response.text());
+    }
+    assert_eq!(origin.count(|_| true), 0);
+}
+
+#[tokio::test]
 async fn the_log_and_doctor_name_why_an_origin_fails() {
     let upstream = upstream().await;
     let tls = Tls::before(&upstream).await;

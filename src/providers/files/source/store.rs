@@ -313,7 +313,23 @@ fn s3_client(ca: &OriginCa, options: &ClientOptions) -> object_store::Result<Htt
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .build();
-    client.map(HttpClient::new).map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })
+    let client = client.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
+    Ok(HttpClient::new(ValidProxy(HttpClient::new(client))))
+}
+
+/// Fails a request whose proxy variable is invalid. reqwest would connect directly.
+#[derive(Debug)]
+struct ValidProxy(HttpClient);
+
+#[async_trait]
+impl HttpService for ValidProxy {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let proxy = Url::parse(&request.uri().to_string()).ok().as_ref().and_then(Proxy::of);
+        if let Some(Err(reason)) = proxy.map(|proxy| proxy.url()) {
+            return Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(reason)));
+        }
+        self.0.execute(request).await
+    }
 }
 
 fn is_on(setting: Option<String>) -> bool {
