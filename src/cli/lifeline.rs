@@ -16,6 +16,7 @@ use std::{
     fs::{self, File},
     io::{self, Read},
     os::unix::process::ExitStatusExt,
+    path::Path,
     process::{Command, ExitCode, ExitStatus},
 };
 
@@ -52,8 +53,8 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn run(lifeline: &OsString, program: &mut Command) -> io::Result<ExitStatus> {
-    // Reopen the descriptor by number. If the node has already exited, the first read returns EOF.
-    let mut lifeline = File::open(std::path::Path::new("/dev/fd").join(lifeline))?;
+    // If the node has already exited, the first read returns EOF.
+    let mut lifeline = reopen(lifeline)?;
     limit_supervisor();
     let mut program = program.spawn()?;
     std::thread::Builder::new().spawn(move || {
@@ -62,6 +63,14 @@ fn run(lifeline: &OsString, program: &mut Command) -> io::Result<ExitStatus> {
         let _ = kill_process_group(getpgrp(), Signal::KILL);
     })?;
     program.wait()
+}
+
+/// Opens an inherited descriptor by its number. A chroot may lack `/dev/fd`, and only Linux has `/proc`.
+fn reopen(descriptor: &OsString) -> io::Result<File> {
+    let open_in = |folder: &str| File::open(Path::new(folder).join(descriptor));
+    open_in("/proc/self/fd").or_else(|_| open_in("/dev/fd")).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot open the pipe to the node in /proc/self/fd or /dev/fd: {error}"))
+    })
 }
 
 /// Exits like the program did: with the same status, or by the same signal.
