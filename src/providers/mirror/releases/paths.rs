@@ -121,9 +121,9 @@ impl Versions for Conda {
         split_version(rule).is_some() || !is_path
     }
 
-    /// Reads `[CHANNEL::]PACKAGE=VERSION[=BUILD]`, for all channels and builds.
+    /// Reads `[CHANNEL/]PACKAGE=VERSION[=BUILD]`, for all builds.
     fn meanings(&self, typed: &str) -> Vec<String> {
-        let parts = typed.rsplit("::").next().unwrap_or(typed).split(['=', ' ']).filter(|part| !part.is_empty());
+        let parts = typed.split(['=', ' ']).filter(|part| !part.is_empty());
         vec![Vec::from_iter(parts.take(2)).join("@")]
     }
 }
