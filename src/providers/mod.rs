@@ -2,15 +2,15 @@
 //!
 //! | provider | a key is | held as |
 //! | --- | --- | --- |
-//! | [`Git`] | a repository | a bare mirror, served by git's own `http-backend` |
+//! | `Git` | a repository | a bare mirror, served by git's own `http-backend` |
 //! | | or an LFS object | a checksummed copy |
-//! | [`Files`] | an object, or all objects below a prefix | checksummed copies and a manifest |
-//! | [`Mirror`](mirror::Mirror) | a URL, a package index or an artifact | files |
-//! | [`Exec`] | defined by an external program | in the program's own form |
+//! | `Files` | an object, or all objects below a prefix | checksummed copies and a manifest |
+//! | `mirror::Mirror` | a URL, a package index or an artifact | files |
+//! | `Exec` | defined by an external program | in the program's own form |
 //! | [`Memory`] | some bytes | in RAM; for tests, examples and simulation |
 //! | [`ByPrefix`] | defined by the provider of its prefix | as that one holds it |
 //!
-//! An [`AllowList`] restricts which keys may be fetched, and [`OriginCredentials`] authenticate the node to origins.
+//! An `AllowList` restricts which keys may be fetched, and `OriginCredentials` authenticate the node to origins.
 //!
 //! Internally, `key_store` and `versions` define the layout on disk, and `origin` is the HTTP client.
 
