@@ -84,7 +84,7 @@ pub struct NodeConfig {
     #[serde(skip)]
     pub lanes: bool,
     /// How many of the concurrent updates may restore or move replicas: 1 to 1,024, default 3. With two or more
-    /// updaters, one is always reserved for requests.
+    /// updaters, one is always reserved for requests. A batch of small files counts as one.
     pub repairs: usize,
     /// The total rate limit for copies that restore or move replicas to this node, in bytes per second. Default 0:
     /// unlimited. Leave bandwidth for requests, but allow enough to replace a lost machine in time.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use datad_sim::{
     Options, Script,
     machine::entropy,
-    model::first_difference,
+    model::{What, first_difference},
     run,
     run::{blame::Blame, scale::measure},
     script::{
@@ -34,6 +34,18 @@ fn clusters_on_etcd_are_clean_and_use_it() {
         }];
         assert!(run(&Options::new(seed, script)).requests.good < outcome.requests.good);
     }
+}
+
+#[test]
+fn small_files_are_copied_in_batches() {
+    let script = Script::parse(include_str!("../regressions/copies-in-batches.toml")).unwrap();
+    let mut options = Options::new(2, script);
+    options.keep = Keep::All;
+    let outcome = run(&options);
+    assert!(outcome.violation.is_none(), "{}", outcome.line());
+    let is_batched = |what: &What| matches!(what, What::Note { note } if note.ends_with("from a batch"));
+    let batched = outcome.events.iter().filter(|event| is_batched(&event.what)).count();
+    assert!(batched >= 10, "only {batched} of {} copies were batched", outcome.updates.copies);
 }
 
 #[test]

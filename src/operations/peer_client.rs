@@ -9,16 +9,24 @@ use async_trait::async_trait;
 use http::{Request, Response};
 
 use crate::{
-    core::router::CopyRateLimiter,
+    core::{registry::HolderState, router::CopyRateLimiter},
     key::{Key, NodeName},
     net::{
         ExchangeError,
         wire::{Purpose, Rejection},
     },
     provider::{self, Body, BoxError, PeerFetch, UpdateReason},
-    runtime::{Context, peers::Peers, routing::Routing},
+    runtime::{Context, batched_exports::BatchedExport, lookup::Lookup, peers::Peers, routing::Routing},
     util::body::ThrottledBody,
 };
+
+/// Returns the other nodes from which `key` can be copied, best first.
+pub(crate) fn ranked_sources(context: &Context, lookup: &Lookup, routing: &Routing, key: &Key) -> Vec<NodeName> {
+    let holders = lookup.live_holders(key).into_iter();
+    let ready = holders.filter(|(name, state)| *state == HolderState::Ready && *name != context.name);
+    let names = ready.map(|(name, _)| name).collect();
+    routing.peer_stats.load().ranked(names, context.uptime(), |name| lookup.is_near(name))
+}
 
 /// The peers that replied that they do not hold the key, which a provider's error does not reveal. Clones share the
 /// set.
@@ -44,6 +52,8 @@ pub(crate) struct PeerClient {
     copy_rate: Arc<CopyRateLimiter>,
     reason: UpdateReason,
     not_held: NotHeld,
+    /// A response that has arrived before its request.
+    batched: Option<BatchedExport>,
 }
 
 impl PeerClient {
@@ -53,14 +63,19 @@ impl PeerClient {
         routing: &Routing,
         reason: UpdateReason,
         not_held: NotHeld,
+        batched: Option<BatchedExport>,
     ) -> Self {
-        Self { context: context.clone(), peers: peers.clone(), copy_rate: routing.copy_rate.clone(), reason, not_held }
+        let copy_rate = routing.copy_rate.clone();
+        Self { context: context.clone(), peers: peers.clone(), copy_rate, reason, not_held, batched }
     }
 }
 
 #[async_trait]
 impl PeerFetch for PeerClient {
     async fn fetch(&self, peer: &NodeName, key: &Key, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if let Some(response) = self.batched.as_ref().and_then(|batched| batched.respond(peer, key, &request)) {
+            return Ok(response);
+        }
         let (connected, purpose) = match self.peers.peer(peer).await {
             Ok(connected) => (connected, Purpose::Export),
             Err(error) => {

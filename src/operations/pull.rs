@@ -3,12 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
+use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
 use crate::{
     core::{
         membership::View,
-        registry::{Delta, Position, Sender, Version},
+        registry::{Delta, FEED_DELAY_MIN, Position, Sender, Version, feed_delay},
     },
     key::NodeName,
     net::{
@@ -29,8 +30,6 @@ use crate::{
 const PULL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout per member in [`sync`].
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long changes are batched before they are sent to followers.
-const FEED_DELAY: Duration = Duration::from_millis(5);
 /// The backoff before a failed feed is reopened.
 const FOLLOW_BACKOFF: Duration = Duration::from_millis(200);
 
@@ -125,19 +124,44 @@ pub(crate) fn sync(shared: &Arc<Shared>) -> BoxFuture<'_, ()> {
 /// Streams this node's ledger from `position`: first the current claims, then each change.
 pub(crate) fn feed(shared: Arc<Shared>, position: Position) -> BoxStream<'static, Delta> {
     let versions = shared.gossip.ledger_version.subscribe();
-    let steps =
-        futures::stream::unfold((shared, position, versions), |(shared, mut position, mut versions)| async move {
-            loop {
-                versions.borrow_and_update();
-                if let Some(delta) = shared.ports.ledgers.delta_since(None, position).await.ok()? {
-                    position = after(position, &delta);
-                    return Some((delta, (shared, position, versions)));
-                }
-                versions.changed().await.ok()?;
-                tokio::time::sleep(FEED_DELAY).await;
+    let feed = Feed { shared, position, versions, is_behind: true, delay: FEED_DELAY_MIN };
+    futures::stream::unfold(feed, |mut feed| async move { Some((feed.next().await?, feed)) }).boxed()
+}
+
+/// This node's ledger, for one follower.
+struct Feed {
+    shared: Arc<Shared>,
+    position: Position,
+    versions: watch::Receiver<(u64, u64)>,
+    /// Whether there are changes that did not fit into the last delta.
+    is_behind: bool,
+    delay: Duration,
+}
+
+impl Feed {
+    /// Waits for the next delta. Returns `None` if the registry has stopped.
+    async fn next(&mut self) -> Option<Delta> {
+        loop {
+            if !self.is_behind {
+                self.collect_changes().await?;
             }
-        });
-    steps.boxed()
+            self.versions.borrow_and_update();
+            let delta = self.shared.ports.ledgers.delta_since(None, self.position).await.ok()?;
+            self.is_behind = delta.as_ref().is_some_and(|delta| delta.to < delta.head);
+            if let Some(delta) = delta {
+                self.position = after(self.position, &delta);
+                return Some(delta);
+            }
+        }
+    }
+
+    async fn collect_changes(&mut self) -> Option<()> {
+        let idle_since = Instant::now();
+        self.versions.changed().await.ok()?;
+        self.delay = feed_delay(self.delay, idle_since.elapsed(), self.shared.context.config.profile.gossip_interval);
+        tokio::time::sleep(self.delay).await;
+        Some(())
+    }
 }
 
 /// Returns a follower's position after `delta`.

@@ -78,7 +78,7 @@ pub(crate) use self::{
     header_names::BLOCK_MAP,
     messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
     mount::{Answer, Cluster, Feature, FetchQuota, HEADER, MountError, OriginState, Presence, QUERY, Report, Setting},
-    outcome::{CacheOutcome, Offline, PassThrough, ServedBy},
+    outcome::{CacheOutcome, Offline, PassThrough, ServedBy, WholeKey},
     update::{NoPeers, Progress},
     version::AskedAt,
 };
@@ -440,6 +440,14 @@ pub trait Provider: Send + Sync + 'static {
     /// As [`Provider::serve`].
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if let Some(inner) = self.inner() { inner.export(key, request).await } else { self.serve(key, request).await }
+    }
+
+    /// Returns the path of the first [export](Self::export) that a built-in provider requests for a new copy of `key`, if the
+    /// response may be the whole key. The node then requests it for many keys at once. It is not delegated, because a wrapper's
+    /// `export` may not know the path.
+    #[doc(hidden)]
+    fn small_export(&self, _key: &Key) -> Option<&'static str> {
+        None
     }
 
     /// Returns the built-in provider that can validate and update parts of `key`. That bypasses [`Provider::validate`] and

@@ -49,3 +49,7 @@ pub(crate) struct PassThrough;
 /// A request extension that keeps a built-in provider from consulting its origin.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Offline;
+
+/// A response extension of a [small export](super::Provider::small_export): the peer needs no further request for its copy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WholeKey;

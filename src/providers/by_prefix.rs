@@ -358,6 +358,10 @@ impl Provider for ByPrefix {
         self.of(key).export(key, request).await
     }
 
+    fn small_export(&self, key: &Key) -> Option<&'static str> {
+        self.of(key).small_export(key)
+    }
+
     /// Reports the provider with the least free space, which fills up first.
     async fn capacity(&self) -> Result<Option<Capacity>, ProviderError> {
         let mut fullest: Option<Capacity> = None;

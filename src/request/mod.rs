@@ -36,6 +36,7 @@ pub(crate) mod correct_claim;
 pub(crate) mod derived;
 mod early_response;
 mod entry;
+mod export_batch;
 pub(crate) mod failover;
 mod failure;
 pub(crate) mod fetch_missing;
@@ -71,6 +72,7 @@ pub(crate) mod zone_reads;
 pub(crate) use self::{
     early_response::progress_at_peer,
     entry::route,
+    export_batch::export_batch,
     from_peer::serve_peer,
     message::{Undelivered, deliver, deliver_to},
     relay::pass_on,

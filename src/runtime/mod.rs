@@ -13,7 +13,7 @@
 //! | `integrity` | damage to the local data; a part of `disk` |
 //! | `traffic` | the use of keys by clients |
 //! | `usage` | requests and bytes by source; a part of `traffic` |
-//! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks` |
+//! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks`, `batched_exports` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, ready, degraded, leaving; `saved_roster` and `certificates` |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -21,6 +21,7 @@
 //! `shared` holds all parts, for clients and for the operations that need most of them.
 
 pub(crate) mod admission;
+pub(crate) mod batched_exports;
 pub(crate) mod blocks;
 mod cache_key;
 mod certificates;

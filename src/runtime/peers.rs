@@ -2,7 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -74,18 +77,19 @@ impl Peers {
         purpose: Purpose,
         request: Request<Body>,
     ) -> Result<Response<Body>, ExchangeError> {
-        let counter = self
-            .context
-            .config
-            .zone
-            .as_ref()
-            .map(|own| self.zone_bytes.counter(self.lookup.view.load().zone_of(&peer.name), own, &purpose));
+        let counter = self.zone_counter(&peer.name, &purpose);
         let response = peer.exchange(key, purpose, request).await?;
         let Some(counter) = counter else { return Ok(response) };
         let count = move |frame: &Frame<Bytes>| {
             counter.fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Ordering::Relaxed);
         };
         Ok(response.map(|body| provider::body(body.inspect_frame(count))))
+    }
+
+    /// Returns the counter for the bytes from `peer`, if this node has a zone.
+    pub(crate) fn zone_counter(&self, peer: &NodeName, purpose: &Purpose) -> Option<Arc<AtomicU64>> {
+        let own = self.context.config.zone.as_ref()?;
+        Some(self.zone_bytes.counter(self.lookup.view.load().zone_of(peer), own, purpose))
     }
 
     /// Returns whether this node has an open connection to that live member.

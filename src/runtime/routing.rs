@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::{
+    batched_exports::BatchedExports,
     blocks::BlockWork,
     coalescer::RequestCoalescer,
     context::Context,
@@ -38,6 +39,7 @@ pub(crate) struct Routing {
     pub(crate) retry_budget: RetryBudget,
     /// The rate limit for copies that no client waits for.
     pub(crate) copy_rate: Arc<CopyRateLimiter>,
+    pub(crate) batched_exports: BatchedExports,
     pub(crate) origins: Origins,
     /// Limits concurrent HEAD requests to origins.
     pub(crate) origin_heads: Semaphore,
@@ -71,6 +73,7 @@ impl Routing {
             peer_stats: Published::new(PeerStats::default()),
             retry_budget: RetryBudget::default(),
             copy_rate: Arc::new(CopyRateLimiter::new(context.config.repair_bytes_per_second)),
+            batched_exports: BatchedExports::default(),
             origins: Origins::new(context.clone()),
             origin_heads: Semaphore::new(ORIGIN_HEADS_MAX),
             long_waits: FairSemaphore::new(LONG_WAITS_MAX),

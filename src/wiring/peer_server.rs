@@ -34,7 +34,7 @@ use crate::{
     provider::{self, Body, Scope, UpdateReason},
     request::{
         correct_claim::correct_claim,
-        derived, failover,
+        derived, export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         local::serve_part,
@@ -137,6 +137,7 @@ impl PeerService for PeerServer {
                 shared.routing.missed_updates.note(call.key, call.by).await;
                 Reply::MissNoted(())
             }
+            Call::ExportBatch(call) => calls::ExportBatch::respond(export_batch(shared, &from.name, &call.keys).await),
             Call::Stays(_) => Reply::Stays(!shared.lifecycle.is_on_its_way_out()),
             Call::Usage(_) => Reply::Usage(usage::report(shared)),
             Call::Service(call) => Reply::Service(usage::service_report(shared, call.minutes)),

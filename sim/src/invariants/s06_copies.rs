@@ -6,7 +6,7 @@ use datad_gossip::key::{Key, NodeName};
 use crate::model::{Begun, Violation};
 
 /// Checks an update that was to copy a new key from peers and has succeeded. `exported`: a node has sent the
-/// key since it began.
+/// key since it began, or in a batch for it.
 ///
 /// # Errors
 /// The data comes from elsewhere.

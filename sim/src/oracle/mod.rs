@@ -106,6 +106,8 @@ pub struct Truth {
     next_id: u64,
     /// For each key, the number of the next update when a node last sent the key to another one.
     exported: BTreeMap<Key, u64>,
+    /// How often each key was sent in a batch, before the update that stores it. Each counts for one update.
+    batched: BTreeMap<Key, usize>,
     /// The times of recently failed updates, by machine and key.
     failures: BTreeMap<(usize, Key), VecDeque<Duration>>,
     /// When the upstream last told a machine that it lacks a key, and how long nodes remember that.
@@ -238,6 +240,7 @@ impl Oracle {
             running: Vec::new(),
             next_id: 0,
             exported: BTreeMap::new(),
+            batched: BTreeMap::new(),
             failures: BTreeMap::new(),
             lacked: BTreeMap::new(),
             copy_failed: BTreeMap::new(),
@@ -395,7 +398,7 @@ impl Oracle {
         self.0.lock().expect("nothing panics while it holds this lock")
     }
 
-    fn begin(&self, machine: usize, key: &Key, context: &UpdateContext) -> Guard {
+    fn begin(&self, machine: usize, key: &Key, parent: Option<&Key>, context: &UpdateContext) -> Guard {
         let upstream = context.peers().is_empty();
         let reason = context.reason();
         let truth = &mut *self.truth();
@@ -444,7 +447,9 @@ impl Oracle {
         let requested = truth.has_workload || truth.wanted.get(key).is_some_and(|at| now < *at + REQUESTED);
         let pinned = truth.was_pinned(key);
         let unasked = upstream && by_itself && !requested && !pinned;
-        let is_needless = truth.can_serve(machine, key) && truth.updates_asked(key) == 0 && !truth.has_workload;
+        // The update of a file includes its blocks.
+        let is_asked = [key].into_iter().chain(parent).any(|key| truth.updates_asked(key) > 0);
+        let is_needless = truth.can_serve(machine, key) && !is_asked && !truth.has_workload;
         truth.begun.push(Begun { at: now, machine, name, key: key.clone(), by_itself, fetched, is_needless, unasked });
         let id = truth.next_id;
         truth.next_id += 1;
@@ -468,7 +473,8 @@ impl Oracle {
         match outcome {
             Ok(()) => {
                 if !upstream && !truth.holds(machine, &key) {
-                    let exported = truth.exported.get(&key).is_some_and(|next| *next > id);
+                    let exported =
+                        truth.exported.get(&key).is_some_and(|next| *next > id) || truth.take_batched(machine, &key);
                     let judged = s06_copies::check_source(&truth.names[machine], &key, exported);
                     truth.blame(judged);
                 }
@@ -514,6 +520,11 @@ impl Oracle {
     fn exports(&self, key: &Key) {
         let truth = &mut *self.truth();
         truth.exported.insert(key.clone(), truth.next_id);
+    }
+
+    /// A node sends a key in a batch.
+    fn exports_in_batch(&self, key: &Key) {
+        *self.truth().batched.entry(key.clone()).or_default() += 1;
     }
 
     /// The upstream has confirmed to this machine that it has the key.

@@ -246,6 +246,14 @@ impl Truth {
         std::mem::take(&mut self.begun)
     }
 
+    /// Uses up one export of `key` in a batch for this machine, if there is one.
+    pub(super) fn take_batched(&mut self, machine: usize, key: &Key) -> bool {
+        let Some(exports) = self.batched.get_mut(key).filter(|exports| **exports > 0) else { return false };
+        *exports -= 1;
+        self.trace.note(format!("{} stores {key} from a batch", self.names[machine]));
+        true
+    }
+
     pub(super) fn youngest(&self, key: &Key, nodes: &[NodeName]) -> Option<Duration> {
         let number = |node: &NodeName| self.names.iter().position(|name| name == node.as_str());
         nodes.iter().filter_map(number).filter_map(|machine| self.born(machine, key)).max()

@@ -150,7 +150,7 @@ impl Provider for Watched {
         }
         let reason = context.reason();
         let is_fetch = context.peers().is_empty();
-        let mut guard = self.oracle.begin(self.machine, key, &context);
+        let mut guard = self.oracle.begin(self.machine, key, self.parent_of(key).as_ref(), &context);
         let blocks = blocks_of(&*self.inner, key).await;
         let outcome = self.inner.update(key, context).await;
         self.oracle.ended(&mut guard, reason, &outcome);
@@ -272,8 +272,16 @@ impl Provider for Watched {
     }
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
-        self.oracle.exports(key);
+        if request.headers().contains_key("sec-purpose") {
+            self.oracle.exports_in_batch(key);
+        } else {
+            self.oracle.exports(key);
+        }
         self.inner.export(key, request).await
+    }
+
+    fn small_export(&self, key: &Key) -> Option<&'static str> {
+        self.inner.small_export(key)
     }
 
     fn is_cacheable(&self, request: &Parts) -> bool {

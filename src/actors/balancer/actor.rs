@@ -15,7 +15,13 @@
 //! that came from here is bounded and leaves room for requests; a node that vouched for a key does
 //! not drop it while other nodes may still rely on that.
 
-use std::{collections::BTreeSet, iter, panic::AssertUnwindSafe, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    panic::AssertUnwindSafe,
+    sync::atomic::Ordering,
+    time::Duration,
+};
 
 use futures::FutureExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -25,6 +31,7 @@ use tracing::debug;
 
 use super::{
     Parts,
+    batches::{self, PlannedCopy},
     candidates::{self, Scope},
     evictor::{self, Demand},
     message::Message,
@@ -36,7 +43,7 @@ use crate::{
     core::{
         balancer::{
             Action, Backoff, Blockers, Candidate, DiskPressure, DiskWatermarks, IntendedAction, Outlook, PlanInput,
-            PlannedAction, Promises, Queue, Relays, Shortages, Urgency, giver, planned_action,
+            PlannedAction, Promises, Queue, Relays, Shortages, Transfer, Urgency, giver, planned_action,
             readiness::{Next, Readiness, Sweep, is_joining},
         },
         events::Why,
@@ -44,6 +51,7 @@ use crate::{
         updater::{OriginAccess, Query},
     },
     key::{Key, NodeName},
+    net::wire::calls::SmallExport,
     operations::pages::{Page, page},
     provider::UpdateReason,
     runtime::ports::balancer::{Request, Summary},
@@ -139,6 +147,7 @@ impl Actor for Balancer {
                 yield_now().await;
             }
             Message::Tick => state.tick(),
+            Message::Exported { peer, copies, exports } => state.exported(&peer, copies, exports),
             Message::Vouched { keys, until } => state.trim(keys, until),
             Message::Approve { victims, until, scope, reply } => drop(reply.send(state.approve(victims, until, scope))),
             Message::EvictorFailed => return Err("the evictor panicked".into()),
@@ -308,6 +317,7 @@ impl State {
 
     fn update_finished(&mut self, key: Key) {
         self.queue.finished(&key);
+        self.parts.routing.batched_exports.take(&key, self.parts.context.uptime());
         if self.renewed.remove(&key) && self.parts.lookup.own_claim(&key) == Some(HolderState::Stale) {
             // There is an even newer version, or the provider versions equal data differently.
             self.pause(&key, REFRESH_BACKOFF);
@@ -332,22 +342,73 @@ impl State {
         if !self.may_begin() {
             return;
         }
-        for _ in 0..self.parts.context.limits.slice_keys {
-            let Some(key) = self.queue.next() else { return };
-            let plan = self.plan(&key);
-            self.shortages.note(self.parts.context.uptime(), &key, plan.2);
-            if plan.0 == Action::Copy && zones::is_wanted(&self.parts, &key) {
-                self.parts.traffic.zone_copies().lease(self.parts.context.uptime(), &key);
-            }
-            match plan {
-                // With all its replicas elsewhere, the key only moves here; missing ones are more
-                // urgent.
-                (Action::Copy, false, _) => self.ensure(key, OriginAccess::PeersOnly, UpdateReason::Rebalance),
-                (Action::Copy, true, _) => self.ensure(key, OriginAccess::PeersOnly, UpdateReason::Repair),
-                (Action::Fetch, _, _) => self.ensure(key, OriginAccess::Cached, UpdateReason::Repair),
-                (Action::Nothing | Action::Trim | Action::Renew, _, _) => self.queue.finished(&key),
+        let mut planned = 0;
+        while planned < self.parts.context.limits.slice_keys {
+            match self.queue.next(|key| batches::may_batch(&self.parts, key)) {
+                None => return,
+                Some(Transfer::Single(key)) => {
+                    planned += 1;
+                    if let Some((origin, reason)) = self.plan_transfer(&key) {
+                        self.ensure(key, origin, reason);
+                    }
+                }
+                Some(Transfer::Batch(keys)) => {
+                    planned += keys.len();
+                    self.launch_batch(keys);
+                }
             }
         }
+    }
+
+    /// Returns how to get a key whose turn has come. If it is not wanted any more, it leaves its transfer.
+    fn plan_transfer(&mut self, key: &Key) -> Option<(OriginAccess, UpdateReason)> {
+        let (action, can_be_repaired, asked) = self.plan(key);
+        self.shortages.note(self.parts.context.uptime(), key, asked);
+        if action == Action::Copy && zones::is_wanted(&self.parts, key) {
+            self.parts.traffic.zone_copies().lease(self.parts.context.uptime(), key);
+        }
+        match action {
+            Action::Copy if can_be_repaired => Some((OriginAccess::PeersOnly, UpdateReason::Repair)),
+            // With all its replicas elsewhere, the key only moves here; missing ones are more urgent.
+            Action::Copy => Some((OriginAccess::PeersOnly, UpdateReason::Rebalance)),
+            Action::Fetch => Some((OriginAccess::Cached, UpdateReason::Repair)),
+            Action::Nothing | Action::Trim | Action::Renew => {
+                self.queue.finished(key);
+                None
+            }
+        }
+    }
+
+    /// Asks each holder for its share of `keys`.
+    fn launch_batch(&mut self, keys: Vec<Key>) {
+        let mut by_source: BTreeMap<NodeName, Vec<PlannedCopy>> = BTreeMap::new();
+        for key in keys {
+            let Some((origin, reason)) = self.plan_transfer(&key) else { continue };
+            match batches::source_of(&self.parts, &key).filter(|_| origin == OriginAccess::PeersOnly) {
+                Some(source) => by_source.entry(source).or_default().push(PlannedCopy { key, reason }),
+                None => self.queue.put_back(key),
+            }
+        }
+        for (source, copies) in by_source {
+            batches::request(&self.parts, &self.myself, source, copies);
+        }
+    }
+
+    /// Starts the jobs of the keys that have arrived in a batch.
+    fn exported(&mut self, peer: &NodeName, copies: Vec<PlannedCopy>, exports: Vec<Option<SmallExport>>) {
+        let mut exports = exports.into_iter();
+        for PlannedCopy { key, reason } in copies {
+            match exports.next().flatten() {
+                // Another update of the key has ended in the meantime, after which it was planned again.
+                _ if !self.queue.is_running(&key) => {}
+                Some(export) => {
+                    batches::keep(&self.parts, peer, &key, export);
+                    self.ensure(key, OriginAccess::PeersOnly, reason);
+                }
+                None => self.queue.put_back(key),
+            }
+        }
+        self.launch();
     }
 
     fn pause(&mut self, key: &Key, pause: Duration) {

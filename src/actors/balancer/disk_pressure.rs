@@ -17,6 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const CROWDED_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause that lets a burst of new keys share one measurement.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const AMPLE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// Measures forever, and signals each result to `measured`.
 pub(super) async fn monitor(parts: &Parts, measured: &Notify) {
@@ -31,7 +32,8 @@ pub(super) async fn monitor(parts: &Parts, measured: &Notify) {
         disk.set_space_elsewhere(!spacious.is_empty());
         measure(context, disk, membership, false).await;
         measured.notify_one();
-        sleep(INTERVAL_MIN).await;
+        let pause = if disk.watermarks().is_ample() { AMPLE_INTERVAL_MIN } else { INTERVAL_MIN };
+        sleep(pause).await;
         let interval = if disk.watermarks().is_crowded() { CROWDED_INTERVAL } else { INTERVAL };
         let _ = timeout(interval, disk.space.grown.notified()).await;
     }

@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::candidates::Scope;
+use super::{batches::PlannedCopy, candidates::Scope};
 use crate::{
     core::balancer::Candidate,
-    key::Key,
+    key::{Key, NodeName},
+    net::wire::calls::SmallExport,
     operations::pages::Page,
     runtime::{
         mailbox::{Envelope, receives},
@@ -24,6 +25,8 @@ pub(crate) enum Message {
     Proceed,
     /// Look at timers.
     Tick,
+    /// The call for a batch has ended. `exports` has an entry for each of `copies`, or none after a failure.
+    Exported { peer: NodeName, copies: Vec<PlannedCopy>, exports: Vec<Option<SmallExport>> },
     /// All owners have vouched for these surplus copies. That can be relied on `until` then.
     Vouched { keys: BTreeSet<Key>, until: Duration },
     /// Asks which victims may still go. Their confirmations are valid `until` then. The sender removes them.

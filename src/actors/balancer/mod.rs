@@ -1,8 +1,9 @@
 //! The balancer. `actor` plans and acts on each key, based on an `observation`; `vouching` consults the owners before a
 //! copy is dropped. `disk_pressure` monitors free space, `candidates` finds keys to evict, and the `evictor` removes
-//! them. `zones` decides about extra copies for this zone, and `saved_ring` remembers the members across a restart.
+//! them. `zones` decides about extra copies for this zone, and `batches` copies many small keys at once.
 
 mod actor;
+mod batches;
 mod candidates;
 mod disk_pressure;
 mod evictor;

@@ -38,10 +38,10 @@ use crate::{
     key::{Key, NodeName},
     operations::{
         disk_watch::measure,
-        peer_client::{NotHeld, PeerClient},
+        peer_client::{NotHeld, PeerClient, ranked_sources},
     },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
-    runtime::{counts::Source, denials::check_denied, nested::Enclosing},
+    runtime::{batched_exports::BatchedExport, counts::Source, denials::check_denied, nested::Enclosing},
     util::trace,
 };
 
@@ -134,7 +134,7 @@ async fn ensure(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, origin
     if reason == UpdateReason::Repair && !parts.disk.integrity.is_damaged(key) && is_repaired_elsewhere(parts, key) {
         return Outcome::Declined;
     }
-    if reason != UpdateReason::Request {
+    if reason != UpdateReason::Request && !parts.disk.watermarks().is_ample() {
         // Many copies for the balancer may wait here, while the disk fills up.
         measure(&parts.context, &parts.disk, &parts.membership, false).await;
     }
@@ -252,6 +252,10 @@ async fn copy(
     task: &Task,
     peers: Vec<NodeName>,
 ) -> Result<Updated, UpdateError> {
+    let batch_source = parts.routing.batched_exports.source_of(&task.key, parts.context.uptime());
+    if let Some(source) = batch_source.filter(|source| peers.contains(source)) {
+        return update_nearby(parts, provider, task, peers, Some(&source)).await;
+    }
     let view = parts.lookup.view.snapshot();
     let owners = parts.lookup.live_owners(&view, &task.key);
     let holders = parts.lookup.live_holders(&task.key);
@@ -479,7 +483,8 @@ async fn update_once(
     } else {
         versions.copied.asked_at()
     };
-    let client = PeerClient::new(&parts.context, &parts.peers, &parts.routing, *reason, task.not_held.clone());
+    let batched = take_batched(parts, key, versions.copied);
+    let client = PeerClient::new(&parts.context, &parts.peers, &parts.routing, *reason, task.not_held.clone(), batched);
     let context = UpdateContext::new(*reason, peers, Arc::new(client));
     let context = context.with_progress(progress.clone()).asked_at(asked_at);
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
@@ -508,6 +513,15 @@ async fn update_once(
     }
     parts.routing.counts.fetched(source, bytes, has_failed);
     outcome.map(|()| Updated { changed: context.changed() })
+}
+
+/// Returns the export of `key` that has arrived in a batch. It is older than the job, so it only counts if it has the `claimed`
+/// data, and cannot be from before a forget.
+fn take_batched(parts: &Parts, key: &Key, claimed: DataVersion) -> Option<BatchedExport> {
+    let batched = parts.routing.batched_exports.take(key, parts.context.uptime())?;
+    let is_current = batched.export.version.is_same_data(claimed);
+    let is_forgotten = parts.lookup.policy.standing(key).forgotten;
+    (is_current && !is_forgotten).then_some(batched)
 }
 
 /// Records what the outcome of an update says about the origin and the local copy.
@@ -583,11 +597,7 @@ async fn stall_timeout(progress: &Progress, limit: Duration) {
 }
 
 fn ready_peers(parts: &Parts, key: &Key) -> Vec<NodeName> {
-    let holders = parts.lookup.live_holders(key).into_iter();
-    let names = holders
-        .filter(|(name, state)| *state == HolderState::Ready && *name != parts.context.name)
-        .map(|(name, _)| name);
-    parts.routing.peer_stats.load().ranked(names.collect(), parts.context.uptime(), |name| parts.lookup.is_near(name))
+    ranked_sources(&parts.context, &parts.lookup, &parts.routing, key)
 }
 
 /// Claims the version on disk. A copy that was unclaimed loses its timestamp and counts as older than all others,

@@ -57,7 +57,7 @@ pub(crate) use self::{
     plan::{Action, Backoff, PlanInput},
     planned_action::Blockers,
     promises::{PromisedTo, Promises},
-    queue::{Queue, Urgency},
+    queue::{BATCH_KEYS_MAX, Queue, Transfer, Urgency},
     reads::{ReadHistory, ReadReport},
     recency::{RankEncoder, SavedRanks},
     relay::{Relays, giver},

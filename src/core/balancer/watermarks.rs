@@ -27,6 +27,9 @@ const BURST_MAX: Duration = Duration::from_millis(500);
 /// How long the space that an eviction has freed is kept for new keys instead of cold replicas.
 const RESERVATION_TTL: Duration = Duration::from_secs(600);
 
+/// More than a node writes between two periodic measurements.
+const AMPLE_BYTES: u64 = 8 << 30;
+
 /// How scarce the disk space is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskPressure {
@@ -120,6 +123,11 @@ impl DiskWatermarks {
 
     pub(crate) fn is_crowded(&self) -> bool {
         self.pressure != DiskPressure::Low || self.reserved_until.is_some()
+    }
+
+    /// Returns whether the low watermark is so far away that a new key needs no measurement of its own.
+    pub(crate) fn is_ample(&self) -> bool {
+        self.seen.is_some() && self.free().saturating_sub(self.free_below(self.low)) >= AMPLE_BYTES
     }
 
     /// Returns whether each new copy displaces another, so that only valuable replicas are worth making.
@@ -229,6 +237,16 @@ mod tests {
     fn fill(disk: &mut DiskWatermarks, second: u64, used: u64) -> (DiskPressure, u64) {
         disk.observe(Duration::from_secs(second), Some(Capacity { used, total: 100 }), false);
         (disk.pressure(), disk.excess())
+    }
+
+    #[test]
+    fn space_is_ample_only_far_below_the_low_watermark() {
+        let mut disk = disk(false);
+        assert!(!disk.is_ample(), "nothing is measured yet");
+        for (used, total, is_ample) in [(70, 100, true), (75, 100, false), (850, 1_000, false), (0, 9, false)] {
+            disk.observe(Duration::ZERO, Some(Capacity { used: used << 30, total: total << 30 }), false);
+            assert_eq!(disk.is_ample(), is_ample, "{used} of {total} GiB");
+        }
     }
 
     #[test]

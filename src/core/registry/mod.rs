@@ -10,7 +10,8 @@
 //! One file per concept, all pure: `claim` is a node's statement about one key, `ledger` is all claims of one node and
 //! how they travel, `writer` is the only way to change it, `replica` is a copy on another node across restarts,
 //! `replicas` are all copies here, `index` is the sum over all nodes, inverted to key -> holders, `follow` decides
-//! whose ledgers to follow or pull, and `freshness` which copies are old. `log` and `hash` are their building blocks.
+//! whose ledgers to follow or pull, `feed_delay` when changes are sent, and `freshness` which copies are old. `log` and `hash`
+//! are their building blocks.
 //!
 //! - **Followers open the feeds**, and send their position. A delta from version 0 is a snapshot, so one message covers
 //!   all cases.
@@ -24,6 +25,7 @@
 mod claim;
 #[cfg(test)]
 mod convergence;
+mod feed_delay;
 pub(crate) mod follow;
 mod freshness;
 mod hash;
@@ -44,6 +46,7 @@ pub use self::{
     writer::LedgerWriter,
 };
 pub(crate) use self::{
+    feed_delay::{FEED_DELAY_MIN, feed_delay},
     freshness::{Copied, Freshness, Versions},
     replica::{Presumed, Presumption, Sender},
     replicas::Replicas,

@@ -35,6 +35,10 @@ impl CopyRateLimiter {
         }
     }
 
+    pub(crate) fn is_limited(&self) -> bool {
+        self.bytes_per_second.load(Ordering::Relaxed) > 0
+    }
+
     /// Records that `bytes` bytes arrived at `now`, on any monotonic clock. Returns how long to
     /// wait before taking more.
     pub(crate) fn take(&self, now: Duration, bytes: usize) -> Duration {

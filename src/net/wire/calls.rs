@@ -31,7 +31,7 @@ use crate::{
         usage,
     },
     key::{Key, NodeName},
-    provider::{Answer, AtLeast, Scope, tier::Chain},
+    provider::{Answer, AtLeast, DataVersion, Scope, tier::Chain},
 };
 
 /// A call to one node.
@@ -415,6 +415,19 @@ pub(crate) struct ConcernsReport {
     pub(crate) trusts_caller: bool,
 }
 
+/// Asks a holder for all data of these keys. The answer has one entry for each, which is `None` unless the key is small and here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ExportBatch {
+    pub(crate) keys: Vec<Key>,
+}
+
+/// The response to the [small export](crate::provider::Provider::small_export) of one key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SmallExport {
+    pub(crate) version: DataVersion,
+    pub(crate) body: bytes::Bytes,
+}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -463,6 +476,7 @@ pub(crate) enum Call {
     Missed(Missed),
     /// For a [sparse](Demand::is_sparse) read.
     EnsureSparse(EnsureFor),
+    ExportBatch(ExportBatch),
 }
 
 impl Call {
@@ -496,6 +510,7 @@ impl Call {
             Self::ZoneReads(_) => REVISION_VALIDATE,
             Self::Space(_) => REVISION_CAUSES,
             Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
+            Self::ExportBatch(_) => REVISION_CONCERNS,
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -545,6 +560,7 @@ pub(crate) enum Reply {
     Stays(bool),
     Concerns(ConcernsReport),
     MissNoted(()),
+    Exported(Vec<Option<SmallExport>>),
 }
 
 impl Reply {
@@ -628,6 +644,7 @@ requests! {
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),
+    Call::ExportBatch(ExportBatch) => Reply::Exported(Vec<Option<SmallExport>>),
     Call::Concerns(Concerns) => Reply::Concerns(ConcernsReport),
     Call::Store(Store) => Reply::Stored(bool),
     Call::Offer(Offer) => Reply::Offered(Offered),

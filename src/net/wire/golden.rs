@@ -307,3 +307,11 @@ fn the_wire_form_of_multiplexed_calls_and_missed_updates_is_pinned() {
     pinned(&StreamHeader::Call(Missed { key, by: Vec::new() }.into()), "012a016b00");
     pinned(&Reply::MissNoted(()), "21");
 }
+
+#[test]
+fn the_wire_form_of_a_batch_of_copies_is_pinned() {
+    let keys = vec![Key::new("k").unwrap()];
+    pinned(&StreamHeader::Call(ExportBatch { keys }.into()), "012c01016b");
+    let export = SmallExport { version: "1.2-0a0b0c0d".parse().unwrap(), body: "b".into() };
+    pinned(&Reply::Exported(vec![None, Some(export)]), "220200010c312e322d30613062306330640162");
+}

@@ -28,7 +28,8 @@ pub(crate) const REVISION_COMPRESSED_GOSSIP: u16 = 8;
 /// The first revision that knows `LoopCheck`, and sends a `FailureKind` after each reply.
 pub(crate) const REVISION_CAUSES: u16 = 9;
 
-/// The first revision that knows `Stays`, `Concerns`, `Missed`, `EnsureSparse`,  `ResponseHead::Working` and `StreamHeader::Multiplex`.
+/// The first revision that knows `Stays`, `Concerns`, `Missed`, `EnsureSparse`, `ExportBatch`, `ResponseHead::Working` and
+/// `StreamHeader::Multiplex`.
 pub(crate) const REVISION_CONCERNS: u16 = 10;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP

@@ -7,7 +7,12 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Method, Request, Response, Uri, request::Parts};
 
-use super::{blocks::resolve_stub, respond::object_name, setup::Files, source::Source};
+use super::{
+    blocks::resolve_stub,
+    respond::{WITH_CONTENT, object_name},
+    setup::Files,
+    source::Source,
+};
 use crate::{
     key::{Key, KeyError},
     provider::{
@@ -227,5 +232,9 @@ impl Provider for Files {
             return self.respond(key, &request.into_parts().0).await;
         }
         self.export_to_peer(key, &request.into_parts().0).await
+    }
+
+    fn small_export(&self, _key: &Key) -> Option<&'static str> {
+        Some(WITH_CONTENT)
     }
 }

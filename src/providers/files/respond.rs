@@ -19,8 +19,8 @@ use crate::{
     durable::FileReader,
     key::Key,
     provider::{
-        AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, body,
-        expiry::CacheMeta, full, header_names::BLOCK_MAP,
+        AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, WholeKey, body,
+        empty, expiry::CacheMeta, full, header_names::BLOCK_MAP,
     },
     providers::{
         escape::object_key,
@@ -157,6 +157,7 @@ impl Files {
         let manifest = self.cache.manifest(key).await?.ok_or(ServeError::NotHeld)?;
         if path == "/manifest" {
             let mut bytes = manifest.to_bytes();
+            let mut response = Response::new(empty());
             // After a failure, the peer's request for the content reports it.
             if request.uri == WITH_CONTENT
                 && manifest.objects.len() == 1
@@ -165,8 +166,9 @@ impl Files {
             {
                 bytes.push(SEPARATOR);
                 bytes.extend_from_slice(&content);
+                response.extensions_mut().insert(WholeKey);
             }
-            let mut response = Response::new(full(bytes));
+            *response.body_mut() = full(bytes);
             response.headers_mut().insert(VERSION, AtLeast::Version(manifest.data).to_value());
             return Ok(response);
         }

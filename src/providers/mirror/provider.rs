@@ -307,6 +307,10 @@ impl Provider for Mirror {
         }
     }
 
+    fn small_export(&self, key: &Key) -> Option<&'static str> {
+        self.files.small_export(key)
+    }
+
     fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> {
         let cached = self.files.cached_object(key, request)?;
         // Only a frontend can complete the links of a document or a page, or judge a removal or a redirect.

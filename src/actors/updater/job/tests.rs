@@ -55,3 +55,59 @@ async fn a_very_slow_update_ends_after_a_day() {
     }
     assert!(begun.elapsed() >= FETCH_MAX && begun.elapsed() < FETCH_MAX + Duration::from_secs(600));
 }
+
+/// What happens to a key between its export in a batch and the job that copies it.
+#[cfg(feature = "files")]
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Interim {
+    Nothing,
+    Change,
+    Forget,
+}
+
+#[cfg(feature = "files")]
+#[tokio::test]
+async fn a_job_uses_the_export_of_a_batch_unless_a_change_or_a_forget_has_overtaken_it() {
+    use crate::{
+        operations::pull::sync,
+        providers::{Files, FilesConfig},
+        request::export_batch,
+    };
+
+    let folder = tempfile::tempdir().unwrap();
+    let origin = folder.path().join("origin");
+    std::fs::create_dir(&origin).unwrap();
+    let open = |name| Files::open(FilesConfig::new(origin.to_str().unwrap(), folder.path().join(name))).unwrap();
+    let [holder, copier] = nodes(config(1), ["a", "b"].map(open)).await;
+    let [a, b] = [holder.shared(), copier.shared()];
+    let keys = (0..).map(|number| Key::new(format!("k{number}")).unwrap());
+    // The balancer of `b` leaves these alone.
+    let keys = keys.filter(|key| a.lookup.leader(key).as_ref() == Some(holder.name()));
+    for (key, interim) in keys.zip([Interim::Nothing, Interim::Change, Interim::Forget]) {
+        let fetch = async |content: &str| {
+            std::fs::write(origin.join(key.as_str()), content).unwrap();
+            a.ports.updater.ensure(key.clone(), OriginAccess::Bypass, UpdateReason::Request).await.unwrap();
+        };
+        fetch("old").await;
+        let export = export_batch(a, copier.name(), std::slice::from_ref(&key)).await.unwrap().remove(0).unwrap();
+        match interim {
+            Interim::Nothing => {}
+            Interim::Change => fetch("changed").await,
+            Interim::Forget => {
+                copier.client().forget(&key).await.unwrap();
+                fetch("old").await;
+            }
+        }
+        sync(b).await;
+        let path = b.context.provider.as_ref().unwrap().small_export(&key).unwrap();
+        let batched = BatchedExport { key: key.clone(), peer: holder.name().clone(), path, export };
+        b.routing.batched_exports.insert(batched, Duration::from_secs(3_600));
+        let sent = a.traffic.copied.load(Ordering::Relaxed);
+        b.ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, UpdateReason::Request).await.unwrap();
+        let has_asked = a.traffic.copied.load(Ordering::Relaxed) > sent;
+        assert_eq!(has_asked, interim != Interim::Nothing, "{interim:?}");
+        let original = a.context.provider.as_ref().unwrap().version(&key).await.unwrap().unwrap();
+        let copy = b.context.provider.as_ref().unwrap().version(&key).await.unwrap().unwrap();
+        assert!(copy.is_same_data(original), "{interim:?}");
+    }
+}
