@@ -3,6 +3,7 @@
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../examples/shop/main.rs"]
 mod example;
+mod readme;
 
 use std::{
     collections::BTreeSet,

@@ -284,6 +284,14 @@ fn files_that_the_documents_name_exist() {
     assert!(named > 0, "{named}");
 }
 
+#[test]
+fn the_readme_shows_the_simulated_test_that_runs() {
+    let sources = sources("sim/tests/readme");
+    let (_, test) = sources["mod.rs"].split_once("\n\n").unwrap();
+    let readme = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap();
+    assert!(readme.contains(&format!("```rust,ignore\n{test}```")));
+}
+
 /// A small crate in which `bad` is the text of `core/b.rs`.
 fn small(bad: &str) -> Crate {
     let files = [
