@@ -2,6 +2,8 @@
 
 #[cfg(feature = "postgres")]
 mod bank;
+#[path = "../fixtures/released/cache_node.rs"]
+mod cache_node;
 #[path = "../fixtures/released/counter_node.rs"]
 mod counter_node;
 
@@ -67,6 +69,14 @@ async fn node() {
 fn upgraded_node() {
     if std::env::var_os("TEST_FOLDER").is_some() {
         counter_node::main();
+    }
+}
+
+#[test]
+#[ignore = "the upgrade test runs it as a child process"]
+fn upgraded_cache_node() {
+    if std::env::var_os("TEST_FOLDER").is_some() {
+        cache_node::main();
     }
 }
 
@@ -159,6 +169,48 @@ async fn an_upgrade_under_load_fails_no_call_and_loses_no_count() {
     let (site, nodes) =
         Site::three_of(std::env::var_os("DATAD_RELEASE").unwrap().into(), "processes::upgraded_node").await;
     restart_under_load(&Site { program: std::env::current_exe().unwrap(), ..site }, nodes, true).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs a program that is built with a release: tests/long upgrade"]
+async fn an_upgrade_of_caches_keeps_their_values_and_invalidations() {
+    let release = std::env::var_os("DATAD_RELEASE").unwrap().into();
+    let (site, mut nodes) = Site::three_of(release, "processes::upgraded_cache_node").await;
+    let site = Site { program: std::env::current_exe().unwrap(), ..site };
+    let rows = site.folder.path().join("rows");
+    let away = site.folder.path().join("away");
+    std::fs::create_dir(&rows).unwrap();
+    for name in (0..cache_node::ROWS).map(|number| number.to_string()) {
+        std::fs::write(rows.join(&name), &name).unwrap();
+    }
+    for node in &mut nodes {
+        node.ask("read").await;
+        node.ask("load").await;
+    }
+    for number in 0..3 {
+        nodes[number].ask("finish").await;
+        nodes[number].stop().await;
+        nodes[number] = site.start(&format!("n{number}"), &nodes[(number + 1) % 3].address).await;
+        for node in &mut nodes {
+            node.ask("members 3").await;
+        }
+        // Without the database, the upgraded node has to get every value from the others.
+        std::fs::rename(&rows, &away).unwrap();
+        nodes[number].ask("read").await;
+        std::fs::rename(&away, &rows).unwrap();
+        nodes[number].ask("load").await;
+        for writer in 0..3 {
+            let value = format!("step {number}, written at {writer}");
+            std::fs::write(rows.join("changing"), &value).unwrap();
+            nodes[writer].ask("invalidate changing").await;
+            for node in &mut nodes {
+                assert_eq!(node.ask("get changing").await, value);
+            }
+        }
+    }
+    for node in &mut nodes {
+        node.ask("finish").await;
+    }
 }
 
 async fn restart_under_load(site: &Site, mut nodes: [Process; 3], waits_for_members: bool) {

@@ -53,7 +53,7 @@ wire_crates() { # wire_crates COMMIT
   git show "$1:Cargo.lock" | grep -A1 -xE 'name = "(bincode|chitchat|hashring|quinn|quinn-proto|ractor)"'
 }
 
-# Sets `earlier` to the program of a release. `$earlier-actors` is its program with key actors.
+# Sets `earlier` to the program of a release. `$earlier-actors` and `$earlier-caches` embed its library.
 build_release() { # build_release COMMIT
   earlier=$PWD/target/datad-gossip-$1
   [ ! -x "$earlier" ] || return 0
@@ -68,11 +68,13 @@ build_release() { # build_release COMMIT
   rm -rf target/earlier/.cargo
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
   # An example enables the same features of dependencies as the tests do.
-  example=target/earlier/examples/counter_node.rs
-  printf '//! Empty.\nfn main() {}\n' >"$example"
-  ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$example"
-  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example counter_node --target-dir ../)
+  local examples=target/earlier/examples
+  printf '//! Empty.\nfn main() {}\n' | tee "$examples/counter_node.rs" >"$examples/cache_node.rs"
+  ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$examples"
+  ! git merge-base --is-ancestor 9e206ce9 "$1" || cp tests/fixtures/released/cache_node.rs "$examples"
+  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache}_node --target-dir ../)
   cp target/debug/examples/counter_node "$earlier-actors"
+  cp target/debug/examples/cache_node "$earlier-caches"
   mv target/debug/datad-gossip "$earlier"
 }
 

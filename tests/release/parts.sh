@@ -64,6 +64,7 @@ builds() {
   # tests/run lints the tests and examples.
   cargo clippy --quiet "${all[@]}" --lib --bench '*' -- -D warnings
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
+  RUSTDOCFLAGS="-D warnings" cargo doc --quiet --no-default-features --no-deps
   # The first is a node alone, as programs embed it.
   for feature in '' gateway metrics git files exec cli otlp etcd postgres cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
@@ -96,9 +97,10 @@ upgrade_with_mirrors_and_actors() { # upgrade_with_mirrors_and_actors COMMIT
   DATAD_RELEASE=$earlier-actors ignored_tests 'test(an_upgrade_under_load)'
 }
 
-# A rolling upgrade from the last release, under mirror traffic and with actors; and with git, also the way back.
+# A rolling upgrade from the last release, under mirror traffic and with actors and caches; and with git, also the way back.
 upgrade() {
   upgrade_with_mirrors_and_actors "$last_release"
+  DATAD_RELEASE=$earlier-caches ignored_tests 'test(an_upgrade_of_caches)'
   DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
 }
 
