@@ -1,7 +1,5 @@
 //! Mirrors are copied between nodes.
 
-use tokio::time::Instant;
-
 use super::*;
 
 /// Enough branches for a clone request to exceed 10 MiB, at 50 bytes each.
@@ -10,25 +8,11 @@ const MANY: usize = 215_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "CPU-bound; run by tests/long references"]
 async fn a_repository_with_very_many_references_is_copied_to_another_node() {
-    spread(MANY).await;
-}
-
-/// For docs/benchmarks.md.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes"]
-async fn a_repository_of_a_million_references() {
-    let [fetched, copied] = spread(1_000_000).await;
-    println!("a million references: fetched in {fetched:.0?}, copied to another node in {copied:.0?}");
-}
-
-/// Has one node fetch a repository with this number of branches, and another copy it from there.
-/// Returns how long each took.
-async fn spread(branches: usize) -> [Duration; 2] {
     let lab = Lab::new().await;
     lab.git(&["init", "-q", "--bare", "-b", "b1", "up/many"]).await;
     let commit =
         |number| format!("commit refs/heads/all\nmark :{number}\ncommitter n <e@x> {number} +0000\ndata 0\n\n");
-    fs::write(lab.path("import"), (1..=branches).map(commit).collect::<String>()).unwrap();
+    fs::write(lab.path("import"), (1..=MANY).map(commit).collect::<String>()).unwrap();
     let mut command = tokio::process::Command::new("git");
     command.args(["fast-import", "--quiet", "--export-marks=marks"]).current_dir(lab.path("up/many"));
     assert!(command.stdin(fs::File::open(lab.path("import")).unwrap()).status().await.unwrap().success());
@@ -40,15 +24,11 @@ async fn spread(branches: usize) -> [Duration; 2] {
     fs::write(lab.path("up/many/packed-refs"), packed).unwrap();
 
     let holder = lab.provider("holder");
-    let began = Instant::now();
     holder.update(&key("many"), alone()).await.unwrap();
-    let fetched = began.elapsed();
     let peers = Peers::new([("n1", Arc::clone(&holder) as Arc<dyn Provider>)]);
     let copy = lab.provider("copy");
     copy.update(&key("many"), with_peers(&["n1"], &peers)).await.unwrap();
-    let copied = began.elapsed() - fetched;
     assert!(lab.same_references(&copy, "many").await);
-    [fetched, copied]
 }
 
 #[tokio::test]
