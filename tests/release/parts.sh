@@ -46,8 +46,7 @@ binaries() {
   wait "$shipped"
 }
 
-# Licences and advisories; lints of the benchmarks; docs; each feature alone; and the crates as others build them:
-# without the flag that only the simulator needs, with the oldest toolchain that we promise, and as they are published.
+# Licences and advisories; lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
 builds() {
   install_clients
   cargo deny --all-features --log-level error check bans licenses sources
@@ -69,12 +68,10 @@ builds() {
   for feature in '' gateway metrics git files exec cli otlp etcd postgres cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
-  RUSTFLAGS=-Cdebuginfo=0 cargo check --quiet --all-features
   oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
   toolchain=$PWD/target/rust-$oldest
   [ -x "$toolchain/bin/cargo" ] || micromamba create --quiet --yes --prefix "$toolchain" --channel conda-forge "rust=$oldest"
   PATH=$toolchain/bin:$PATH cargo check --quiet "${all[@]}"
-  CARGO_PROFILE_DEV_DEBUG=false cargo package --quiet -p datad-gossip -p datad-sim
 }
 
 # The public API, compared with the last release.
@@ -113,11 +110,12 @@ old-upgrades() {
   done
 }
 
-# `cargo install` from the packaged crate and from a git URL, and the README's first steps with both.
+# `cargo install` from the packaged crates and from a git URL, and the README's first steps with both. They are built as others
+# build them: without the flag that only the simulator needs, with all features and with the default ones.
 installs() {
   # What is packaged does not depend on optimization, and `binaries` builds the same source with it.
   export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false
-  tests/install crate --debug
+  tests/install crate --debug --all-features
   tests/install git --debug
 }
 
