@@ -30,11 +30,10 @@ use tokio::{sync::mpsc, task::yield_now};
 use tracing::debug;
 
 use super::{
-    Parts,
-    batches::{self, PlannedCopy},
+    Parts, batches,
     candidates::{self, Scope},
     evictor::{self, Demand},
-    message::Message,
+    message::{Message, PlannedCopy},
     observation::{KeyObservation, awaits_holder},
     vouching::{ask_owners, drop_replica, vouch},
     zones,

@@ -13,7 +13,10 @@ use std::{sync::atomic::Ordering, time::Duration};
 use ractor::ActorRef;
 use tracing::debug;
 
-use super::{Parts, message::Message};
+use super::{
+    Parts,
+    message::{Message, PlannedCopy},
+};
 use crate::{
     core::balancer::giver,
     key::{Key, NodeName},
@@ -25,19 +28,12 @@ use crate::{
         },
     },
     operations::peer_client::ranked_sources,
-    provider::{Lane, UpdateReason},
+    provider::Lane,
     runtime::batched_exports::BatchedExport,
 };
 
 /// A slower batch gains nothing, and one slow key would hold up the others.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A copy in a batch.
-#[derive(Debug)]
-pub(crate) struct PlannedCopy {
-    pub(super) key: Key,
-    pub(super) reason: UpdateReason,
-}
 
 /// Returns whether `key` may turn out to be small. A rate limit needs a stream for each copy, which its reader can slow down.
 pub(super) fn may_batch(parts: &Parts, key: &Key) -> bool {

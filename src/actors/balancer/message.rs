@@ -4,12 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::{batches::PlannedCopy, candidates::Scope};
+use super::candidates::Scope;
 use crate::{
     core::balancer::Candidate,
     key::{Key, NodeName},
     net::wire::calls::SmallExport,
     operations::pages::Page,
+    provider::UpdateReason,
     runtime::{
         mailbox::{Envelope, receives},
         ports::balancer::Request,
@@ -33,6 +34,13 @@ pub(crate) enum Message {
     Approve { victims: Vec<Candidate>, until: Duration, scope: Scope, reply: oneshot::Sender<Vec<Candidate>> },
     /// The evictor has panicked.
     EvictorFailed,
+}
+
+/// A copy in a batch.
+#[derive(Debug)]
+pub(crate) struct PlannedCopy {
+    pub(super) key: Key,
+    pub(super) reason: UpdateReason,
 }
 
 receives!(Message: Asked(Request));
