@@ -97,6 +97,8 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
 pub(super) fn reply(shared: &Shared, error: UpdateError) -> Ensured {
     let after = match error {
         UpdateError::NotFound => return Ensured::NotFound,
+        // This node has cancelled the update because it stops, so the next holder has to take over.
+        _ if !shared.context.is_running() => return Ensured::Pending,
         UpdateError::Later { after, .. } => after,
         _ => RETRY_AFTER,
     };
@@ -106,4 +108,21 @@ pub(super) fn reply(shared: &Shared, error: UpdateError) -> Ensured {
 
 fn interrupted<E>(_: E) -> UpdateError {
     UpdateError::Unavailable("the update was interrupted".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::fixtures::{any_value, config, nodes};
+
+    #[tokio::test]
+    async fn an_update_that_a_stop_has_interrupted_is_left_to_the_next_holder() {
+        let [node] = nodes(config(1), [any_value()]).await;
+        let shared = node.shared().clone();
+        assert!(matches!(reply(&shared, interrupted(())), Ensured::Failed { .. }));
+        node.shutdown().await;
+        let part = KeyPart::Named("part".to_owned());
+        let error = run(&shared, &Key::new("k").unwrap(), part).await.unwrap_err();
+        assert_eq!(reply(&shared, error), Ensured::Pending);
+    }
 }
