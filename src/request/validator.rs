@@ -43,7 +43,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Makes sure that the local copy of `key` was current at most `max_age` ago. Cancel safe.
 ///
 /// # Errors
-/// This node has no usable copy.
+/// This node has no usable copy, or has stopped before it could confirm its copy.
 pub(crate) fn validate_here(
     shared: &Arc<Shared>,
     key: &Key,
@@ -55,12 +55,18 @@ pub(crate) fn validate_here(
     let scope = scope.clone();
     Box::pin(async move {
         let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
-        if shared.context.is_offline {
-            return Ok(Validated::Stale(StaleReason::Unavailable));
+        let outcome = if shared.context.is_offline {
+            Validated::Stale(StaleReason::Unavailable)
+        } else {
+            let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
+            let origin = provider.origin_of(&key) + if scope.is_all() { "" } else { " (scoped)" };
+            Validator { origin, shared: shared.clone(), provider, key, scope }.validate(max_age).await?
+        };
+        match outcome {
+            // A stop cancels checks, which says nothing about the origin. The next holder has to ask it.
+            Validated::Stale(_) if !shared.context.is_running() => Err(Rejection::Stopping),
+            outcome => Ok(outcome),
         }
-        let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
-        let origin = provider.origin_of(&key) + if scope.is_all() { "" } else { " (scoped)" };
-        Validator { origin, shared, provider, key, scope }.validate(max_age).await
     })
 }
 
@@ -412,4 +418,30 @@ impl Validator {
 
 fn fresh(version: DataVersion, age: Duration) -> Validated {
     Validated::Fresh { version, age_ms: age.as_millis().try_into().unwrap_or(u64::MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        key::NodeName,
+        net::identity::{ClusterKey, Credentials},
+        node::{
+            Node,
+            fixtures::{any_value, config},
+        },
+    };
+
+    #[tokio::test]
+    async fn a_node_that_has_stopped_leaves_a_stale_copy_to_the_next_holder() {
+        let builder = Node::builder(NodeName::new("a").unwrap()).config(config(1)).offline(true);
+        let builder = builder.provider(Arc::new(any_value()));
+        let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
+        let shared = node.shared().clone();
+        let key = Key::new("k").unwrap();
+        let validate = || validate_here(&shared, &key, &Scope::all(), Duration::ZERO);
+        assert!(matches!(validate().await, Ok(Validated::Stale(_))));
+        node.shutdown().await;
+        assert!(matches!(validate().await, Err(Rejection::Stopping)));
+    }
 }
