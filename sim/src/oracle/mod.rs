@@ -106,8 +106,8 @@ pub struct Truth {
     next_id: u64,
     /// For each key, the number of the next update when a node last sent the key to another one.
     exported: BTreeMap<Key, u64>,
-    /// How often each key was sent in a batch, before the update that stores it. Each counts for one update.
-    batched: BTreeMap<Key, usize>,
+    /// Which machines have sent each key in a batch, and when. That precedes the update that stores it, and counts for one update.
+    batched: BTreeMap<Key, Vec<(usize, Duration)>>,
     /// The times of recently failed updates, by machine and key.
     failures: BTreeMap<(usize, Key), VecDeque<Duration>>,
     /// When the upstream last told a machine that it lacks a key, and how long nodes remember that.
@@ -473,8 +473,8 @@ impl Oracle {
         match outcome {
             Ok(()) => {
                 if !upstream && !truth.holds(machine, &key) {
-                    let exported =
-                        truth.exported.get(&key).is_some_and(|next| *next > id) || truth.take_batched(machine, &key);
+                    let exported = truth.exported.get(&key).is_some_and(|next| *next > id)
+                        || truth.take_batched(machine, &key, &guard.sources, began);
                     let judged = s06_copies::check_source(&truth.names[machine], &key, exported);
                     truth.blame(judged);
                 }
@@ -523,8 +523,9 @@ impl Oracle {
     }
 
     /// A node sends a key in a batch.
-    fn exports_in_batch(&self, key: &Key) {
-        *self.truth().batched.entry(key.clone()).or_default() += 1;
+    fn exports_in_batch(&self, machine: usize, key: &Key) {
+        let truth = &mut *self.truth();
+        truth.batched.entry(key.clone()).or_default().push((machine, truth.clock.now()));
     }
 
     /// The upstream has confirmed to this machine that it has the key.

@@ -15,6 +15,8 @@ use crate::{
 
 /// Without faults of their own for this long, all nodes ask the same one first.
 const TOGETHER: Duration = Duration::from_secs(6);
+/// A node waits 5 s for a batch, and then keeps it for 2 s.
+const BATCH_AGE_MAX: Duration = Duration::from_secs(7);
 /// A key is in use while its answers are at most this far apart.
 const IN_USE: Duration = Duration::from_secs(2);
 
@@ -246,10 +248,13 @@ impl Truth {
         std::mem::take(&mut self.begun)
     }
 
-    /// Uses up one export of `key` in a batch for this machine, if there is one.
-    pub(super) fn take_batched(&mut self, machine: usize, key: &Key) -> bool {
-        let Some(exports) = self.batched.get_mut(key).filter(|exports| **exports > 0) else { return false };
-        *exports -= 1;
+    /// Uses up an export of `key` in a batch, if one of `sources` has sent it shortly before this machine's update `began`.
+    pub(super) fn take_batched(&mut self, machine: usize, key: &Key, sources: &[NodeName], began: Duration) -> bool {
+        let Some(exports) = self.batched.get_mut(key) else { return false };
+        let is_source = |sender: usize| sources.iter().any(|source| source.as_str() == self.names[sender]);
+        let found = exports.iter().position(|(sender, at)| is_source(*sender) && began <= *at + BATCH_AGE_MAX);
+        let Some(position) = found else { return false };
+        exports.remove(position);
         self.trace.note(format!("{} stores {key} from a batch", self.names[machine]));
         true
     }

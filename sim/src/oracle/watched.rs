@@ -273,7 +273,7 @@ impl Provider for Watched {
 
     async fn export(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         if request.headers().contains_key("sec-purpose") {
-            self.oracle.exports_in_batch(key);
+            self.oracle.exports_in_batch(self.machine, key);
         } else {
             self.oracle.exports(key);
         }
