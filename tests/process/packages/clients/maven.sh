@@ -25,7 +25,8 @@ remove() { rm -r "$ROOT/test/demo"; }
 
 java_options() {
   local trust=$CA.p12
-  flock "$CA" sh -c '[ -e "$0" ] || keytool -importcert -noprompt -file "$1" -keystore "$0" -storepass public' "$trust" "$CA"
+  # A JVM prints its warnings to standard output.
+  flock "$CA" sh -c '[ -e "$0" ] || keytool -importcert -noprompt -file "$1" -keystore "$0" -storepass public' "$trust" "$CA" >&2
   echo "-XX:TieredStopAtLevel=1 -Djavax.net.ssl.trustStore=$trust -Djavax.net.ssl.trustStorePassword=public"
 }
 
