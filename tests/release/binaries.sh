@@ -43,10 +43,12 @@ build_fast_simulator() {
 }
 
 build_planted_simulator() {
-  local stamp=target/datad-sim-planted.tree
-  grep -qsx "$tree" "$stamp" && return
+  local stamp=target/datad-sim-planted.source
+  local source
+  source=$(identify_files .cargo Cargo.lock Cargo.toml sim src)
+  grep -qsx "$source" "$stamp" && return
   sim/bugs/run build
-  echo "$tree" >"$stamp"
+  echo "$source" >"$stamp"
 }
 
 wire_crates() { # wire_crates COMMIT
