@@ -93,7 +93,9 @@ async fn a_damaged_only_copy_is_kept_until_the_origin_has_given_a_new_one() {
 async fn a_node_that_restarts_with_a_damaged_copy_waits_for_its_peers_before_it_asks_the_origin() {
     let upstream = Upstream::start().await;
     upstream.put_file("a", content(1_300_000, 5), "text/plain");
-    let mut cluster = Cluster::start(2, QUICK, &["--files", &upstream.files_url()]).await;
+    // After the repair delay, the node would rightly give up on its peer. The short one ends when a lone node becomes ready.
+    let config = QUICK.replace("repair_delay = \"3s\"", "repair_delay = \"60s\"");
+    let mut cluster = Cluster::start(2, &config, &["--files", &upstream.files_url()]).await;
     get(cluster.nodes[0].http, "/a").await.unwrap();
     cluster.until_held("a", 2).await;
 

@@ -227,6 +227,8 @@ async fn a_repository_that_does_not_fit_on_a_disk_goes_elsewhere_until_there_is_
 
     disk.make_room();
     until_n1_accepts(&cluster, true).await;
+    // The disk has no room for another fetch while this copy is being made.
+    eventually("the repository has moved to its owner", || async { n1.ready_holders(&key).await == ["n1"] }).await;
     n2.ask(&["update", &old, "--wait"]).await.unwrap();
     let clone = Checkout::clone(n2.http, &format!("/{old}"), &[]).await.unwrap();
     assert_eq!(std::fs::metadata(clone.path.join("blob")).unwrap().len(), LARGE_BYTES as u64);
