@@ -337,7 +337,9 @@ impl Drop for Serve {
         }
         if std::thread::panicking() {
             let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
+            // A test that has waited in vain would show nothing but its polling.
+            let is_poll = |line: &str| line.contains("method=GET path=\"/-/") && line.contains("status=200");
+            let lines: Vec<&str> = log.lines().filter(|line| !is_poll(line)).collect();
             let shown = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
             eprintln!("--- {} (quic {}, http {}) ---\n{shown}\n", self.name, self.port, self.http);
         }
