@@ -4,6 +4,7 @@ import itertools
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from statistics import mean
 
 from .client import clone, download
@@ -52,7 +53,23 @@ def beside_downloads(lab: Lab, report: Report) -> None:
     measure(report, "20 small files", "beside 24 large ones", small, bulk)
 
 
+def yielding_git(lab: Lab) -> list[str]:
+    """Returns a git that indexes packs at the lowest priority. Real clients do that on other machines than the nodes'.
+
+    The rest keeps its priority, or its TLS handshake could time out.
+    """
+    programs = Path(lab.run(["git", "--exec-path"]))
+    folder = lab.folder / "yielding-git"
+    folder.mkdir()
+    (folder / "git-remote-https").symlink_to(programs / "git-remote-https")
+    wrapper = folder / "git"
+    wrapper.write_text(f'#!/bin/sh\n[ "$1" != index-pack ] || renice 19 $$ >/dev/null\nexec {programs}/git "$@"\n')
+    wrapper.chmod(0o755)
+    return ["git", f"--exec-path={folder}"]
+
+
 def beside_clones(lab: Lab, report: Report) -> None:
+    git = yielding_git(lab)
     forge = Forge(lab)
     sites = Cluster(lab, [forge]).sites(forge)
     large = forge.push("large", 24 * MIB)
@@ -64,7 +81,7 @@ def beside_clones(lab: Lab, report: Report) -> None:
         return timed(lambda: clone(lab, sites[0], "app", commit))
 
     def bulk() -> None:
-        side_by_side(lambda n: clone(lab, sites[n % len(sites)], f"large{n}", large), range(12))
+        side_by_side(lambda n: clone(lab, sites[n % len(sites)], f"large{n}", large, git), range(12))
 
     measure(report, "a clone after a push", "beside 12 first clones", small, bulk)
 

@@ -97,9 +97,9 @@ def download(lab: Lab, sites: Sequence[Site], files: Sequence[File], clients: in
     require_none(failures, len(files))
 
 
-def clone(lab: Lab, site: Site, name: str, commit: str) -> None:
+def clone(lab: Lab, site: Site, name: str, commit: str, git: Sequence[str] = ("git",)) -> None:
     with tempfile.TemporaryDirectory(dir=lab.folder) as home:
         login = f"http.extraHeader=Authorization: Bearer {site.token}"
-        lab.run(["git", "-c", login, "clone", "--quiet", "--bare", f"{site.url}/{name}.git", "."], Path(home))
+        lab.run([*git, "-c", login, "clone", "--quiet", "--bare", f"{site.url}/{name}.git", "."], Path(home))
         if (found := lab.run(["git", "rev-parse", "HEAD"], Path(home))) != commit:
             raise WrongAnswer(f"a wrong commit\n{site.url}/{name}: {found} instead of {commit}")
