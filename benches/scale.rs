@@ -1,8 +1,8 @@
-//! A hundred nodes' claims in one process: memory, catch-up time, balancer stalls, lookup latency and gossip size.
+//! A hundred nodes' claims in one process: memory, catch-up time, balancer stalls and lookup latency.
 //!
 //! ```sh
 //! cargo bench --bench scale                       # everything: some minutes and 4 GB
-//! cargo bench --bench scale -- memory lookup      # parts: memory, lookup, catch-up, balance, page, gossip
+//! cargo bench --bench scale -- memory lookup      # parts: memory, lookup, catch-up, balance
 //! ```
 
 #![allow(clippy::disallowed_methods, missing_docs, reason = "benchmarks measure real time")]
@@ -39,14 +39,8 @@ const SLICE: usize = 128;
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    let parts: [(&str, fn()); 6] = [
-        ("memory", memory),
-        ("lookup", lookup),
-        ("catch-up", catch_up),
-        ("balance", balance),
-        ("page", page),
-        ("gossip", gossip),
-    ];
+    let parts: [(&str, fn()); 4] =
+        [("memory", memory), ("lookup", lookup), ("catch-up", catch_up), ("balance", balance)];
     for (name, part) in parts {
         if wanted.iter().any(|wanted| wanted == name) || wanted.is_empty() {
             println!("\n{name}");
@@ -378,60 +372,4 @@ fn longest_poll(runtime: &Runtime) -> String {
         bucket.map_or(Duration::ZERO, |bucket| metrics.poll_time_histogram_bucket_range(bucket).end)
     };
     format!("{:.1?} ({:.1?})", beyond(0), beyond(all / 100_000))
-}
-
-/// Measures the status page with 100 members. They join in groups and gossip slowly, because they share this machine.
-fn page() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let secret = ClusterKey::generate();
-        let mut nodes: Vec<Node> = Vec::new();
-        while nodes.len() < NODES {
-            for number in nodes.len()..nodes.len() + NODES / 10 {
-                let seeds = nodes.iter().take(3).map(|node| node.address().to_string()).collect();
-                let config = NodeConfig { profile: Profile::wan(), ..config(seeds) };
-                let builder = Node::builder(name(number)).config(config).provider(Arc::new(Memory::default()));
-                nodes.push(builder.credentials(Credentials::ClusterKey(secret.clone())).launch().await.unwrap());
-            }
-            let known = |node: &Node| node.client().view().members().count();
-            until("all are members", async || nodes.iter().all(|node| known(node) == nodes.len())).await;
-        }
-        row("what the page shows with a hundred members, median / longest", refreshes(&nodes[0].client()).await);
-    });
-}
-
-/// A hundred idle nodes.
-fn gossip() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let secret = ClusterKey::generate();
-        let mut nodes: Vec<Node> = Vec::new();
-        for number in 0..NODES {
-            let seeds = nodes.iter().take(3).map(|node| node.address().to_string()).collect();
-            let builder = Node::builder(name(number)).config(config(seeds)).provider(Arc::new(Memory::default()));
-            nodes.push(builder.credentials(Credentials::ClusterKey(secret.clone())).launch().await.unwrap());
-        }
-        let started = Instant::now();
-        let whole = |node: &Node| node.client().view().ring().nodes().len() == NODES;
-        until("all are members", async || nodes.iter().all(whole)).await;
-        row("nodes that started at once know each other after", format!("{:.2?}", started.elapsed()));
-        tokio::time::sleep(Duration::from_secs(20)).await;
-        let sent = async || {
-            let (mut messages, mut bytes) = (0, 0);
-            for node in &nodes {
-                let status = node.client().status().await;
-                messages += status.gossip_messages;
-                bytes += status.gossip_bytes;
-            }
-            (messages, bytes)
-        };
-        let (messages, bytes) = sent().await;
-        let began = Instant::now();
-        tokio::time::sleep(Duration::from_secs(20)).await;
-        let (messages, bytes) = (sent().await.0 - messages, sent().await.1 - bytes);
-        row("bytes of a gossip message, on average", bytes / messages.max(1));
-        let rate = |number: u64| number as f64 / NODES as f64 / began.elapsed().as_secs_f64();
-        row("  messages a second and node", format!("{:.1}", rate(messages)));
-        row("  kilobytes a second and node", format!("{:.1}", rate(bytes) / 1e3));
-    });
 }

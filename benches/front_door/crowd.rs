@@ -1,7 +1,7 @@
 //! Fairness: how much one client's 500 concurrent clones slow down another client's sequential clones.
 //!
-//! The clients send raw requests and discard the responses, to leave the CPU to the servers. All requests differ, so
-//! git runs for each.
+//! The clients send raw requests and discard the responses, to leave the CPU to the servers. The requests differ only in
+//! their git version, so the pack cache serves them.
 
 use std::{
     io::{Read, Write},
@@ -81,7 +81,7 @@ pub(crate) fn measure(options: &Options) {
     let (alone, beside) = (p99(alone), p99(beside));
     let ms = |time: Duration| format!("{:.0} ms", time.as_secs_f64() * 1_000.0);
     let ratio = format!("{:.2}", beside.as_secs_f64() / alone.as_secs_f64());
-    line(["a clone beside 500 of another client", "the same alone", &ms(beside), &ms(alone), &ratio, ""]);
+    line(["a clone beside 500 others", "the same alone", &ms(beside), &ms(alone), &ratio, ""]);
 }
 
 /// Returns the 99th percentile.
@@ -90,7 +90,7 @@ fn p99(mut times: Vec<Duration>) -> Duration {
     times[times.len() * 99 / 100]
 }
 
-/// The request of a clone of `head`; `number` makes it differ from all others.
+/// The request of a clone of `head`; `number` is its git version.
 fn request(head: &str, number: u32, options: &[&str]) -> Vec<u8> {
     let packet = |text: &str| format!("{:04x}{text}", text.len() + 4);
     let agent = packet(&format!("agent=git/{number}"));
