@@ -76,6 +76,8 @@ pub(super) struct Exchange<'a> {
     pub(super) path: &'a str,
     /// Why the origin could not confirm the answer, if the response itself does not say so.
     pub(super) stale: &'a OnceLock<HeaderValue>,
+    /// The headers of the tag or branch whose target lacks the requested file.
+    pub(super) absent_from: &'a OnceLock<HeaderMap>,
 }
 
 impl Exchange<'_> {

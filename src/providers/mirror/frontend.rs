@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use super::{
     config::MirrorKind,
     engine::{Engine, UNMIRRORED},
-    exchange::{Exchange, Reply},
+    exchange::{Exchange, Reply, copy_freshness},
     gate::Gate,
     gzip::{self, Compressor},
     site::{TOO_LONG, base_name},
@@ -21,7 +21,7 @@ use crate::{
         Answer, Body, CacheOutcome, Cluster, Frontend, KeyFacts, MountError, ServedBy, VALIDATION,
         deny::{DenyList, RefusalReason, Rule, Spellings},
         expiry::Lifetime,
-        header_names::EARLIER,
+        header_names::{AGE_MS, EARLIER},
         tier::LongQuery,
     },
     providers::parts::plain,
@@ -58,6 +58,7 @@ impl MirrorFrontend {
             key: &key,
             path,
             stale: &OnceLock::new(),
+            absent_from: &OnceLock::new(),
         };
         let mut response = match self.gate.respond(&exchange).await {
             Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
@@ -122,6 +123,13 @@ impl MirrorFrontend {
                 None => plain(status, format!("{error}\n")),
             };
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // A lower tier learns the commit of a branch from this error, so it needs the age and the lifetime of the branch.
+        if matches!(error, RouteError::NotFound { .. })
+            && let Some(pointer) = exchange.absent_from.get()
+            && pointer.contains_key(AGE_MS)
+        {
+            copy_freshness(pointer, response.headers_mut());
+        }
         if matches!(error, RouteError::Denied { .. } | RouteError::Offline { .. }) {
             response.extensions_mut().insert(RefusalReason(error.to_string()));
         }

@@ -1,4 +1,4 @@
-//! The error codes  of a Hugging Face hub.
+//! The error codes of a Hugging Face hub.
 
 use std::sync::{
     Arc,
@@ -8,6 +8,7 @@ use std::sync::{
 use super::{
     config,
     harness::Cluster,
+    hub::{Hub, content},
     mock::{Mock, response},
     request,
 };
@@ -47,4 +48,21 @@ async fn error_codes_are_repeated_in_an_outage_and_a_commit_is_not_asked_again()
         }
     }
     assert_eq!(origin.count(|request| request.path().ends_with(&format!("{COMMIT}/optional"))), 1);
+}
+
+#[tokio::test]
+async fn a_lower_tier_takes_the_lifetime_of_a_branch_also_from_a_missing_file() {
+    let hub = Hub::start().await;
+    let upper = Cluster::start(1, &config(), &["--mirror", &format!("hf={} max-age=0s", hub.mock.url)]).await;
+    let mirror = format!("hf=http://127.0.0.1:{}/hf", upper.nodes[0].http);
+    let lower = Cluster::start(1, &config(), &["--mirror", &mirror]).await;
+    // Nodes resolve a branch by requesting `.gitattributes`, which these commits lack.
+    for version in 1..4 {
+        let commit = hub.commit(&[("file", &content(version, 10))]);
+        let found = request(lower.nodes[0].http, "GET", "/hf/a/b/resolve/main/file", &[]).await;
+        assert_eq!(found.header("x-repo-commit"), commit, "{found:?}");
+    }
+    let absent = request(upper.nodes[0].http, "GET", "/hf/a/b/resolve/main/absent", &[]).await;
+    assert_eq!(absent.status, 404);
+    assert_eq!(absent.header("cache-control"), "no-store");
 }

@@ -96,7 +96,11 @@ impl Exchange<'_> {
 async fn serve_path(exchange: &Exchange<'_>, pointer: &Response<String>, path: String) -> Reply {
     let key = exchange.site.key(&path)?;
     exchange.check_moved(&key, pointer.headers())?;
-    let mut response = exchange.respond_as(&key).await?;
+    let reply = exchange.respond_as(&key).await;
+    if matches!(reply, Err(MountError::Route(RouteError::NotFound { .. }))) {
+        let _ = exchange.absent_from.set(pointer.headers().clone());
+    }
+    let mut response = reply?;
     copy_freshness(pointer.headers(), response.headers_mut());
     Ok(response)
 }

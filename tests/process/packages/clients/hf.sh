@@ -4,8 +4,6 @@ publish() {
   local commit
   commit=$(sha1sum <<<"$1" | cut -c-40)
   mkdir "$ROOT/$commit"
-  # The hub creates this file in every repository, and nodes request it to resolve a branch.
-  echo '*.bin filter=lfs diff=lfs merge=lfs -text' >"$ROOT/$commit/.gitattributes"
   echo "$1" >"$ROOT/$commit/version"
   head -c 3M /dev/urandom >"$ROOT/$commit/model.bin"
   printf 'version\n%s\n' "$1" >"$ROOT/$commit/train.csv"
@@ -72,7 +70,7 @@ import huggingface_hub as hub
 xet_hash = "0" * 64 if "HF_HUB_DISABLE_XET" in os.environ else None
 # This comes first, because an outage falls back to the newest commit that was downloaded completely.
 snapshot = pathlib.Path(hub.snapshot_download("team/demo"))
-names = [".gitattributes", "model.bin", "tokenizer.json", "tokenizer_config.json", "train.csv", "version"]
+names = ["model.bin", "tokenizer.json", "tokenizer_config.json", "train.csv", "version"]
 files = list(hub.list_repo_tree("team/demo"))
 assert [(file.path, file.xet_hash) for file in files] == [(name, xet_hash) for name in names], files
 assert hub.get_paths_info("team/demo", ["model.bin", "absent", "version"])[0].xet_hash == xet_hash
