@@ -12,6 +12,8 @@ with_test_build() { # with_test_build CARGO_ARGUMENT...
 
 # Builds and lints the programs, the examples and all tests.
 build_tests() {
+  # The parts of a release check would wait for cargo's lock while one of them builds the planted bugs.
+  [ -z "${TESTS_ARE_BUILT:-}" ] || return 0
   mkdir -p target
   with_test_build nextest list "${all[@]}" --list-type binaries-only --message-format json >"target/tests.json.$$"
   # Another part of tests/long may be reading it.

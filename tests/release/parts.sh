@@ -32,18 +32,19 @@ check_histories() { # check_histories COUNT
   rm -r "$folder"
 }
 
-# All binaries and clients of the release check. Older and planted trees replace the programs in target/debug for a moment, so no
-# test may run beside this.
+# What we ship.
+program() {
+  build_program
+}
+
+# The tests, their clients and the last release. The latter replaces the programs in target/debug for a moment, so no test may
+# run beside this.
 binaries() {
-  build_program &
-  local shipped=$!
   build_tests
   install_clients
   build_release "$last_release"
-  build_planted_simulator
   # This puts the programs back.
   build_tests
-  wait "$shipped"
 }
 
 # Licences and advisories; lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
@@ -290,11 +291,18 @@ soak() {
   tests/field --program "$program" "${untimed_field_parts[@]}"
 }
 
+# The field test's clients in every situation. It mostly waits for lifetimes to end, and its time limits are wide. Needs root.
+workflows() {
+  build_program
+  install_clients
+  tests/field --program "$program" workflows
+}
+
 # The rest of the field test, on a machine that does nothing else. Needs root.
 field() {
   build_program
   install_clients
-  tests/field --program "$program" "${untimed_field_parts[@]/#/--skip=}"
+  tests/field --program "$program" --skip=workflows "${untimed_field_parts[@]/#/--skip=}"
 }
 
 # A git pack that is damaged right after a check.
