@@ -65,8 +65,8 @@ builds() {
   cargo clippy --quiet "${all[@]}" --lib --bench '*' -- -D warnings
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet --no-default-features --no-deps
-  # The first is a node alone, as programs embed it.
-  for feature in '' gateway metrics git files exec cli otlp etcd postgres cli,exec,files,gateway,git; do
+  # `installs` builds a node without features. `cli` alone adds no code to that.
+  for feature in gateway metrics git files exec otlp etcd postgres cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
   oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
@@ -112,11 +112,13 @@ old-upgrades() {
 }
 
 # `cargo install` from the packaged crates and from a git URL, and the README's first steps with both. They are built as others
-# build them: without the flag that only the simulator needs, with all features and with the default ones.
+# build them: without the flag that only the simulator needs.
 installs() {
-  # What is packaged does not depend on optimization, and `binaries` builds the same source with it.
-  export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false
-  tests/install crate --debug --all-features
+  # What is packaged does not depend on optimization, and `program` builds the same source with it.
+  export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+  # As in .cargo/config.toml, which does not apply outside the checkout.
+  export EXTRA_CFLAGS=-g0 MALLOC_CONF=thp:always
+  tests/install crate --debug
   tests/install git --debug
 }
 
