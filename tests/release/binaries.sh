@@ -15,7 +15,7 @@ build_artifacts() {
   need skopeo skopeo
   need umoci umoci
   install_missing
-  artifacts=$PWD/target/artifacts/$tree
+  artifacts=$PWD/target/artifacts/$(identify_inputs artifacts)
   [ ! -e "$artifacts/SHA256SUMS" ] || return 0
   build_program
   rm -rf target/artifacts
