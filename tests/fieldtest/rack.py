@@ -55,6 +55,9 @@ class Machine(Namespaces):
             f"hostname {self.name}; mount --bind hosts /etc/hosts; mount --bind resolv.conf /etc/resolv.conf;"
             f"mount --bind var /var/lib; ip link set eth0 up; {rack.add_address(number, 'eth0')}"
         )
+        # A command without --at would prefer a `dev` cluster of the host, which it finds in these folders.
+        self.shell("mount -t tmpfs -o X-mount.mkdir=0700,mode=0700 none /tmp/datad-gossip-0")
+        self.shell("[ ! -d /run/user ] || mount -t tmpfs none /run/user")
 
     def use_name_server(self, number: int) -> None:
         (self.folder / "resolv.conf").write_text(f"nameserver {self.rack.address(number)}\n")
