@@ -95,15 +95,21 @@ upgrade_with_mirrors_and_actors() { # upgrade_with_mirrors_and_actors COMMIT
   DATAD_RELEASE=$earlier-actors ignored_tests 'test(an_upgrade_under_load)'
 }
 
-# A rolling upgrade from the last release, under mirror traffic and with actors and caches; and with git, also the way back.
-upgrade() {
-  upgrade_with_mirrors_and_actors "$last_release"
+# Under mirror traffic and with actors and caches; and with git, also the way back.
+upgrade_from() { # upgrade_from COMMIT
+  upgrade_with_mirrors_and_actors "$1"
   DATAD_RELEASE=$earlier-caches ignored_tests 'test(an_upgrade_of_caches)'
   DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
 }
 
-# Rolling upgrades from 0.3.0; from 0.2.0 and from a1892a8, and back.
+# A rolling upgrade from the last release.
+upgrade() {
+  upgrade_from "$last_release"
+}
+
+# Rolling upgrades from 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
 old-upgrades() {
+  upgrade_from 9e206ce9
   upgrade_with_mirrors_and_actors c6b13b1
   for release in 7780981 a1892a8; do
     build_release "$release"
@@ -114,6 +120,11 @@ old-upgrades() {
 # `cargo install` from the packaged crates and from a git URL, and the README's first steps with both. They are built as others
 # build them: without the flag that only the simulator needs.
 installs() {
+  # The result is recorded for the working tree, but both are made from the last commit.
+  if git status --porcelain -- Cargo.lock Cargo.toml sim/Cargo.toml sim/src src | grep .; then
+    echo "commit these changes first: only the last commit can be installed" >&2
+    return 1
+  fi
   # What is packaged does not depend on optimization, and `program` builds the same source with it.
   export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=1
   # As in .cargo/config.toml, which does not apply outside the checkout.
