@@ -1,6 +1,6 @@
 # The binaries and clients that the parts of tests/long use. Each function returns quickly if its work is done.
 
-last_release=9e206ce9
+last_release=c548f5a9
 
 # Sets `program` to what we ship.
 build_program() {

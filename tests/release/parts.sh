@@ -107,8 +107,9 @@ upgrade() {
   upgrade_from "$last_release"
 }
 
-# Rolling upgrades from 0.3.0; from 0.2.0 and from a1892a8, and back.
+# Rolling upgrades from 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
 old-upgrades() {
+  upgrade_from 9e206ce9
   upgrade_with_mirrors_and_actors c6b13b1
   for release in 7780981 a1892a8; do
     build_release "$release"
