@@ -8,7 +8,7 @@ use crate::{
     core::{
         balancer::EvictionReason,
         registry::{HolderState, Versions},
-        updater::fetch_plan::{Others, WaitedForElder, is_fetched},
+        updater::fetch_plan::{Others, is_fetched},
     },
     key::{Key, NodeName},
     operations::{last_copy::LastCopyGuard, pull::pull_through},
@@ -19,12 +19,27 @@ use crate::{
 /// Yields to an older node that fetches the same key. Two nodes may both consider themselves the leader during a
 /// membership change, while a forget spreads, or after holders lose a key. Both have claimed `Fetching`, so the younger
 /// one soon sees the other. Only younger nodes yield, which rules out deadlock.
-pub(super) async fn yield_to_older(parts: &Parts, key: &Key) -> WaitedForElder {
+pub(super) async fn yield_to_older(parts: &Parts, key: &Key) {
     if parts.lookup.view.load().alive().count() <= 1 {
-        return WaitedForElder::No;
+        return;
     }
     tokio::time::sleep(parts.context.config.profile.gossip_interval).await;
-    if let_others_finish(parts, key, Others::Elders).await { WaitedForElder::Yes } else { WaitedForElder::No }
+    let_others_finish(parts, key, Others::Elders).await;
+}
+
+/// Waits until a holder of `key` is connected or none is alive, for as long as a connection may be silent.
+pub(super) async fn let_holders_reconnect(parts: &Parts, key: &Key) {
+    let profile = &parts.context.config.profile;
+    let reconnected = async {
+        loop {
+            let holders = parts.lookup.ready_holders(key);
+            if holders.is_empty() || holders.iter().any(|holder| parts.peers.is_connected(holder)) {
+                return;
+            }
+            tokio::time::sleep(profile.gossip_interval).await;
+        }
+    };
+    let _ = tokio::time::timeout(profile.idle_timeout, reconnected).await;
 }
 
 /// Waits while `others` fetch `key` and no node has it: for as long as a client's request for the

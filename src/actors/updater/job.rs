@@ -20,7 +20,9 @@ use tracing::{Instrument, Span, debug, info, warn};
 use super::{
     Parts, blocks,
     capacity::{accepts_keys, announced_bytes_max, no_room, with_eviction, within_limits},
-    coordination::{has_the_newest, is_missed, is_repaired_elsewhere, let_others_finish, yield_to_older},
+    coordination::{
+        has_the_newest, is_missed, is_repaired_elsewhere, let_holders_reconnect, let_others_finish, yield_to_older,
+    },
     forgets::{apply_forget, is_forgotten_at, wait_for_removals, without_forgotten},
     interrupted::claim_stored_version,
 };
@@ -176,16 +178,20 @@ async fn fetch(
                 Did::Claimed
             }
             Step::Yield(which) => {
-                if let Some(error) = &failure {
-                    warn!(%key, %error, "cannot copy from any peer; trying the origin");
+                if failure.is_some() {
+                    let_holders_reconnect(parts, key).await;
                 }
-                Did::Yielded(which, yield_to_older(parts, key).await)
+                yield_to_older(parts, key).await;
+                Did::Yielded(which)
             }
             Step::Copy(which, peers) => {
                 failure = copy(parts, provider, task, peers.clone()).await.err();
                 Did::Copied(which, copy_ended(parts, task, &peers, failure.as_ref()))
             }
             Step::AskOrigin => {
+                if let Some(error) = &failure {
+                    warn!(%key, %error, "cannot copy from any peer; trying the origin");
+                }
                 failure = update(parts, provider, task, Vec::new()).await.err();
                 Did::AskedOrigin(ended(failure.as_ref()))
             }

@@ -4,7 +4,7 @@
 //! ```text
 //!   no space --> stop    others fetch it --> wait     claim Fetching
 //!   no node is ready, and the members are in doubt --> give way to elders
-//!   a peer is ready --> copy --fails, and a request waits--> give way to elders --> copy, if one had it meanwhile
+//!   a peer is ready --> copy --fails, and a request waits--> give way to elders --> copy again, if one is ready
 //!   none is         --> the origin <------------------------------------------------------/ else
 //! ```
 //!
@@ -71,16 +71,9 @@ pub(crate) enum Did {
     /// It claimed that it fetches the key.
     Claimed,
     /// The job checked for an older node to yield to.
-    Yielded(Try, WaitedForElder),
+    Yielded(Try),
     Copied(Try, Ended),
     AskedOrigin(Ended),
-}
-
-/// Whether the job yielded to an older node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WaitedForElder {
-    Yes,
-    No,
 }
 
 /// What the job does next.
@@ -92,7 +85,7 @@ pub(crate) enum Step {
     LetOthersFinish,
     /// Claim that this node fetches it.
     Claim,
-    /// Wait while older nodes fetch the key.
+    /// Wait while older nodes fetch the key. After a failed copy, also wait for a holder to reconnect.
     Yield(Try),
     /// Copy it from one of these.
     Copy(Try, Vec<NodeName>),
@@ -129,7 +122,7 @@ pub(crate) fn next(wish: FetchRequest, did: Did, seen: Seen, ready: impl Fn() ->
         },
         Did::LetLeaderBegin => Step::LetOthersFinish,
         Did::LetOthersFinish => Step::Claim,
-        Did::Claimed | Did::Yielded(Try::First, _) => {
+        Did::Claimed | Did::Yielded(Try::First) => {
             let ready = ready();
             let has_rivals = seen.in_doubt || !seen.leads;
             match did {
@@ -141,9 +134,9 @@ pub(crate) fn next(wish: FetchRequest, did: Did, seen: Seen, ready: impl Fn() ->
                 _ => Step::Stop(Stop::NowhereReady),
             }
         }
-        Did::Yielded(Try::Again, _) if !seen.accepts => Step::Stop(Stop::NoRoom),
-        Did::Yielded(Try::Again, WaitedForElder::No) => Step::AskOrigin,
-        Did::Yielded(Try::Again, WaitedForElder::Yes) => match ready() {
+        Did::Yielded(Try::Again) if !seen.accepts => Step::Stop(Stop::NoRoom),
+        // A node that lacks CPU time drops its connections, so one failed copy does not show that its data is lost.
+        Did::Yielded(Try::Again) => match ready() {
             ready if ready.is_empty() => Step::AskOrigin,
             ready => Step::Copy(Try::Again, ready),
         },
@@ -247,14 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn after_failed_copies_a_request_goes_to_the_origin_unless_an_elder_has_the_key() {
+    fn a_request_goes_to_the_origin_only_after_a_second_failed_copy_or_without_a_holder() {
         let failed = Did::Copied(Try::First, Ended::Unavailable);
         assert_eq!(step(failed, CALM, &[1]), Step::Yield(Try::Again));
-        let gave_way = |waited| Did::Yielded(Try::Again, waited);
-        assert_eq!(step(gave_way(WaitedForElder::No), CALM, &[1]), Step::AskOrigin);
-        assert_eq!(step(gave_way(WaitedForElder::Yes), CALM, &[]), Step::AskOrigin);
+        assert_eq!(step(Did::Yielded(Try::Again), CALM, &[]), Step::AskOrigin);
         let copies = Step::Copy(Try::Again, vec![name(1)]);
-        assert_eq!(step(gave_way(WaitedForElder::Yes), CALM, &[1]), copies);
+        assert_eq!(step(Did::Yielded(Try::Again), CALM, &[1]), copies);
         assert_eq!(step(Did::Copied(Try::Again, Ended::Failed), CALM, &[1]), Step::AskOrigin);
     }
 
@@ -314,13 +305,13 @@ mod tests {
         fn every_job_ends_and_asks_the_origin_only_if_it_may_and_after_its_claim(
             from_origin in any::<bool>(),
             reason in any_reason(),
-            seen in proptest::collection::vec((any_seen(), any_ended(), any::<bool>()), 11),
+            seen in proptest::collection::vec((any_seen(), any_ended()), 11),
         ) {
             let wish = FetchRequest { from_origin, reason };
             let mut did = Did::Nothing;
             let mut claimed = false;
             let mut has_ended = false;
-            for ((seen, ready), ended, elder) in seen {
+            for ((seen, ready), ended) in seen {
                 did = match next(wish, did, seen, || ready.clone()) {
                     Step::LetLeaderBegin => Did::LetLeaderBegin,
                     Step::LetOthersFinish => {
@@ -333,7 +324,7 @@ mod tests {
                     }
                     Step::Yield(which) => {
                         prop_assert!(claimed && from_origin);
-                        Did::Yielded(which, if elder { WaitedForElder::Yes } else { WaitedForElder::No })
+                        Did::Yielded(which)
                     }
                     Step::Copy(which, peers) => {
                         prop_assert!(claimed && seen.accepts);
@@ -401,7 +392,7 @@ mod tests {
                     Step::Yield(which) => {
                         let moment_has_passed = !did.contains(&Some(Did::LetOthersFinish));
                         if moment_has_passed && !is_fetched(&view, &holders, Others::Elders) {
-                            did[node] = Some(Did::Yielded(which, WaitedForElder::Yes));
+                            did[node] = Some(Did::Yielded(which));
                         }
                     }
                     Step::Copy(which, _) => did[node] = Some(Did::Copied(which, Ended::Well)),

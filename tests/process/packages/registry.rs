@@ -11,7 +11,7 @@ use axum::{Router, body::Body};
 use bytes::Bytes;
 use http::request::Parts;
 use serde_json::json;
-use sha2::{Digest, Sha256};
+use sha1::Digest;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -95,5 +95,5 @@ impl Registry {
 }
 
 pub(super) fn sha256(content: impl AsRef<[u8]>) -> String {
-    hex::encode(Sha256::digest(content))
+    hex::encode(ring::digest::digest(&ring::digest::SHA256, content.as_ref()))
 }
