@@ -316,6 +316,9 @@ pub struct Covered {
     pub total: usize,
     /// The first hundred of them.
     pub files: Vec<Key>,
+    /// Whether the rule cannot apply to any request, because it names no mirror or only a mirror.
+    #[serde(default)]
+    pub never_matches: bool,
 }
 
 impl From<crate::core::catalog::IntentAck> for IntentAck {

@@ -11,7 +11,7 @@ use super::{
     failure::Failure,
     input,
     intents::recorded,
-    progress,
+    output, progress,
     table::{Table, visible},
     target::Target,
 };
@@ -76,6 +76,7 @@ async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
     }
     let node = options.ask.endpoint.connect().await?;
     let mut failed = 0;
+    let mut unheld = 0;
     for line in lines(&text) {
         let number = line.number();
         let result = match parse(&line.value()) {
@@ -85,19 +86,32 @@ async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
             }
             Err(reason) => Err(reason),
         };
-        match result {
-            Ok(document) => recorded(&options.ask, document)?,
-            Err(reason) => {
-                progress::print_above(&visible(&format!("{}:{number}: {reason}", file.display())));
-                failed += 1;
+        let problem = match result {
+            Ok(document) => {
+                let never_matches = document["covered"]["never_matches"] == true;
+                unheld += usize::from(document["covered"]["total"] == 0 && !never_matches);
+                recorded(&options.ask, document)?;
+                never_matches.then(|| format!("`{}` can never match", line.value()))
             }
+            Err(reason) => Some(reason),
+        };
+        if let Some(reason) = problem {
+            progress::print_above(&visible(&format!("{}:{number}: {reason}", file.display())));
+            failed += 1;
         }
     }
-    if failed == 0 {
-        Ok(())
-    } else {
-        Err(anyhow::anyhow!("{failed} of {total} patterns failed; the others are recorded").into())
+    let verb = if options.remove { "removed" } else { "recorded" };
+    let note = if unheld == 0 { String::new() } else { format!(", {unheld} of them without a held file") };
+    if failed > 0 {
+        return Err(anyhow::anyhow!("{failed} of {total} patterns failed; the others are {verb}{note}").into());
     }
+    let summary = format!("{total} of {total} patterns {verb}{note}");
+    if options.ask.json {
+        progress::print_above(&summary);
+    } else {
+        output::line(&summary)?;
+    }
+    Ok(())
 }
 
 /// conda spells `CHANNEL/PACKAGE` with `::`, which no key can contain.

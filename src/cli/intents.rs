@@ -134,16 +134,22 @@ async fn deny_rules(node: &Connection) -> anyhow::Result<Vec<DenyRule>> {
 async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<()> {
     let present = BTreeMap::from_iter(deny_rules(node).await?.into_iter().map(|rule| (rule.pattern, rule.reason)));
     let missing = Vec::from_iter(rules.iter().filter(|rule| present.get(&rule.pattern) != Some(&rule.reason)));
+    let mut set = 0;
     for rule in &missing {
         let request =
             node.request(Method::PUT, &format!("-/deny/{}", in_path(&rule.pattern)), &[("reason", &rule.reason)]);
-        node.json(node.send(request).await?).await.with_context(|| format!("cannot deny {}", rule.pattern))?;
+        let response = node.send(request).await?;
+        let is_invalid = response.status() == StatusCode::BAD_REQUEST;
+        match node.json(response).await {
+            Ok(_) => set += 1,
+            // Earlier releases have stored rules that can never match.
+            Err(error) if is_invalid && format!("{error:#}").contains("can never match") => {
+                output::line(&super::table::visible(&format!("skipped: {error:#}")))?
+            }
+            Err(error) => return Err(error.context(format!("cannot deny {}", rule.pattern))),
+        }
     }
-    output::line(&format!(
-        "{} set, {} unchanged",
-        counted(missing.len(), "deny rule", "deny rules"),
-        rules.len() - missing.len()
-    ))
+    output::line(&format!("{} set, {} unchanged", counted(set, "deny rule", "deny rules"), rules.len() - missing.len()))
 }
 
 fn read(file: &Path) -> anyhow::Result<Intents> {

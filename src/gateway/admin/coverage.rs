@@ -20,23 +20,37 @@ pub(super) async fn of(state: &State, patterns: &[Key]) -> Covered {
         let keys = state.client.covered_by(pattern).await;
         files.extend(keys.iter().filter_map(|key| Key::new(key.as_str().split(HEADER).next()?).ok()));
     }
-    Covered { patterns: patterns.to_vec(), total: files.len(), files: files.into_iter().take(LISTED_MAX).collect() }
+    let total = files.len();
+    let never_matches = total == 0 && patterns.iter().all(|pattern| never_matches(state, pattern));
+    Covered { patterns: patterns.to_vec(), total, files: files.into_iter().take(LISTED_MAX).collect(), never_matches }
+}
+
+fn mirror_names(state: &State) -> Vec<&str> {
+    state.mirrors.iter().map(|it| it.name.as_str()).filter(|name| !name.is_empty()).collect()
+}
+
+fn is_in_mirror(state: &State, pattern: &Key) -> bool {
+    let first = pattern.as_str().split('/').next().unwrap_or_default();
+    first.contains(['*', '?']) || mirror_names(state).iter().any(|name| name.eq_ignore_ascii_case(first))
+}
+
+fn never_matches(state: &State, pattern: &Key) -> bool {
+    let needs_mirror = split_version(pattern.as_str()).is_some() || state.transport.has_only_mirrors();
+    mirror_names(state).contains(&pattern.as_str()) || needs_mirror && !is_in_mirror(state, pattern)
 }
 
 pub(super) async fn warning(state: &State, principal: &Principal, covered: &Covered) -> Option<String> {
     let pattern = covered.patterns.first().filter(|_| covered.total == 0)?;
     let text = pattern.as_str();
     let first = text.split('/').next()?;
-    let mirrors = Vec::from_iter(state.mirrors.iter().map(|it| it.name.as_str()).filter(|name| !name.is_empty()));
+    let mirrors = mirror_names(state);
     let mount = state.transport.mount_of(pattern).filter(|mount| !mount.0.name().is_empty());
-    let is_in_mirror =
-        mount.is_some() || first.contains(['*', '?']) || mirrors.iter().any(|name| name.eq_ignore_ascii_case(first));
     if mirrors.contains(&text) {
         return Some(format!("THIS RULE CAN NEVER MATCH: for the whole mirror, deny '{text}/*'"));
     }
     let has_version = split_version(text).is_some();
     let is_typo = mirrors.iter().any(|name| strsim::damerau_levenshtein(name, first) <= 1);
-    if !is_in_mirror && (has_version || is_typo || state.transport.has_only_mirrors()) {
+    if covered.never_matches || is_typo && !is_in_mirror(state, pattern) {
         let known =
             if mirrors.is_empty() { String::new() } else { format!("; the mirrors are {}", mirrors.join(", ")) };
         return Some(format!(

@@ -84,7 +84,10 @@ async fn a_denied_version_is_refused_under_each_spelling_at_every_node_until_the
         for path in held.iter().chain(&others) {
             assert_refused(node.http, path, "<steals> tokens").await;
         }
-        assert!(!request(node.http, "GET", "/npm/demo", ABBREVIATED).await.text().contains("1.1.0"));
+        let abbreviated = request(node.http, "GET", "/npm/demo", ABBREVIATED).await;
+        let mut abbreviated: Value = serde_json::from_slice(&abbreviated.body).unwrap();
+        assert!(abbreviated["time"].take()["1.1.0"].is_string());
+        assert!(!abbreviated.to_string().contains("1.1.0"));
         assert_eq!(document(node.http, "/npm/-/package/demo/dist-tags").await, json!({ "latest": "1.0.0" }));
         assert_eq!(document(node.http, "/npm/demo/latest").await["version"], "1.0.0");
         assert!(document(node.http, "/pypi/simple/demo/").await["files"][2]["yanked"].is_string());

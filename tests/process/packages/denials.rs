@@ -83,6 +83,31 @@ async fn a_bad_line_of_a_list_does_not_stop_the_others() {
 }
 
 #[tokio::test]
+async fn lines_that_can_never_match_fail_a_list() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(1, "npm=URL,pypi=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    let file = cluster.folder().join("advisory.txt");
+    let deny = ["deny", "--file", file.to_str().unwrap()];
+    let bad =
+        ["npm/demo,1.0.1", "npm/demo 1.0.1", "npm/demo\t1.0.1", "npm/demo=1.0.1", "pypi/demo;1", "demo@1.0.1", "npm"];
+    fs::write(&file, bad.join("\n") + "\nnpm/good@1.0.0").unwrap();
+    let error = node.ask(&deny).await.unwrap_err();
+    assert!(error.contains("7 of 8 patterns failed"), "{error}");
+    assert!(node.ask(&["deny", "--list"]).await.unwrap().contains("npm/good@1.0.0"));
+
+    fs::write(&file, "npm/a\npypi/b == 1.0\n").unwrap();
+    let output = node.ask(&deny).await.unwrap();
+    assert!(output.lines().last().unwrap().starts_with("2 of 2 patterns recorded"), "{output}");
+
+    // Release 0.5.0 has stored and exported such rules.
+    let rules = ["npm/demo,1.0.1", "npm/c"].map(|pattern| serde_json::json!({ "pattern": pattern, "reason": "" }));
+    fs::write(&file, serde_json::json!({ "pins": [], "denied": rules }).to_string()).unwrap();
+    let output = node.ask(&["import", file.to_str().unwrap()]).await.unwrap();
+    assert!(output.contains("skipped") && output.contains("1 deny rule set"), "{output}");
+}
+
+#[tokio::test]
 async fn a_lower_tier_passes_on_refusals_also_in_a_later_outage() {
     const REASON: &str = "stiehlt 100% der Schlüssel";
     let origin = Registry::start().await;

@@ -1,6 +1,6 @@
 //! npm packages. A refused version is omitted, and `latest` moves down to one that remains.
 //!
-//! In an outage, `latest` moves to a held version. For ranges below it, versions that are not held are deprecated, which resolvers avoid.
+//! In a steered index, `latest` moves to a held version. For ranges below it, versions that are not held are deprecated, which resolvers avoid.
 
 use std::collections::BTreeMap;
 
@@ -95,8 +95,10 @@ impl IndexFormat for Npm {
         });
         let tags = Value::from_iter(tags);
         let latest = tags["latest"].as_str().and_then(parse_semver);
-        for name in ["versions", "time"].into_iter().filter(|name| root.contains_key(*name)) {
-            let mut kept = Vec::from_iter(object(&root, name).into_iter().filter(|(version, _)| is_allowed(version)));
+        // `time` stays whole: pnpm refuses to replace a locked version whose time it cannot find.
+        if let Some(original) = root.get("versions") {
+            let mut kept =
+                Vec::from_iter(object(&root, "versions").into_iter().filter(|(version, _)| is_allowed(version)));
             // Keeps the origin's order.
             kept.sort_by_key(|(_, value)| value.get().as_ptr());
             let mut entries = Vec::new();
@@ -108,7 +110,7 @@ impl IndexFormat for Npm {
                 };
                 entries.push(format!("{}:{}", Value::from(version), changed.as_deref().unwrap_or(value.get())));
             }
-            editor.replace(root[name].get(), format!("{{{}}}", entries.join(",")));
+            editor.replace(original.get(), format!("{{{}}}", entries.join(",")));
         }
         if let Some(original) = root.get("dist-tags") {
             editor.replace(original.get(), tags.to_string());

@@ -42,6 +42,11 @@ impl Versions for Oci {
 pub(in crate::providers::mirror) struct Hf;
 
 impl Versions for Hf {
+    /// The files of a model may be called anything.
+    fn can_match(&self, rule: &str) -> bool {
+        rule.contains("/@") || rule.contains('*') || super::scheme::is_plain(rule)
+    }
+
     fn version<'f>(&self, package: &str, file: &'f str) -> Option<&'f str> {
         Oci.version(package, file)
     }

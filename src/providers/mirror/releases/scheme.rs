@@ -95,6 +95,11 @@ pub(in crate::providers::mirror) trait Versions: Sync {
         vec![typed.to_owned()]
     }
 
+    /// Returns false if no key can have the characters of `rule`.
+    fn can_match(&self, rule: &str) -> bool {
+        is_plain(rule)
+    }
+
     /// Spells a package, or a pattern for packages, as keys do.
     fn package(&self, typed: &str) -> String {
         typed.to_owned()
@@ -157,6 +162,7 @@ pub(in crate::providers::mirror) fn normalize_rule(
         _ if rule.contains(['<', '>', '^']) || rule.contains("==") || rule.contains("~=") => {
             Err(format!("`{rule}` is a requirement; {EXPECTED}"))
         }
+        _ if !versions.can_match(rule) => Err(format!("`{rule}` can never match; {EXPECTED}")),
         None => Ok(versions.package(rule)),
         Some((package, version)) if version.contains(['*', '?']) || versions.is_version(version) => {
             // In `IMAGE:TAG@DIGEST`, only the digest counts.
@@ -164,6 +170,14 @@ pub(in crate::providers::mirror) fn normalize_rule(
         }
         Some((_, version)) => Err(format!("`{version}` is not a version; {EXPECTED}")),
     }
+}
+
+/// Returns whether `rule` lacks the characters that separate or quote the columns of an advisory.
+pub(super) fn is_plain(rule: &str) -> bool {
+    // A variant's key ends with a query or a header.
+    let name = rule.split("/%").next().unwrap_or(rule);
+    let package = split_version(name).map_or(name, |(package, _)| package);
+    !name.contains(char::is_whitespace) && !name.contains([',', ';', '|', '"', '`']) && !package.contains('=')
 }
 
 /// Parses a publication time. One without an offset is in UTC.
